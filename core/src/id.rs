@@ -8,6 +8,7 @@ macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(serde::Serialize, serde::Deserialize)]
         pub struct $name(pub $inner);
 
         impl fmt::Display for $name {
@@ -31,7 +32,7 @@ number! {
     Incarnation(u64)
 }
 number! {
-    /// A Raft group, that is, one log. Zero is none.
+    /// A Raft group, that is, one log. Zero is the catalog.
     GroupId(u32)
 }
 number! {

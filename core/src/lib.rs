@@ -25,6 +25,8 @@ pub mod router;
 pub mod shard;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[doc(hidden)]
+pub mod topology;
 
 /// A list that mostly has an item or two, and then needs no memory of its own: what an append passes on
 /// its way is one block, in one run.

@@ -114,7 +114,7 @@ pub(super) fn node_tag(config: &Config) -> u32 {
 }
 
 /// How much of a log is kept. Records are trimmed as soon as either bound allows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Retention {
     /// The oldest segment is deleted while the others hold at least this many bytes.
     pub bytes: Option<u64>,

@@ -1,0 +1,186 @@
+//! The nodes and logs of a cluster, as the catalog gives them to shards, and what shards report back.
+//!
+//! A node stores a topology durably before its shards see it, so a shard never sees an older one,
+//! even after a restart. It may skip revisions, and nodes lag behind each other without bound.
+//!
+//! Moving a log from node C to node D takes three revisions:
+//!
+//! | `holders` | `voters` | published after |
+//! | --- | --- | --- |
+//! | A B C D | A B C | the operator's command |
+//! | A B C D | A B D, in a new `epoch` | [`Report::Applied`] from every shard of D |
+//! | A B D | A B D | [`Report::Settled`] from the log's leader |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{GroupId, Index, NodeId, ShardId, Term};
+use crate::placement::Placement;
+use crate::shard::{LogName, Retention, Voter};
+
+/// The catalog's group, on shard 0. It is an ordinary log, but `Welcome` and `Status` omit it.
+pub const CATALOG: GroupId = GroupId(0);
+/// The catalog's name in messages. No user's log can have it.
+pub const CATALOG_NAME: &str = "@catalog";
+
+/// The nodes and logs of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// Increases with every change; 0 for the founding topology.
+    pub revision: u64,
+    /// The catalog has committed that every node reads the formats added after 0.1.0.
+    pub is_upgraded: bool,
+    /// Shards per node. It only grows.
+    pub shard_count: u16,
+    /// The nodes that may connect as peers. A removed node does not find itself here.
+    pub nodes: BTreeMap<NodeId, Arc<Node>>,
+    /// All logs, including [`CATALOG`] if there is one.
+    pub logs: BTreeMap<GroupId, Arc<Log>>,
+    /// A missing group below this one was deleted. Groups are never reused.
+    pub next_group: GroupId,
+}
+
+/// A node. One that lost its disk returns with a new id, so two may share a name or an address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    /// Its name.
+    pub name: String,
+    /// `HOST:PORT`.
+    pub address: String,
+    /// It is drained or leaving: it hands over the logs that it leads, and balancing skips it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub avoids_leading: bool,
+}
+
+/// A log and its replicas. Lists of nodes are sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Log {
+    /// The name that clients use.
+    pub name: String,
+    /// Its shard on every node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shard: ShardId,
+    /// `None` leaves retention to each node's own settings.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retention: Option<Retention>,
+    /// The voters of the empty log.
+    pub founders: Vec<NodeId>,
+    /// The nodes that keep a replica. Any other node deletes its replica.
+    pub holders: Vec<NodeId>,
+    /// The voters that the leader moves the group to; a subset of `holders`.
+    pub voters: Vec<NodeId>,
+    /// The revision that set `voters`; 0 for the founders. Configuration blocks record it, and a
+    /// leader whose configuration has a higher epoch starts no change.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub epoch: u64,
+    /// The latest report that the catalog has accepted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settled: Settled,
+    /// The quorum is lost for good: the one node in `voters` takes over without the others.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_forced: bool,
+}
+
+/// A committed configuration block with exactly the voters of an epoch, and no learners.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settled {
+    /// The epoch in the block.
+    pub epoch: u64,
+    /// The block's index.
+    pub index: Index,
+    /// The block's term.
+    pub term: Term,
+}
+
+/// What a shard tells the catalog. The node keeps a report until the catalog has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// The shard has durably created and deleted its replicas as of this revision. It is reported
+    /// after every start and every new topology.
+    Applied(u64),
+    /// This node leads the log, and has reached an `epoch` that is not `settled` yet.
+    Settled(GroupId, Settled),
+}
+
+/// The state of one replica, for plans and safety checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaSummary {
+    /// The log.
+    pub group: GroupId,
+    /// Approximate bytes in its segments and in the journal.
+    pub size: u64,
+    /// Its commit index.
+    pub commit: Index,
+    /// It leads.
+    pub is_leader: bool,
+    /// It is neither unsure nor diverged, so it can count toward a quorum.
+    pub is_healthy: bool,
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Log {
+    /// A new log on these nodes.
+    #[must_use]
+    pub fn new(name: &str, shard: ShardId, mut voters: Vec<NodeId>) -> Self {
+        voters.sort_unstable();
+        Self {
+            name: name.to_owned(),
+            shard,
+            founders: voters.clone(),
+            holders: voters.clone(),
+            voters,
+            ..Self::default()
+        }
+    }
+}
+
+impl Topology {
+    /// A cluster without a catalog: every voter holds every log.
+    #[must_use]
+    pub fn fixed(voters: &[Voter], logs: &[LogName], placement: &Placement) -> Self {
+        let ids: Vec<NodeId> = voters.iter().map(|voter| voter.id).collect();
+        let node = |voter: &Voter| Node {
+            name: voter.name.clone(),
+            address: voter.address.clone(),
+            avoids_leading: false,
+        };
+        let log = |log: &LogName| Log::new(&log.name, placement.shard_of(log.group), ids.clone());
+        Self {
+            revision: 0,
+            is_upgraded: false,
+            shard_count: placement.shard_count(),
+            nodes: voters
+                .iter()
+                .map(|it| (it.id, Arc::new(node(it))))
+                .collect(),
+            logs: logs
+                .iter()
+                .map(|it| (it.group, Arc::new(log(it))))
+                .collect(),
+            next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
+        }
+    }
+
+    /// The logs of which this shard of this node keeps a replica.
+    pub fn logs_of(&self, node: NodeId, shard: ShardId) -> impl Iterator<Item = (GroupId, &Log)> {
+        let logs = self.logs.iter().map(|(group, log)| (*group, &**log));
+        logs.filter(move |(_, log)| log.shard == shard && log.holders.contains(&node))
+    }
+
+    /// Whether the catalog has deleted the log.
+    #[must_use]
+    pub fn is_deleted(&self, group: GroupId) -> bool {
+        group != CATALOG && group < self.next_group && !self.logs.contains_key(&group)
+    }
+
+    /// A node's name, for messages.
+    #[must_use]
+    pub fn name_of(&self, node: NodeId) -> &str {
+        self.nodes.get(&node).map_or("?", |node| &node.name)
+    }
+}
