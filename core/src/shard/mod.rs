@@ -40,6 +40,7 @@ mod shape;
 mod sleep;
 mod status;
 mod storage;
+mod topology;
 mod transfer;
 mod turn;
 
@@ -60,6 +61,7 @@ use crate::frame::message::Body;
 use crate::frame::{Gate, Lane};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use crate::log::arena::Region;
+use crate::topology::Report;
 use common::Context;
 use peers::{Party, Peers, PeersState, gate_of};
 use reader::{Reader, ReaderState};
@@ -85,6 +87,7 @@ pub struct Shard {
     shutdown: Shutdown,
     /// The quiescence version with which the sleeping groups were last checked.
     checked_version: u64,
+    reports: Vec<Report>,
 }
 
 /// The phases of a graceful shutdown. Pending appends finish before the handover, which would make

@@ -2,6 +2,7 @@
 //! follower.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -35,6 +36,7 @@ use crate::log::trims::Trims;
 use crate::log::{Base, Doubt, HardState, Tail};
 use crate::placement::Placement;
 use crate::raft::{self, Bounds, Raft};
+use crate::topology::{Report, Topology};
 
 /// Why a shard cannot open. Nothing on disk was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +94,8 @@ impl Shard {
             shard: ShardId(0),
             ..config
         };
-        Self::open_with(now, config, &Placement::SINGLE, WIRE_VERSION, shape, read)
+        let topology = Topology::fixed(&config.voters, &config.logs, &Placement::SINGLE);
+        Self::open_with(now, config, Arc::new(topology), WIRE_VERSION, shape, read)
     }
 
     /// Opens shard `config.shard` of a node. `config` lists the logs of all shards. The caller must
@@ -105,34 +108,48 @@ impl Shard {
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(now, config, placement, v2::VERSION, shape, read)
+        let topology = Topology::fixed(&config.voters, &config.logs, placement);
+        Self::open_in(now, config, Arc::new(topology), shape, read)
+    }
+
+    /// Like [`open_placed`](Self::open_placed), with the nodes and logs of a topology. The lists in
+    /// `config` are only the cluster's founding data.
+    #[doc(hidden)]
+    pub fn open_in(
+        now: Nanos,
+        config: Config,
+        topology: Arc<Topology>,
+        shape: Shape,
+        read: &mut Read<'_>,
+    ) -> Result<Self, OpenError> {
+        Self::open_with(now, config, topology, v2::VERSION, shape, read)
     }
 
     fn open_with(
         now: Nanos,
         mut config: Config,
-        placement: &Placement,
+        topology: Arc<Topology>,
         wire_version: u8,
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
+        let shards = topology.logs.iter().map(|(group, log)| (*group, log.shard));
+        let placement = &Placement::new(topology.shard_count.into(), shards).expect("valid shards");
         let handshake = Handshake::new(&config, placement, wire_version);
         let balancer = Balancer::new(now, &config, placement);
         let is_own = |group: GroupId| placement.shard_of(group) == config.shard;
         config.logs.retain(|log| is_own(log.group));
-        config.retention.retain(|group, _| is_own(*group));
+        let logs = topology.logs_of(config.me, config.shard);
+        let logs: Vec<LogName> = logs
+            .map(|(group, log)| LogName {
+                group,
+                name: log.name.clone(),
+            })
+            .collect();
         shape.assert_valid();
         let shape = shape.for_logs(config.logs.len());
-        let peers: Vec<NodeId> = config
-            .voters
-            .iter()
-            .map(|voter| voter.id)
-            .filter(|id| *id != config.me)
-            .collect();
-        assert!(
-            peers.len() + 1 == config.voters.len(),
-            "this node is one of the voters"
-        );
+        let nodes = topology.nodes.keys().copied();
+        let peers: Vec<NodeId> = nodes.filter(|id| *id != config.me).collect();
         let identity = Identity {
             ring: shape.ring,
             node_tag: node_tag(&config),
@@ -155,7 +172,7 @@ impl Shard {
             findings,
             ..
         } = recovered;
-        for log in &config.logs {
+        for log in &logs {
             if doubt.is_any() && !groups.contains_key(&log.group) {
                 journal.doubt(log.group, doubt);
             }
@@ -175,7 +192,8 @@ impl Shard {
             Journal::open_in(journal, Arenas::new(shape.arena_size, shape.arena_count));
         journal.limit_writes(shape.journal_writes_max);
         let mut shard = Self {
-            cx: Context::new(now, config, shape),
+            reports: vec![Report::Applied(topology.revision)],
+            cx: Context::new(now, config, topology, shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation, &peers)),
             peers: PeersState::new(now, peers, handshake, identities),
             reader: ReaderState::default(),
@@ -187,7 +205,7 @@ impl Shard {
             shutdown: Shutdown::Running,
             checked_version: 0,
         };
-        for log in shard.cx.config.logs.clone() {
+        for log in logs {
             let found = groups.remove(&log.group).filter(|it| {
                 !bugs::is_on(Bug::LogWithoutCheckpointLost) || it.checkpoint.is_some()
             });
@@ -220,10 +238,9 @@ impl Shard {
                 SegmentMap::recovered(&heads.headers, size, sum, next_number)
             }
         };
-        let mut voters: Vec<NodeId> = config.voters.iter().map(|voter| voter.id).collect();
-        voters.sort_unstable();
+        let voters = self.cx.topology.logs[&group].founders.clone();
         let bounds = self.cx.shape.bounds;
-        let tail_share = TAIL_KEEP_SHARD_COUNT / config.logs.len() as u64;
+        let tail_share = TAIL_KEEP_SHARD_COUNT / config.logs.len().max(1) as u64;
         let raft_config = raft::Config {
             group,
             me: config.me,
@@ -250,7 +267,7 @@ impl Shard {
         } else {
             Raft::new(now, raft_config, hard, tail, commit)
         };
-        producers.limit(producer_count_max(config.logs.len()));
+        producers.limit(producer_count_max(config.logs.len().max(1)));
         let mut group = Group::new(log, raft, producers, trims, segments);
         group.stopped = self
             .peers()

@@ -6,10 +6,13 @@ use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
 use crate::shard::{Config, Effect, Effects, Outgoing, Shape};
+use crate::topology::Topology;
+use std::sync::Arc;
 
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: Config,
+    pub(crate) topology: Arc<Topology>,
     pub(crate) shape: Shape,
     /// Monotonic time of the current input.
     pub(crate) now: Nanos,
@@ -26,10 +29,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(now: Nanos, config: Config, shape: Shape) -> Self {
+    pub(crate) fn new(now: Nanos, config: Config, topology: Arc<Topology>, shape: Shape) -> Self {
         Self {
             encoder: Encoder::new(config.cluster),
             config,
+            topology,
             shape,
             now,
             date: UnixSeconds(0),
