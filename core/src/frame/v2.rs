@@ -4,6 +4,7 @@
 //! released exhaustive enum, so these kinds have their own. They are rare control messages and are
 //! decoded into owned values. `docs/FORMAT.md` has the layouts.
 
+mod control;
 mod gossip;
 
 use bytes::{Bytes, BytesMut};
@@ -13,6 +14,9 @@ use rkyv::ser::allocator::Arena;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
+pub use self::control::{
+    CALL_REPLY_SIZE_MAX, CALL_SIZE_MAX, Call, CallReply, Changed, MetadataRequest,
+};
 pub use self::gossip::{Addresses, MemberStatus, Members, MembersRequest, NodeAddress};
 use super::header::{ClusterTag, FrameHeader};
 use super::sum::crc32c;
@@ -33,11 +37,13 @@ pub struct Expect {
     pub node: u64,
     /// The incarnation that the caller has recorded for that node; 0 if none.
     pub incarnation: u64,
-    /// Number of logs in the cluster.
+    /// The caller's topology revision.
+    pub revision: u64,
+    /// Number of founding logs.
     pub log_count: u32,
-    /// CRC-32C over the group, shard and name of every log.
+    /// CRC-32C over the group, shard and name of every founding log.
     pub logs_checksum: u32,
-    /// Number of shards per node.
+    /// The founding shard count; 0 from a node that joined later.
     pub shard_count: u16,
 }
 
@@ -51,10 +57,14 @@ pub struct Accept {
 /// Precedes the `Welcome` to a version 2 client: the node's shards and retention settings.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
+    /// The node's topology revision.
+    pub revision: u64,
     /// The shard of each log, in the order of `Welcome::logs`.
     pub log_shards: Vec<u16>,
     /// The logs for which this node has a retention limit.
     pub retention: Vec<LogRetention>,
+    /// A missing group below this one was deleted.
+    pub next_group: u32,
     /// Number of shards per node.
     pub shard_count: u16,
 }
@@ -125,6 +135,10 @@ messages! {
     MembersRequest = 68, Gate::Lane(Lane::Client), size_of::<gossip::ArchivedMembersRequest>();
     Members = 69, Gate::Any, FRAME_BODY_SIZE_MAX;
     Addresses = 70, Gate::Any, FRAME_BODY_SIZE_MAX;
+    Changed = 71, Gate::Any, size_of::<control::ArchivedChanged>();
+    MetadataRequest = 72, Gate::Lane(Lane::Client), size_of::<control::ArchivedMetadataRequest>();
+    Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::FIELDS_SIZE;
+    CallReply = 74, Gate::Any, FRAME_BODY_SIZE_MAX;
 }
 
 impl Message {
@@ -171,10 +185,11 @@ mod tests {
     }
 
     /// Each message with its body in hexadecimal, as `docs/FORMAT.md` specifies it.
-    fn samples() -> [(Message, &'static str); 7] {
+    fn samples() -> Vec<(Message, &'static str)> {
         let expect = Expect {
             node: 1,
             incarnation: 2,
+            revision: 6,
             log_count: 3,
             logs_checksum: 4,
             shard_count: 5,
@@ -202,6 +217,8 @@ mod tests {
             encrypted: 1,
         };
         let settings = Settings {
+            revision: 9,
+            next_group: 3,
             log_shards: vec![0, 1],
             retention: vec![LogRetention {
                 bytes: 6,
@@ -210,19 +227,43 @@ mod tests {
             }],
             shard_count: 2,
         };
-        [
+        vec![
+            (
+                Message::Changed(Changed { revision: 1 }),
+                "0100000000000000 0000000000000000",
+            ),
+            (
+                Message::MetadataRequest(MetadataRequest::default()),
+                "0000000000000000 0000000000000000",
+            ),
+            (
+                Message::Call(Call {
+                    request: 1,
+                    body: "a".into(),
+                }),
+                "6100000000000000 0100000000000000 f0ffffff 01000000 0000000000000000",
+            ),
+            (
+                Message::CallReply(CallReply {
+                    request: 2,
+                    body: "a".into(),
+                    is_last: 1,
+                }),
+                "6100000000000000 0200000000000000 f0ffffff 01000000 01 00000000000000",
+            ),
             (
                 Message::Accept(Accept { node: 1 }),
                 "0100000000000000 0000000000000000",
             ),
             (
                 Message::Expect(expect),
-                "0100000000000000 0200000000000000 03000000 04000000 0500 000000000000",
+                "0100000000000000 0200000000000000 0600000000000000 03000000 04000000 \
+                 0500 000000000000 0000000000000000",
             ),
             (
                 Message::Settings(settings),
                 "0000 0100 00000000 0600000000000000 ffffffffffffffff 02000000 00000000 \
-                 e0ffffff 02000000 e0ffffff 01000000 0200 0000 000000000000000000000000",
+                 0900000000000000 d8ffffff 02000000 d8ffffff 01000000 03000000 0200 0000",
             ),
             (
                 Message::MembersRequest(MembersRequest::default()),
@@ -278,7 +319,7 @@ mod tests {
 
     #[test]
     fn messages_survive_any_fragmentation() {
-        let messages = samples().map(|(message, _)| message).to_vec();
+        let messages: Vec<_> = samples().into_iter().map(|(message, _)| message).collect();
         let stream: Vec<u8> = messages.iter().flat_map(|it| it.frame(tag())).collect();
         for size in 1..=stream.len() {
             assert_eq!(receive(&stream, size, Gate::Any), Ok(messages.clone()));
@@ -300,7 +341,7 @@ mod tests {
     #[test]
     fn a_mutated_body_is_refused_or_decodes_to_a_message_that_round_trips() {
         for seed in 0..3_000_u32 {
-            let (code, body) = samples()[seed as usize % 7].0.encode();
+            let (code, body) = samples()[seed as usize % samples().len()].0.encode();
             let mut body = body.unwrap();
             let [at, value, ..] = crc32c(&seed.to_le_bytes()).to_le_bytes();
             let at = usize::from(at) % body.len();
@@ -321,7 +362,10 @@ mod tests {
             let refused = receive(header, 64, Gate::Lane(Lane::Client));
             assert_eq!(
                 matches!(refused, Err(Refusal::UnknownKind { .. })),
-                !matches!(message, Message::MembersRequest(_))
+                !matches!(
+                    message,
+                    Message::MembersRequest(_) | Message::MetadataRequest(_) | Message::Call(_)
+                )
             );
         }
     }

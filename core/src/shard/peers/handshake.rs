@@ -71,10 +71,13 @@ impl Handshake {
             welcome: config.welcome(),
             settings: Settings {
                 log_shards,
+                revision: 0,
+                next_group: config.logs.len() as u32 + 1,
                 retention: retention.collect(),
                 shard_count,
             },
             own: Expect {
+                revision: 0,
                 node: config.me.0,
                 incarnation: config.incarnation.0,
                 log_count: config.logs.len() as u32,
