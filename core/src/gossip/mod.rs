@@ -76,6 +76,8 @@ pub enum Input<'a> {
     Packet(SocketAddr, &'a [u8]),
     /// Sets the configured addresses of a member. They are pinged whenever it is not alive.
     Seed(NodeId, &'a [SocketAddr]),
+    /// A member has been removed from the cluster, and is no seed any more.
+    Unseed(NodeId),
     /// Announces a shutdown. Later inputs are ignored.
     Leave,
 }
@@ -243,6 +245,9 @@ impl Gossip {
                 if self.view.seeds.insert(id, addresses.to_vec()).as_deref() != Some(addresses) {
                     self.syncer.reconnect_now(now);
                 }
+            }
+            Input::Unseed(id) => {
+                self.view.seeds.remove(&id);
             }
             Input::Leave => {
                 self.view.leave(now);

@@ -41,6 +41,10 @@ impl<'a> Membership<'a> {
         node != self.me && self.members.contains(&node)
     }
 
+    pub(crate) fn members(self) -> &'a [NodeId] {
+        self.members
+    }
+
     /// Whether the selected nodes form a quorum.
     pub(crate) fn is_quorum(self, selects: impl Fn(NodeId) -> bool) -> bool {
         is_majority(self.voters, &selects)

@@ -97,6 +97,18 @@ impl Router {
         }
     }
 
+    /// Follows a new topology. All its shards must be running.
+    pub fn set_placement(&mut self, placement: Placement) {
+        self.grow(placement.shard_count());
+        self.surveys.grow(placement.shard_count());
+        self.placement = placement;
+    }
+
+    fn grow(&mut self, shard_count: u16) {
+        let count = self.backlogs.len().max(shard_count.into());
+        self.backlogs.resize_with(count, Backlog::default);
+    }
+
     /// The shard that must take over a connection, given its first frame; `None` for this one.
     #[must_use]
     pub fn owner(&self, first: &Frame<'_>) -> Option<ShardId> {
@@ -199,6 +211,8 @@ impl Router {
             "a shard that is still opening would drop requests"
         );
         let Envelope { from, content } = envelope;
+        // The sender may have a newer topology.
+        self.grow(from.0 + 1);
         let proxy =
             |real: ConnectionId| ConnectionId((u64::from(from.0) + 1) << PROXY_SHIFT | real.0);
         match content {
@@ -264,7 +278,7 @@ impl Router {
     /// Offers the waiting envelopes to `deliver`, which returns an envelope if its destination is
     /// full. A shard may be its own destination.
     pub fn flush(&mut self, mut deliver: impl FnMut(ShardId, Envelope) -> Option<Envelope>) {
-        for (to, backlog) in self.placement.shards().zip(&mut self.backlogs) {
+        for (to, backlog) in (0..).map(ShardId).zip(&mut self.backlogs) {
             while let Some(envelope) = backlog.envelopes.pop_front() {
                 let size = envelope.size();
                 if let Some(refused) = deliver(to, envelope) {

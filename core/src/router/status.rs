@@ -14,6 +14,7 @@ struct Survey {
     connection: ConnectionId,
     request: u64,
     wish: Wish,
+    shard_count: usize,
     answers: BTreeMap<ShardId, Status>,
 }
 
@@ -38,6 +39,10 @@ impl Surveys {
         }
     }
 
+    pub(super) fn grow(&mut self, shard_count: u16) {
+        self.scrub_baselines.resize(shard_count.into(), 0);
+    }
+
     /// Returns the id that the shards answer with; `None` if too many requests wait.
     pub(super) fn begin(
         &mut self,
@@ -53,6 +58,7 @@ impl Surveys {
             connection,
             request,
             wish,
+            shard_count: self.scrub_baselines.len(),
             answers: BTreeMap::new(),
         };
         self.pending.insert(self.next_id, survey);
@@ -62,9 +68,13 @@ impl Surveys {
     /// Adds a shard's answer. Returns the reply once all shards have answered.
     pub(super) fn add(&mut self, from: ShardId, status: Status) -> Option<(ConnectionId, Status)> {
         let id = status.request;
-        let answers = &mut self.pending.get_mut(&id)?.answers;
+        let Survey {
+            answers,
+            shard_count,
+            ..
+        } = self.pending.get_mut(&id)?;
         answers.insert(from, status);
-        if answers.len() < self.scrub_baselines.len() {
+        if answers.len() < *shard_count {
             return None;
         }
         let survey = self.pending.remove(&id)?;
@@ -106,9 +116,14 @@ fn merge(mut node: Status, shard: Status) -> Status {
     node.scrub_total += shard.scrub_total;
     node.damage_found += shard.damage_found;
     node.damage_healed += shard.damage_healed;
-    for (peer, other) in node.peers.iter_mut().zip(shard.peers) {
-        peer.rtt_ns = peer.rtt_ns.max(other.rtt_ns);
-        peer.connected &= other.connected;
+    for other in shard.peers {
+        match node.peers.iter_mut().find(|peer| peer.node == other.node) {
+            Some(peer) => {
+                peer.rtt_ns = peer.rtt_ns.max(other.rtt_ns);
+                peer.connected &= other.connected;
+            }
+            None => node.peers.push(other),
+        }
     }
     for other in shard.stages {
         match node

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::frame::greeting::{self, NodeAddress, Welcome};
 use crate::frame::sum::crc32c;
 use crate::id::{ClusterId, GroupId, Incarnation, NodeId, ShardId};
 
@@ -60,32 +59,6 @@ impl Config {
         let mut voters = self.voters.iter();
         let voter = voters.find(|voter| voter.id == node);
         voter.map_or("?", |voter| &voter.name)
-    }
-
-    pub(super) fn welcome(&self) -> Welcome {
-        Welcome {
-            cluster: self.cluster.0.to_le_bytes(),
-            node: self.me.0,
-            cluster_name: self.cluster_name.clone().into_bytes(),
-            nodes: self
-                .voters
-                .iter()
-                .map(|voter| NodeAddress {
-                    id: voter.id.0,
-                    name: voter.name.clone().into_bytes(),
-                    address: voter.address.clone().into_bytes(),
-                })
-                .collect(),
-            logs: self
-                .logs
-                .iter()
-                .map(|log| greeting::LogName {
-                    group: log.group.0,
-                    name: log.name.clone().into_bytes(),
-                })
-                .collect(),
-            version: WIRE_VERSION,
-        }
     }
 }
 

@@ -99,6 +99,11 @@ impl Shard {
                     self.replication.balancer.keep(group, Term(keep.term));
                 }
             }
+            v2::Message::MetadataRequest(_)
+                if self.peers.party(connection) == Some(Party::Client) =>
+            {
+                self.peers().send_metadata(connection, v2::VERSION)
+            }
             _ => self.peers().on_handshake_v2(connection, message),
         }
     }

@@ -18,7 +18,7 @@ impl Shard {
 
     /// The latest timeouts. Sleeping groups may have older ones.
     pub(crate) fn timeouts(&self) -> Timeouts {
-        self.replicas.groups.timeouts()
+        self.peers.liveness.timeouts()
     }
 
     /// Whether no divergence was found.

@@ -59,7 +59,7 @@ use crate::frame::client::FetchReply;
 use crate::frame::code::RefusedReason;
 use crate::frame::message::Body;
 use crate::frame::{Gate, Lane};
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::arena::Region;
 use crate::topology::Report;
 use common::Context;
@@ -145,6 +145,26 @@ impl Shard {
     #[doc(hidden)]
     pub fn disable_balancing(&mut self) {
         self.replication.balancer.disable();
+    }
+
+    /// Balances leaders at once, including logs that were transferred explicitly.
+    #[doc(hidden)]
+    pub fn rebalance(&mut self) {
+        self.replication.balancer.force(self.cx.now);
+        self.cx.deadline = self.cx.now;
+    }
+
+    /// The nodes that share a log with this shard, in ascending order. The caller links to these.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn linked_nodes(&self) -> &[NodeId] {
+        self.peers.nodes()
+    }
+
+    /// Takes a log whose leadership this node has gained or lost, with its latest term and role.
+    #[doc(hidden)]
+    pub fn take_leadership(&mut self) -> Option<(GroupId, (Term, bool))> {
+        self.replicas.leadership.pop_first()
     }
 
     /// The frame kinds that an accepted connection may send; `None` if it was refused.

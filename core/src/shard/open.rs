@@ -21,13 +21,13 @@ use super::transfer::TransferState;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::frame::v2;
-use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, ShardId};
+use crate::id::{GroupId, Index, Lsn, Nanos, ShardId};
 use crate::limits::{TAIL_KEEP_SHARD_COUNT, producer_count_max};
 use crate::log::arena::Arenas;
 use crate::log::journal::Journal;
 use crate::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
 use crate::log::pieces::Pieces;
-use crate::log::pins::{PINS_FILE_SIZE, Pins, PinsDamaged, Start};
+use crate::log::pins::{PINS_FILE_SIZE_MAX, PinsDamaged, PinsFile, Start};
 use crate::log::producers::{ProducerTable, Producers};
 use crate::log::recovery::{
     self, DiskFault, Finding, GroupRecovered, Identity, Recovered, RecoveryError,
@@ -95,7 +95,15 @@ impl Shard {
             ..config
         };
         let topology = Topology::fixed(&config.voters, &config.logs, &Placement::SINGLE);
-        Self::open_with(now, config, Arc::new(topology), WIRE_VERSION, shape, read)
+        Self::open_with(
+            now,
+            config,
+            &Placement::SINGLE,
+            Arc::new(topology),
+            WIRE_VERSION,
+            shape,
+            read,
+        )
     }
 
     /// Opens shard `config.shard` of a node. `config` lists the logs of all shards. The caller must
@@ -109,7 +117,7 @@ impl Shard {
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
         let topology = Topology::fixed(&config.voters, &config.logs, placement);
-        Self::open_in(now, config, Arc::new(topology), shape, read)
+        Self::open_in(now, config, placement, Arc::new(topology), shape, read)
     }
 
     /// Like [`open_placed`](Self::open_placed), with the nodes and logs of a topology. The lists in
@@ -118,25 +126,25 @@ impl Shard {
     pub fn open_in(
         now: Nanos,
         config: Config,
+        founding: &Placement,
         topology: Arc<Topology>,
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(now, config, topology, v2::VERSION, shape, read)
+        Self::open_with(now, config, founding, topology, v2::VERSION, shape, read)
     }
 
     fn open_with(
         now: Nanos,
         mut config: Config,
+        placement: &Placement,
         topology: Arc<Topology>,
         wire_version: u8,
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        let shards = topology.logs.iter().map(|(group, log)| (*group, log.shard));
-        let placement = &Placement::new(topology.shard_count.into(), shards).expect("valid shards");
         let handshake = Handshake::new(&config, placement, wire_version);
-        let balancer = Balancer::new(now, &config, placement);
+        let balancer = Balancer::new(now, config.me, config.shard);
         let is_own = |group: GroupId| placement.shard_of(group) == config.shard;
         config.logs.retain(|log| is_own(log.group));
         let logs = topology.logs_of(config.me, config.shard);
@@ -148,8 +156,7 @@ impl Shard {
             .collect();
         shape.assert_valid();
         let shape = shape.for_logs(config.logs.len());
-        let nodes = topology.nodes.keys().copied();
-        let peers: Vec<NodeId> = nodes.filter(|id| *id != config.me).collect();
+
         let identity = Identity {
             ring: shape.ring,
             node_tag: node_tag(&config),
@@ -177,15 +184,15 @@ impl Shard {
                 journal.doubt(log.group, doubt);
             }
         }
-        let (pins, sector) = read_pins(identity.node_tag, read)?;
+        let pins = read_pins(identity.node_tag, &config, read)?;
         // A generation is never reused, even if the journal has lost its last one.
-        journal.raise_life(pins.life());
+        journal.raise_life(pins.first().life());
         let start = Start {
             life: journal.life() + 1,
             number: config.start,
         };
 
-        let identities = Identities::open(pins, sector, identity.node_tag, start, journal.head());
+        let identities = Identities::open(pins, start, journal.head());
         let marker = DurableMarker::open(now, record, identity.node_tag);
         let generation = journal.life();
         let mut journal =
@@ -194,8 +201,8 @@ impl Shard {
         let mut shard = Self {
             reports: vec![Report::Applied(topology.revision)],
             cx: Context::new(now, config, topology, shape),
-            replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation, &peers)),
-            peers: PeersState::new(now, peers, handshake, identities),
+            replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
+            peers: PeersState::new(now, handshake, identities),
             reader: ReaderState::default(),
             storage: StorageState::new(&shape, marker),
             requests: RequestsState::default(),
@@ -205,6 +212,7 @@ impl Shard {
             shutdown: Shutdown::Running,
             checked_version: 0,
         };
+        shard.peers().update_links();
         for log in logs {
             let found = groups.remove(&log.group).filter(|it| {
                 !bugs::is_on(Bug::LogWithoutCheckpointLost) || it.checkpoint.is_some()
@@ -322,13 +330,15 @@ fn nothing(doubt: Doubt) -> GroupRecovered {
     }
 }
 
-/// The pins and the sector that holds them. A missing file counts as empty: peers that knew the
+/// Reads the pins file. A missing file counts as empty: peers that knew the
 /// directory will then refuse it.
-fn read_pins(node_tag: u32, read: &mut Read<'_>) -> Result<(Pins, usize), OpenError> {
-    let bytes = match read(Source::Pins, 0, PINS_FILE_SIZE) {
+fn read_pins(node_tag: u32, config: &Config, read: &mut Read<'_>) -> Result<PinsFile, OpenError> {
+    let bytes = match read(Source::Pins, 0, PINS_FILE_SIZE_MAX) {
         Ok(bytes) => bytes,
         Err(fault) if fault.errno == MISSING => Bytes::new(),
         Err(fault) => return Err(OpenError::Pins { fault: Some(fault) }),
     };
-    Pins::newest(&bytes, node_tag).map_err(|PinsDamaged| OpenError::Pins { fault: None })
+    let founding = config.logs.iter().map(|log| log.group).collect();
+    PinsFile::read(&bytes, node_tag, founding)
+        .map_err(|PinsDamaged| OpenError::Pins { fault: None })
 }

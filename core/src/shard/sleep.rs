@@ -13,8 +13,8 @@ impl Shard {
     /// Wakes the groups that have work in this turn.
     pub(super) fn wake_due(&mut self) {
         let now = self.cx.now;
-        let timeout = self.replicas.groups.timeouts().election;
-        self.replicas.quiescence.update_silence(now, timeout);
+
+        self.replicas.quiescence.update_silence(now);
         let version = self.replicas.quiescence.version();
         if std::mem::replace(&mut self.checked_version, version) != version {
             for slot in self.replicas.groups.slots() {
@@ -47,8 +47,7 @@ impl Shard {
 
     /// Puts idle groups to sleep, and returns the earliest deadline of all groups.
     pub(super) fn settle_groups(&mut self) -> Nanos {
-        let timeout = self.replicas.groups.timeouts().election;
-        let mut due = self.replicas.quiescence.silent_at(timeout);
+        let mut due = self.replicas.quiescence.silent_at();
         let mut sizes = Sizes::default();
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {

@@ -12,7 +12,8 @@ impl Shard {
     pub fn set_topology(&mut self, now: Nanos, topology: Arc<Topology>, effects: &mut Effects) {
         self.enter(now, effects, |shard| {
             shard.reports.push(Report::Applied(topology.revision));
-            shard.cx.topology = topology;
+            let old = std::mem::replace(&mut shard.cx.topology, topology);
+            shard.peers().follow_topology(&old);
             shard.cx.deadline = now;
         });
     }

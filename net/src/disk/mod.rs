@@ -32,7 +32,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::persist::PERSIST_FILE_SIZE;
-use ringwood_core::log::pins::PINS_FILE_SIZE;
+use ringwood_core::log::pins::{PINS_FILE_SIZE, PINS_FILE_SIZE_MAX};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
@@ -144,6 +144,16 @@ impl Directory {
         Ok(child)
     }
 
+    /// Another handle to this directory, under the same lock.
+    pub(crate) fn duplicate(&self) -> Result<Self, DiskError> {
+        Ok(Self {
+            fd: open_directory(&self.path)?,
+            path: self.path.clone(),
+            lock: Arc::clone(&self.lock),
+            ..*self
+        })
+    }
+
     /// Like `child`, without the sync. Also returns whether the directory is new.
     fn make_child(&self, name: &str) -> Result<(Self, bool), DiskError> {
         assert!(
@@ -238,6 +248,9 @@ impl Directory {
         let size = PINS_FILE_SIZE as u64;
         match self.check_size(PINS_FILE, size) {
             Err(DiskError::Missing { .. }) => self.create_filled(PINS_FILE, size)?,
+            // It has overflow pages.
+            Err(DiskError::Size { found, .. })
+                if (size..=PINS_FILE_SIZE_MAX as u64).contains(&found) => {}
             other => other?,
         }
         self.open_pair(PINS_FILE)
@@ -249,7 +262,7 @@ impl Directory {
     /// # Errors
     /// `Size`, `Io`.
     pub fn has_started(&self) -> Result<bool, DiskError> {
-        match self.read_small(PINS_FILE, PINS_FILE_SIZE) {
+        match self.read_small(PINS_FILE, PINS_FILE_SIZE_MAX) {
             Ok(bytes) => Ok(bytes.iter().any(|byte| *byte != 0)),
             Err(DiskError::Missing { .. }) => Ok(false),
             Err(error) => Err(error),

@@ -76,6 +76,7 @@ impl EventLoop {
 
     /// Takes the connections and envelopes that other shards have sent.
     pub(crate) fn read_mesh(&mut self, now: Nanos) {
+        self.run_commands(now);
         while let Some(handover) = self.mesh.next_handover() {
             let id = self.connections.adopt(now, handover);
             self.step_frames(now, id, None);
@@ -96,6 +97,7 @@ impl EventLoop {
         } = self;
         let recipient = Recipient {
             board: &self.board,
+            control: &mut self.control,
             router,
             shard,
             effects,

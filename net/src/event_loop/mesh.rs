@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crossbeam::queue::ArrayQueue;
+use crossbeam::queue::{ArrayQueue, SegQueue};
 use ringwood_core::id::ShardId;
-use ringwood_core::limits::{SHARD_QUEUE_SIZE_MAX, STRANGER_COUNT_MAX};
+use ringwood_core::limits::{SHARD_COUNT_MAX, SHARD_QUEUE_SIZE_MAX, STRANGER_COUNT_MAX};
 use ringwood_core::router::Envelope;
 
+use super::Command;
 use crate::ring::{Socket, Waker};
 
 /// Envelopes in one queue: more than a busy shard forwards in one turn.
@@ -27,52 +28,75 @@ struct Inbox {
     /// Bytes in `envelopes`.
     size: AtomicUsize,
     handovers: ArrayQueue<Handover>,
-    waker: OnceLock<Waker>,
-}
-
-impl Inbox {
-    fn wake(&self) {
-        self.waker
-            .get()
-            .expect("all shards attach before any runs")
-            .wake();
-    }
+    /// The control thread sends these only in answer to calls and catalog changes.
+    commands: SegQueue<Command>,
+    waker: Waker,
 }
 
 /// One shard's access to the queues.
 #[derive(Debug)]
 pub(crate) struct Mesh {
     me: ShardId,
-    inboxes: Arc<[Inbox]>,
+    inboxes: Arc<[OnceLock<Inbox>]>,
 }
 
 impl Mesh {
-    /// One for each shard, in order.
-    pub(crate) fn all(shard_count: u16) -> impl Iterator<Item = Self> {
-        let inbox = |_| Inbox {
-            envelopes: ArrayQueue::new(ENVELOPE_COUNT_MAX),
-            size: AtomicUsize::new(0),
-            handovers: ArrayQueue::new(STRANGER_COUNT_MAX),
-            waker: OnceLock::new(),
-        };
-        let inboxes: Arc<[Inbox]> = (0..shard_count).map(inbox).collect();
-        (0..shard_count).map(move |me| Self {
-            me: ShardId(me),
-            inboxes: Arc::clone(&inboxes),
-        })
+    pub(crate) fn new() -> Self {
+        Self {
+            me: ShardId(0),
+            inboxes: (0..SHARD_COUNT_MAX).map(|_| OnceLock::new()).collect(),
+        }
+    }
+
+    pub(crate) fn of_shard(&self, me: ShardId) -> Self {
+        Self {
+            me,
+            inboxes: Arc::clone(&self.inboxes),
+        }
     }
 
     pub(crate) fn shard_count(&self) -> usize {
-        self.inboxes.len()
+        self.inboxes.iter().map_while(OnceLock::get).count()
     }
 
     fn inbox(&self, shard: ShardId) -> &Inbox {
-        &self.inboxes[usize::from(shard.0)]
+        self.inboxes[usize::from(shard.0)]
+            .get()
+            .expect("a shard attaches before others learn of it")
     }
 
-    /// Sets the waker that senders use for this shard.
+    /// Creates this shard's queues.
     pub(crate) fn attach(&self, waker: Waker) {
-        self.inbox(self.me).waker.get_or_init(|| waker);
+        self.inboxes[usize::from(self.me.0)].get_or_init(|| Inbox {
+            envelopes: ArrayQueue::new(ENVELOPE_COUNT_MAX),
+            size: AtomicUsize::new(0),
+            handovers: ArrayQueue::new(STRANGER_COUNT_MAX),
+            commands: SegQueue::new(),
+            waker,
+        });
+    }
+
+    pub(crate) fn command(&self, to: ShardId, command: Command) {
+        self.inbox(to).commands.push(command);
+        self.inbox(to).waker.wake();
+    }
+
+    /// Shard 0 is last, because it forwards requests to the others.
+    pub(crate) fn command_all(&self, command: impl Fn() -> Command) {
+        for to in (0..self.shard_count() as u16).rev() {
+            self.command(ShardId(to), command());
+        }
+    }
+
+    pub(crate) fn wake_all(&self) {
+        self.inboxes
+            .iter()
+            .filter_map(OnceLock::get)
+            .for_each(|inbox| inbox.waker.wake());
+    }
+
+    pub(crate) fn next_command(&self) -> Option<Command> {
+        self.inbox(self.me).commands.pop()
     }
 
     /// Returns the envelope if the queue is full.
@@ -86,14 +110,14 @@ impl Mesh {
         if refused.is_some() {
             inbox.size.fetch_sub(size, Ordering::Relaxed);
         }
-        inbox.wake();
+        inbox.waker.wake();
         refused
     }
 
     /// If the queue is full, the connection closes and its caller redials.
     pub(crate) fn hand_over(&self, to: ShardId, handover: Handover) {
         if self.inbox(to).handovers.push(handover).is_ok() {
-            self.inbox(to).wake();
+            self.inbox(to).waker.wake();
         }
     }
 

@@ -1,6 +1,7 @@
 //! A shard's event loop. Each turn feeds completions to the shard, performs the resulting effects,
 //! and submits all I/O in one system call. Protocol decisions belong to the shard.
 
+mod control;
 mod effects;
 mod inbound;
 pub(super) mod mesh;
@@ -12,12 +13,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
+use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos};
 use ringwood_core::limits::JOURNAL_FILE_COUNT;
 use ringwood_core::log::journal::WriteId;
 use ringwood_core::router::Router;
 use ringwood_core::shard::{Effects, Input, LoadId, SegmentWriteId, Shard, Shortage};
 
+pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
 use self::mesh::Mesh;
 use self::reads::Reads;
 use crate::clock;
@@ -113,15 +116,15 @@ impl Job {
 }
 
 fn lane_number(id: LaneId, generation: u32) -> u64 {
-    u64::from(generation) << 16 | (id.peer as u64) << 8 | id.lane as u64
+    u64::from(generation) << 24 | (id.peer as u64) << 8 | id.lane as u64
 }
 
 fn lane_of(number: u64) -> (LaneId, u32) {
     let lane = LaneId {
-        peer: (number >> 8 & 0xff) as usize,
+        peer: (number >> 8 & 0xffff) as usize,
         lane: (number & 0xff) as usize,
     };
-    (lane, (number >> 16) as u32)
+    (lane, (number >> 24) as u32)
 }
 
 /// A shard's connections to clients, peers and the node's other shards.
@@ -131,6 +134,7 @@ pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) router: Router,
     pub(crate) mesh: Mesh,
+    pub(crate) control: ControlLink,
     pub(crate) board: Arc<Board>,
 }
 
@@ -150,6 +154,7 @@ pub(crate) struct EventLoop {
     listener: Option<Socket>,
     pub(crate) router: Router,
     pub(crate) mesh: Mesh,
+    pub(crate) control: ControlLink,
     /// Messages for the operator.
     pub(crate) notices: Notices,
     /// Reused for every gathered send.
@@ -188,6 +193,7 @@ impl EventLoop {
             listener: network.listener,
             router: network.router,
             mesh: network.mesh,
+            control: network.control,
             notices,
             batch: Vec::new(),
             accept_at: None,
@@ -241,6 +247,7 @@ impl EventLoop {
             self.update_date(now);
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
             self.perform(now)?;
+            self.send_events();
             let is_gone = self.shard.is_gone() && !self.connections.is_closing_any();
             if stop_by.is_some_and(|by| is_gone || by <= now) {
                 return self.drain_writes(&mut completions);
@@ -493,6 +500,10 @@ impl EventLoop {
                     .is_some_and(|reason| self.shard.try_downgrade(peer, LANES[id.lane], reason))
                 {
                     return self.peers.link(id).downgrade();
+                }
+                // Temporary, as when one of the two has an older topology.
+                if reason == Some(RefusedReason::Overloaded) {
+                    return;
                 }
                 let why = why.as_str();
                 let input = Input::LinkRefused { peer, why };

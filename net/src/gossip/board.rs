@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::{Addresses, Members, Message, NodeAddress};
 use ringwood_core::id::NodeId;
+use ringwood_core::topology::Topology;
 
 use super::Member;
 
@@ -26,6 +27,8 @@ struct Roster {
 #[derive(Debug)]
 pub(crate) struct Board {
     tag: ClusterTag,
+    /// The latest topology, until the gossip thread takes it.
+    topology: Mutex<Option<Arc<Topology>>>,
     members_frame: Mutex<Bytes>,
     moved: Mutex<Moved>,
     moved_version: AtomicU64,
@@ -44,6 +47,7 @@ impl Board {
             tag,
             members_frame: Mutex::new(Message::Members(Members::default()).frame(tag)),
             moved: Mutex::default(),
+            topology: Mutex::default(),
             moved_version: AtomicU64::new(0),
             roster: Mutex::default(),
             roster_changed: Condvar::new(),
@@ -66,6 +70,18 @@ impl Board {
             *current = moved;
             self.moved_version.fetch_add(1, Ordering::Release);
         }
+    }
+
+    pub(crate) fn set_topology(&self, topology: Arc<Topology>) {
+        *lock(&self.topology) = Some(topology);
+    }
+
+    pub(super) fn take_topology(&self) -> Option<Arc<Topology>> {
+        lock(&self.topology).take()
+    }
+
+    pub(crate) fn moved(&self) -> Moved {
+        lock(&self.moved).clone()
     }
 
     /// Ends all subscriptions.
@@ -101,7 +117,7 @@ impl Board {
 
     /// An `Addresses` frame, if any voter has moved.
     pub(crate) fn addresses_frame(&self) -> Option<Bytes> {
-        let moved = lock(&self.moved).clone();
+        let moved = self.moved();
         let nodes = moved
             .iter()
             .map(|(node, address)| NodeAddress {
@@ -115,6 +131,6 @@ impl Board {
     /// The moved voters, if they have changed since `version`, which is updated.
     pub(crate) fn moved_since(&self, version: &mut u64) -> Option<Moved> {
         let current = self.moved_version.load(Ordering::Acquire);
-        (std::mem::replace(version, current) != current).then(|| lock(&self.moved).clone())
+        (std::mem::replace(version, current) != current).then(|| self.moved())
     }
 }

@@ -1,4 +1,4 @@
-//! Resolves the voters' configured addresses. Lookups have their own thread, because a slow name
+//! Resolves the nodes' configured addresses. Lookups have their own thread, because a slow name
 //! server would otherwise make this node miss probes.
 
 use std::collections::BTreeMap;
@@ -6,57 +6,79 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use ringwood_core::id::NodeId;
-use ringwood_core::shard::Voter;
+use ringwood_core::topology::Topology;
+
+/// Finished lookups that may wait for the gossip thread.
+const RESULT_COUNT_MAX: usize = 256;
 
 pub(super) struct Seeds {
     /// A host name appears after its first lookup, and keeps its addresses if a later one fails.
     pub(super) addresses: BTreeMap<NodeId, Vec<SocketAddr>>,
-    named: Vec<Voter>,
-    requests: Sender<Vec<Voter>>,
-    results: Receiver<(NodeId, Vec<SocketAddr>)>,
+    configured: BTreeMap<NodeId, String>,
+    requests: Sender<Vec<(NodeId, String)>>,
+    results: Receiver<(NodeId, String, Vec<SocketAddr>)>,
 }
 
 impl Seeds {
-    pub(super) fn start(voters: &[Voter]) -> std::io::Result<Self> {
-        let numeric = |voter: &Voter| Some((voter.id, vec![voter.address.parse().ok()?]));
-        let named: Vec<_> = voters
-            .iter()
-            .filter(|it| numeric(it).is_none())
-            .cloned()
-            .collect();
-        let ((requests, requested), (report, results)) =
-            (bounded::<Vec<Voter>>(1), bounded(named.len()));
-        if !named.is_empty() {
-            // Never joined, so that a hanging lookup cannot delay a shutdown.
-            std::thread::Builder::new()
-                .name("gossip names".into())
-                .spawn(move || {
-                    requested.iter().flatten().try_for_each(|voter| {
-                        let found = voter.address.to_socket_addrs().unwrap_or_default();
-                        report.send((voter.id, found.collect()))
-                    })
-                })?;
-        }
+    pub(super) fn start() -> std::io::Result<Self> {
+        let (requests, requested) = bounded::<Vec<(NodeId, String)>>(1);
+        let (report, results) = bounded(RESULT_COUNT_MAX);
+        // Never joined, so that a hanging lookup cannot delay a shutdown.
+        std::thread::Builder::new()
+            .name("gossip names".into())
+            .spawn(move || {
+                requested.iter().flatten().try_for_each(|(id, name)| {
+                    let found = name.to_socket_addrs().unwrap_or_default();
+                    report.send((id, name, found.collect()))
+                })
+            })?;
         Ok(Self {
-            addresses: voters.iter().filter_map(numeric).collect(),
-            named,
+            addresses: BTreeMap::new(),
+            configured: BTreeMap::new(),
             requests,
             results,
         })
     }
 
-    /// Starts lookups for the voters that are new or absent, unless earlier ones are still queued.
-    pub(super) fn refresh(&self, is_absent: impl Fn(NodeId) -> bool) {
-        let due = self
-            .named
+    /// Takes the nodes of a topology, and returns those that were removed.
+    pub(super) fn follow(&mut self, topology: &Topology) -> Vec<NodeId> {
+        let nodes = topology
+            .nodes
             .iter()
-            .filter(|it| is_absent(it.id) || !self.addresses.contains_key(&it.id));
-        let _ = self.requests.try_send(due.cloned().collect());
+            .map(|(id, node)| (*id, node.address.clone()));
+        let old = std::mem::replace(&mut self.configured, nodes.collect());
+        self.addresses
+            .retain(|id, _| self.configured.get(id) == old.get(id));
+        self.addresses.extend(
+            self.configured
+                .iter()
+                .filter_map(|(id, address)| Some((*id, vec![address.parse().ok()?]))),
+        );
+        old.into_keys().filter(|id| !self.contains(*id)).collect()
+    }
+
+    pub(super) fn contains(&self, id: NodeId) -> bool {
+        self.configured.contains_key(&id)
+    }
+
+    /// Starts lookups for the nodes that are new or absent, unless earlier ones are still queued.
+    pub(super) fn refresh(&self, is_absent: impl Fn(NodeId) -> bool) {
+        let due = self.configured.iter().filter(|(id, address)| {
+            (is_absent(**id) || !self.addresses.contains_key(id))
+                && address.parse::<SocketAddr>().is_err()
+        });
+        let due: Vec<_> = due.map(|(id, name)| (*id, name.clone())).collect();
+        if !due.is_empty() {
+            let _ = self.requests.try_send(due);
+        }
     }
 
     /// Applies finished lookups.
     pub(super) fn collect(&mut self) {
-        for (id, mut found) in self.results.try_iter() {
+        for (id, name, mut found) in self.results.try_iter() {
+            if self.configured.get(&id) != Some(&name) {
+                continue;
+            }
             let addresses = self.addresses.entry(id).or_default();
             if !found.is_empty() {
                 found.sort_unstable();

@@ -136,7 +136,7 @@ impl Driver {
         let mut driver = Self {
             gossip: Gossip::new(clock::now(), config),
             socket: bind(plan.address),
-            seeds: Seeds::start(&plan.identity.voters)?,
+            seeds: Seeds::start()?,
             plan,
             leave,
             wrong_key: None,
@@ -150,6 +150,11 @@ impl Driver {
         let (mut retry_at, mut publish_at) = (Nanos(0), Nanos(0));
         while !self.plan.shards_stopping.load(Ordering::Acquire) {
             let now = clock::now();
+            if let Some(topology) = self.plan.board.take_topology() {
+                for removed in self.seeds.follow(&topology) {
+                    self.step(Input::Unseed(removed));
+                }
+            }
             if retry_at <= now {
                 retry_at = now.after(RETRY_INTERVAL);
                 self.socket = self.socket.or_else(|_| bind(self.plan.address));
@@ -266,6 +271,10 @@ impl Driver {
         });
         self.plan.board.publish_moved(moved.collect());
         let mut members: Vec<_> = self.gossip.members().map(Member::new).collect();
+        // A removed node is listed only while it runs.
+        members.retain(|it| {
+            self.seeds.contains(it.id) || matches!(it.state, State::Alive | State::Suspect)
+        });
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let counters = self.gossip.counters();
         let report = Members {

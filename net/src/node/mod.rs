@@ -7,8 +7,10 @@ pub mod cluster;
 pub mod config;
 mod cores;
 pub mod failure;
+mod launch;
 pub(super) mod memory;
 pub(super) mod notices;
+pub(crate) mod shards;
 mod threads;
 pub(super) mod unpin;
 
@@ -20,26 +22,24 @@ use std::sync::Arc;
 use crossbeam::channel::Receiver;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::gossip::is_label;
-use ringwood_core::id::GroupId;
-use ringwood_core::placement::Placement;
+use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
+use ringwood_core::topology::Topology;
 use rustix::process::Resource;
 
-use self::config::{ConfigError, Identity, VoterAddress, shard_directory};
+use self::config::{ConfigError, Identity, VoterAddress};
 use self::failure::{NodeFailure, StartError};
 use self::memory::MemoryLock;
 use self::notices::Notices;
-use crate::clock;
-use crate::disk::{Access, Directory, DiskError, journal_name};
-use crate::event_loop::mesh::Mesh;
+use crate::disk::{Access, Directory};
 use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
-use crate::ring::{IoError, RingOptions, Socket, SpinMode};
+use crate::ring::{IoError, RingOptions, Socket};
 use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 #[doc(hidden)]
 pub use cores::{core_count, cores_for};
-use threads::{ShardPlan, Threads};
+use threads::Threads;
 
 /// How long to wait for a killed process's port to be released.
 const BIND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
@@ -352,66 +352,48 @@ impl NodeBuilder {
             })?;
         let calibration = directory.calibrate()?;
         let memory = self.locks_memory.then(memory::lock);
-        let (notices, notices_received) = Notices::new(&identity.voters);
+        let (notices, notices_received) = Notices::new();
         restored.into_iter().for_each(|text| notices.report(text));
-        let mut ring = self.ring;
-        if shard_count > core_count() {
-            ring.spin = SpinMode::Never;
-        }
-        dialled.voters.retain(|voter| voter.id != identity.node);
+
         let is_relayed = |name| self.dialled.iter().any(|it| &it.name == name);
-        let relayed: Vec<_> = identity
-            .voters
-            .iter()
-            .filter(|it| is_relayed(&it.name))
-            .map(|it| it.id)
-            .collect();
+        let relayed = dialled.voters.iter().filter(|it| is_relayed(&it.name));
         let board = Board::new(ClusterTag::of(identity.cluster));
-        let budget = Budget::new(self.client_memory, shard_count);
-        let mut listener = Some(listener);
-        let directories = shard_directories(directory, &placement)?;
-        let shards = placement
-            .shards()
-            .zip(directories)
-            .zip(Mesh::all(placement.shard_count()));
-        let plans = shards.map(|((shard, directory), mesh)| ShardPlan {
+        let topology = Arc::new(Topology::fixed(
+            &identity.voters,
+            &identity.logs,
+            &placement,
+        ));
+        let plan = launch::Plan {
             config: Config {
                 cluster: identity.cluster,
                 cluster_name: identity.cluster_name.clone(),
                 me: identity.node,
                 incarnation: identity.incarnation,
-                start: clock::random_u64().max(1),
-                shard,
+                start: 0,
+                shard: ShardId(0),
                 voters: identity.voters.clone(),
-                retention: retention.clone(),
+                retention,
                 logs: identity.logs.clone(),
-                seed: clock::random_u64(),
+                seed: 0,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 storage: match memory {
                     None => calibration.to_string(),
                     Some(memory) => format!("{calibration}; {memory}"),
                 },
             },
-            placement: placement.clone(),
+            founding: placement,
             shape: self.shape,
             balances_leaders: self.balances_leaders,
-            directory,
+            root: directory,
             calibration: calibration.clone(),
-            ring: ring.clone(),
-            cpu: cpus.get(usize::from(shard.0)).copied(),
-            listener: listener.take(),
-            peers: dialled.voters.clone(),
-            relayed: relayed.clone(),
+            ring: self.ring,
+            cpus,
+            relayed: relayed.map(|it| (it.id, it.address.clone())).collect(),
             board: board.clone(),
-            mesh,
-            budget: budget.clone(),
-            notices: if shard_count == 1 {
-                notices.clone()
-            } else {
-                notices.of_shard(shard)
-            },
-        });
-        let threads = Threads::start(&identity.node_name, plans.collect())?;
+            budget: Budget::new(self.client_memory, shard_count),
+            notices: notices.clone(),
+        };
+        let (threads, _) = Threads::start(&identity.node_name, plan, &topology, listener)?;
         let gossip = Service::start(service::Plan {
             identity: identity.clone(),
             address,
@@ -464,31 +446,6 @@ impl NodeBuilder {
             ));
         }
         Ok(())
-    }
-}
-
-/// The directory of each shard. All journals are created before any shard first runs. After that, a
-/// missing journal is lost data, and must not be replaced by an empty one.
-fn shard_directories(root: Directory, placement: &Placement) -> Result<Vec<Directory>, DiskError> {
-    let names = placement.shards().filter_map(shard_directory);
-    let mut directories = vec![root];
-    let missing_journal =
-        |dir: PathBuf| Some(dir.join(journal_name(0))).filter(|path| !path.exists());
-    let mut missing = missing_journal(directories[0].path().to_owned());
-    let mut has_started = false;
-    for name in names {
-        missing = missing.or(missing_journal(directories[0].path().join(&name)));
-        has_started |= directories[0].has_started()?;
-        if has_started && missing.is_some() {
-            break;
-        }
-        let directory = directories[0].child(&name)?;
-        has_started |= directory.has_started()?;
-        directories.push(directory);
-    }
-    match missing {
-        Some(path) if has_started => Err(DiskError::Missing { path }),
-        _ => Ok(directories),
     }
 }
 

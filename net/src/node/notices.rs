@@ -2,10 +2,11 @@
 //! every occurrence.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use ringwood_core::id::{NodeId, ShardId};
-use ringwood_core::shard::Voter;
+use ringwood_core::topology::Node;
 
 /// Queue limit. Further notices are dropped.
 const NOTICE_COUNT_MAX: usize = 64;
@@ -15,19 +16,19 @@ const NOTICE_COUNT_MAX: usize = 64;
 pub(crate) struct Notices {
     sender: Sender<String>,
     prefix: String,
-    voters: BTreeMap<NodeId, Voter>,
+    nodes: BTreeMap<NodeId, Arc<Node>>,
     /// The last notice about each peer.
     last: BTreeMap<NodeId, String>,
 }
 
 impl Notices {
-    pub(crate) fn new(voters: &[Voter]) -> (Self, Receiver<String>) {
+    pub(crate) fn new() -> (Self, Receiver<String>) {
         let (sender, receiver) = bounded(NOTICE_COUNT_MAX);
-        let voters = voters.iter().map(|voter| (voter.id, voter.clone()));
+
         let notices = Self {
             sender,
             prefix: String::new(),
-            voters: voters.collect(),
+            nodes: BTreeMap::new(),
             last: BTreeMap::new(),
         };
         (notices, receiver)
@@ -39,6 +40,11 @@ impl Notices {
             prefix: format!("shard {shard}: "),
             ..self.clone()
         }
+    }
+
+    pub(crate) fn set_nodes(&mut self, nodes: BTreeMap<NodeId, Arc<Node>>) {
+        self.last.retain(|node, _| nodes.contains_key(node));
+        self.nodes = nodes;
     }
 
     /// Reports something to the operator.
@@ -53,13 +59,13 @@ impl Notices {
         let shown: String = why.chars().filter(|char| !char.is_control()).collect();
         self.report_once(
             peer,
-            format!("{} refuses this node: {shown}", self.voters[&peer].name),
+            format!("{} refuses this node: {shown}", self.nodes[&peer].name),
         );
     }
 
     /// A peer's host name has no address.
     pub(crate) fn peer_unresolved(&mut self, peer: NodeId) {
-        let Voter { name, address, .. } = &self.voters[&peer];
+        let Node { name, address, .. } = &*self.nodes[&peer];
         self.report_once(
             peer,
             format!("address {address:?} of {name} does not resolve; retrying"),
@@ -80,12 +86,13 @@ mod tests {
 
     #[test]
     fn repeated_notices_are_suppressed() {
-        let voter = Voter {
-            id: NodeId(2),
+        let node = Node {
+            avoids_leading: false,
             name: "node-2".into(),
             address: "127.0.0.1:1".into(),
         };
-        let (mut notices, receiver) = Notices::new(&[voter]);
+        let (mut notices, receiver) = Notices::new();
+        notices.set_nodes([(NodeId(2), node.into())].into());
         for _ in 0..3 {
             notices.peer_refused(NodeId(2), "wrong\u{7} cluster");
         }

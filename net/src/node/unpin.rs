@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::pins::{PINS_FILE_SIZE, Pins};
+use ringwood_core::log::pins::{PINS_FILE_SIZE_MAX, PinsFile};
 use ringwood_core::shard::{OpenError, directory_tag, shard_tag};
 
 use super::config::{Identity, shard_directory};
 use super::failure::StartError;
+use super::launch::created_count;
 use crate::disk::{self, Access, Directory, DiskError};
 
 /// Removes the recorded identity of voter `name` from a stopped node's directory. Returns false if
@@ -30,7 +31,7 @@ pub fn unpin(dir: &Path, name: &str) -> Result<bool, StartError> {
     let directory = Directory::open(dir, Access::BufferedForDevelopmentOnly)?;
     let tag = directory_tag(identity.cluster, identity.node, identity.incarnation);
     let mut was_pinned = false;
-    for shard in placement.shards() {
+    for shard in (0..created_count(&directory, &placement)?).map(ShardId) {
         let child = shard_directory(shard)
             .map(|name| directory.child(&name))
             .transpose()?;
@@ -54,26 +55,20 @@ fn unpin_shard(directory: &Directory, tag: u32, voter: NodeId) -> Result<bool, S
             error,
         })
     };
-    let bytes = disk::read(&file, 0, PINS_FILE_SIZE).map_err(failed)?;
-    let newest = Pins::newest(&bytes, tag);
-    let (mut pins, sector) =
-        newest.map_err(|_| StartError::Recovery(OpenError::Pins { fault: None }))?;
-    let count = pins.pins.len();
-    pins.pins.retain(|pin| pin.node != voter);
-    if pins.pins.len() == count {
+    let bytes = disk::read(&file, 0, PINS_FILE_SIZE_MAX).map_err(failed)?;
+    let newest = PinsFile::read(&bytes, tag, Vec::new());
+    let mut pins = newest.map_err(|_| StartError::Recovery(OpenError::Pins { fault: None }))?;
+    if !pins.unpin(|node| node == voter) {
         return Ok(false);
     }
-    pins.sequence += 1;
-    let bytes = pins.encode(tag);
-    // Write the older sector first, so that one is always valid.
-    for sector in [1 - sector, sector] {
-        let at = (sector * SECTOR_SIZE) as u64;
+    while let Some((at, bytes)) = pins.next_write() {
         let mut done = 0;
         while done < SECTOR_SIZE {
             done += rustix::io::pwrite(&file, &bytes[done..], at + done as u64)
                 .map_err(DiskError::io("writing", &path))?;
         }
         rustix::fs::fdatasync(&file).map_err(DiskError::io("syncing", &path))?;
+        pins.on_stored();
     }
     Ok(true)
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ringwood_core::InlineVec;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::{Refusal, Stranger};
@@ -19,6 +20,7 @@ use ringwood_core::shard::{Effect, Effects, Input, Outgoing, Shard};
 
 use super::stream::Outbox;
 use super::timeouts::{Overdue, Phase, Timeouts};
+use crate::event_loop::ControlLink;
 use crate::event_loop::mesh::Handover;
 use crate::gossip::board::Board;
 use crate::ring::{Lease, Socket};
@@ -53,6 +55,7 @@ pub(crate) struct Recipient<'a> {
     pub(crate) shard: &'a mut Shard,
     pub(crate) effects: &'a mut Effects,
     pub(crate) board: &'a Board,
+    pub(crate) control: &'a mut ControlLink,
 }
 
 /// The outcome of a handshake.
@@ -288,6 +291,10 @@ impl Connections {
             .extend(clients.map(|id| reply(*id, frame.clone())));
     }
 
+    pub(crate) fn set_shard_count(&mut self, count: usize) {
+        self.budget.shard_count = count;
+    }
+
     pub(crate) fn client_count(&self) -> usize {
         self.clients.len()
     }
@@ -330,6 +337,7 @@ impl Connection {
     ) -> Result<Option<Greeted>, Refusal> {
         let Recipient {
             board,
+            control,
             router,
             shard,
             effects,
@@ -337,8 +345,8 @@ impl Connection {
         let (mut frame_count, mut greeted) = (0, None);
         while let Some(received) = self.assembler.next_any()? {
             let is_greeting = self.timeouts.phase() == Phase::Handshake;
-            match &received {
-                Received::V1(frame) => {
+            match received {
+                Received::V1(ref frame) => {
                     if is_greeting && let Some(owner) = router.owner(frame) {
                         self.assembler.hold_back();
                         return Ok(Some(Greeted::Elsewhere(owner)));
@@ -360,7 +368,17 @@ impl Connection {
                 Received::V2(v2::Message::MembersRequest(_)) => {
                     effects.list.push(reply(id, board.members_frame()))
                 }
-                Received::V2(message) => shard.step_v2(now, id, message, effects),
+                Received::V2(v2::Message::Call(call)) => {
+                    if let Err(detail) = control.forward(id, call) {
+                        let input = Input::ConnectionRefused {
+                            connection: id,
+                            reason: RefusedReason::Overloaded,
+                            detail,
+                        };
+                        shard.step(now, input, effects);
+                    }
+                }
+                Received::V2(message) => shard.step_v2(now, id, &message, effects),
             }
             frame_count += 1;
             if is_greeting {
@@ -407,7 +425,7 @@ impl Connection {
 }
 
 /// A frame that does not come from the shard. As an effect, it stays behind the shard's `Welcome`.
-fn reply(connection: ConnectionId, head: Bytes) -> Effect {
+pub(crate) fn reply(connection: ConnectionId, head: Bytes) -> Effect {
     Effect::Reply {
         connection,
         frame: Outgoing {

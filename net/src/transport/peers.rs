@@ -4,6 +4,7 @@
 //! disconnected link are dropped, and Raft resends them. Bulk frames are kept for the next
 //! connection, because their retries take seconds.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::link::LinkReplies;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::limits::PEER_QUEUE_SIZE_MAX;
-use ringwood_core::shard::{Outgoing, Voter};
+use ringwood_core::shard::Outgoing;
+use ringwood_core::topology::Topology;
 
 use super::resolver::Resolver;
 use super::stream::Outbox;
@@ -36,6 +38,9 @@ const OFFLINE_QUEUE_SIZE_MAX: usize = 4 << 20;
 
 /// The peer lanes, indexed by `LaneId::lane`.
 pub(crate) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
+
+/// Marks unused links. No node has this id.
+const NO_PEER: NodeId = NodeId(0);
 
 /// Names one lane of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +124,14 @@ impl Link {
             state: State::Waiting { until: now },
             backoff: BACKOFF_MIN,
         }
+    }
+
+    /// Starts afresh for another peer, and invalidates pending completions.
+    fn reassign(&mut self, dial_at: Nanos, peer: NodeId) {
+        *self = Self {
+            generation: self.generation.wrapping_add(1),
+            ..Self::new(dial_at, peer, None, self.lane)
+        };
     }
 
     /// The address for the next dial.
@@ -306,28 +319,83 @@ impl Link {
 /// The links to all peers.
 #[derive(Debug)]
 pub(crate) struct Peers {
+    /// A former peer's links stay, never due, until a new peer takes their position.
     links: Vec<[Link; LANES.len()]>,
+    positions: BTreeMap<NodeId, usize>,
+    addresses: BTreeMap<NodeId, String>,
     resolver: Resolver,
-    /// Peers whose gossiped addresses are not used.
-    relayed: Vec<NodeId>,
+    /// Peers that are dialled only at these addresses.
+    relayed: BTreeMap<NodeId, String>,
 }
 
 impl Peers {
-    pub(crate) fn new(
-        now: Nanos,
-        peers: &[Voter],
-        relayed: Vec<NodeId>,
-        resolver: Resolver,
-    ) -> Self {
-        let links = peers
-            .iter()
-            .map(|peer| LANES.map(|lane| Link::new(now, peer.id, peer.address.parse().ok(), lane)))
-            .collect();
+    pub(crate) fn new(relayed: BTreeMap<NodeId, String>, resolver: Resolver) -> Self {
         Self {
-            links,
+            links: Vec::new(),
+            positions: BTreeMap::new(),
+            addresses: BTreeMap::new(),
             resolver,
             relayed,
         }
+    }
+
+    /// Links to exactly these nodes, and returns the sockets to close. A connection survives a change
+    /// of address, since its handshake has verified the peer.
+    pub(crate) fn set_nodes(
+        &mut self,
+        now: Nanos,
+        nodes: &[NodeId],
+        topology: &Topology,
+    ) -> Vec<Socket> {
+        let address = |node: &NodeId| {
+            (
+                *node,
+                self.relayed
+                    .get(node)
+                    .unwrap_or(&topology.nodes[node].address)
+                    .clone(),
+            )
+        };
+        let addresses: BTreeMap<_, _> = nodes.iter().map(address).collect();
+        let mut closed = Vec::new();
+        if addresses == self.addresses {
+            return closed;
+        }
+        self.positions
+            .retain(|node, _| addresses.contains_key(node));
+        for link in self
+            .links
+            .iter_mut()
+            .flatten()
+            .filter(|link| !addresses.contains_key(&link.peer))
+        {
+            closed.extend(link.on_lost(now, None).0);
+            link.reassign(Nanos(u64::MAX), NO_PEER);
+        }
+        for (node, address) in addresses
+            .iter()
+            .filter(|(node, address)| self.addresses.get(node) != Some(address))
+        {
+            let at = *self.positions.entry(*node).or_insert_with(|| {
+                let free = self.links.iter().position(|links| links[0].peer == NO_PEER);
+                free.unwrap_or_else(|| {
+                    self.links
+                        .push(LANES.map(|lane| Link::new(now, NO_PEER, None, lane)));
+                    self.links.len() - 1
+                })
+            });
+            for link in &mut self.links[at] {
+                if link.peer == NO_PEER {
+                    link.reassign(now, *node);
+                }
+                link.addresses = address.parse().into_iter().collect();
+                link.needs_lookup = true;
+                link.redial_now(now);
+            }
+        }
+        self.resolver.set_addresses(&addresses);
+        self.addresses = addresses;
+        closed
     }
 
     pub(crate) fn link(&mut self, id: LaneId) -> &mut Link {
@@ -336,10 +404,7 @@ impl Peers {
 
     pub(crate) fn find(&mut self, peer: NodeId, lane: Lane) -> Option<&mut Link> {
         let lane = LANES.iter().position(|at| *at == lane)?;
-        self.links
-            .iter_mut()
-            .find(|links| links[0].peer == peer)
-            .map(|links| &mut links[lane])
+        Some(&mut self.links[*self.positions.get(&peer)?][lane])
     }
 
     /// The bulk lane of the same peer.
@@ -388,7 +453,7 @@ impl Peers {
             .links
             .iter_mut()
             .flatten()
-            .filter(|it| !self.relayed.contains(&it.peer))
+            .filter(|it| !self.relayed.contains_key(&it.peer))
         {
             link.gossiped = moved.get(&link.peer).copied();
         }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use ringwood_core::id::{Nanos, NodeId};
-use ringwood_core::limits::VOTER_COUNT_MAX;
 
 use crate::event_loop::worker::Worker;
 use crate::ring::Waker;
@@ -13,40 +12,47 @@ use crate::ring::Waker;
 /// How often a name is looked up while its node cannot be reached.
 const LOOK_UP_INTERVAL: Nanos = Nanos::from_millis(1_000);
 
+/// Lookups in progress at a time.
+const PENDING_COUNT_MAX: usize = 64;
+
 /// A node and its resolved addresses, possibly none.
 type Resolved = (NodeId, Vec<SocketAddr>);
 
-/// The peers' host names. Has a thread only if there are any.
+/// The peers' host names.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     names: BTreeMap<NodeId, String>,
     /// Lookups in progress, so that a hung DNS server gets only one per name.
     pending: BTreeSet<NodeId>,
     next_at: Nanos,
-    thread: Option<Worker<(NodeId, String), Resolved>>,
+    thread: Option<Worker<(NodeId, String), (String, Resolved)>>,
 }
 
 impl Resolver {
-    /// Takes the configured `HOST:PORT` addresses. Fails if the thread cannot start.
+    /// Fails if the thread cannot start.
     pub(crate) fn start(
-        addresses: impl Iterator<Item = (NodeId, String)>,
         waker: Waker,
         look_up: impl Fn(&str) -> Vec<SocketAddr> + Send + 'static,
     ) -> std::io::Result<Self> {
-        let is_name = |(_, address): &(NodeId, String)| address.parse::<SocketAddr>().is_err();
-        let names: BTreeMap<NodeId, String> = addresses.filter(is_name).collect();
-        let thread = if names.is_empty() {
-            None
-        } else {
-            let work = move |(node, name): (NodeId, String)| (node, look_up(&name));
-            Some(Worker::start("names", VOTER_COUNT_MAX, waker, work)?)
+        let work = move |(node, name): (NodeId, String)| {
+            let found = look_up(&name);
+            (name, (node, found))
         };
+        let thread = Some(Worker::start("names", PENDING_COUNT_MAX, waker, work)?);
         Ok(Self {
-            names,
+            names: BTreeMap::new(),
             pending: BTreeSet::new(),
             next_at: Nanos(0),
             thread,
         })
+    }
+
+    /// Takes the peers' `HOST:PORT` addresses.
+    pub(crate) fn set_addresses(&mut self, addresses: &BTreeMap<NodeId, String>) {
+        self.names.clone_from(addresses);
+        self.names
+            .retain(|_, address| address.parse::<SocketAddr>().is_err());
+        self.next_at = Nanos(0);
     }
 
     /// Starts lookups for the `unreached` nodes, at most once per interval.
@@ -58,6 +64,7 @@ impl Resolver {
         self.next_at = now.after(LOOK_UP_INTERVAL);
         for node in unreached {
             if let Some(name) = self.names.get(&node)
+                && self.pending.len() < PENDING_COUNT_MAX
                 && self.pending.insert(node)
             {
                 thread.submit((node, name.clone()));
@@ -67,8 +74,11 @@ impl Resolver {
 
     /// The result of a finished lookup.
     pub(crate) fn take(&mut self) -> Option<Resolved> {
-        let (node, addresses) = self.thread.as_ref()?.take()?;
+        let (name, (node, addresses)) = self.thread.as_ref()?.take()?;
         self.pending.remove(&node);
+        if self.names.get(&node) != Some(&name) {
+            return self.take();
+        }
         Some((node, addresses))
     }
 }
@@ -111,8 +121,9 @@ mod tests {
         };
         let given = [(1, "127.0.0.1:7401"), (2, "node-2.example:7401")];
         let given = given.map(|(node, address)| (NodeId(node), address.to_owned()));
-        let names = Resolver::start(given.into_iter(), ring.waker(), look_up);
+        let names = Resolver::start(ring.waker(), look_up);
         let mut names = names.expect("a thread");
+        names.set_addresses(&given.into());
         let all = || [NodeId(1), NodeId(2)].into_iter();
         assert_eq!(names.take(), None);
         let ports = [vec![1], vec![], vec![3], vec![40, 41, 4]];

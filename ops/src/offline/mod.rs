@@ -18,7 +18,7 @@ use ringwood_core::id::{GroupId, Lsn, ShardId};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_core::log::offline::{JournalPieces, Piece, SegmentPieces};
 use ringwood_core::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
-use ringwood_core::log::pins::{PINS_FILE_SIZE, Pins};
+use ringwood_core::log::pins::{PINS_FILE_SIZE, PINS_FILE_SIZE_MAX, Pins, PinsFile};
 use ringwood_core::log::recovery::{self, DiskFault, Recovered, RecoveryError};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::placement::Placement;
@@ -241,10 +241,13 @@ impl Directory {
     pub(crate) fn check_pairs(&self, tag: u32, has_run: bool) -> (Vec<Bad>, Vec<String>) {
         let pins = self.check_pair(
             PINS_FILE,
-            PINS_FILE_SIZE,
+            PINS_FILE_SIZE_MAX,
             "the voters' directory identities",
             has_run,
-            |bytes| Pins::damaged_sectors(bytes, tag),
+            |bytes| match PinsFile::read(bytes, tag, Vec::new()) {
+                Ok(_) => Pins::damaged_sectors(bytes, tag),
+                Err(_) => vec![0, 1],
+            },
         );
         let persist = self.check_pair(
             PERSIST_FILE,
@@ -288,7 +291,7 @@ impl Directory {
                 Some(format!("{name}: {}", bad::describe_torn_sector(sector))),
             ),
             _ => (
-                bad(size, format!("both copies of {says} are damaged")),
+                bad(bytes.len(), format!("both copies of {says} are damaged")),
                 None,
             ),
         }
@@ -300,11 +303,10 @@ impl Directory {
             return Vec::new();
         };
         let bytes = self.open(PINS_FILE);
-        let bytes = bytes.and_then(|file| file.read(0, PINS_FILE_SIZE).ok());
-        let pins = Pins::newest(&bytes.unwrap_or_default(), tag);
-        let places = pins.map(|(pins, _)| pins.stopped).unwrap_or_default();
-        let logs = places.into_iter().filter_map(|at| identity.logs.get(at));
-        logs.map(|log| log.group).collect()
+        let bytes = bytes.and_then(|file| file.read(0, PINS_FILE_SIZE_MAX).ok());
+        let founding = identity.logs.iter().map(|log| log.group).collect();
+        let pins = PinsFile::read(&bytes.unwrap_or_default(), tag, founding);
+        pins.iter().flat_map(PinsFile::diverged).collect()
     }
 
     /// Damage to node.toml and its copy.

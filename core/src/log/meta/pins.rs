@@ -18,6 +18,8 @@
 //! `stopped` marks the logs whose replica has diverged from the majority. Like a pin, that flag
 //! rarely changes and must survive a restart. Each change is written to both sectors in turn.
 
+mod pages;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -26,7 +28,11 @@ use crate::id::{Incarnation, Lsn, NodeId};
 use crate::limits::{GROUP_COUNT_MAX, SECTOR_SIZE, START_COUNT_MAX, VOTER_COUNT_MAX};
 use crate::log::block::fields::{all_zero, put_u32, put_u64, u32_at, u64_at};
 
-/// Bytes of the file: two sectors.
+pub(crate) use pages::Change;
+#[doc(hidden)]
+pub use pages::{PINS_FILE_SIZE_MAX, PinsFile};
+
+/// Bytes of one page of the file: two sectors. A cluster without a catalog needs only one page.
 pub const PINS_FILE_SIZE: usize = SECTOR_PAIR_SIZE;
 
 const SEQUENCE_AT: usize = BODY_AT;
@@ -116,10 +122,7 @@ impl Pins {
             put_u64(&mut bytes, BEGINNINGS_AT + position * 8, beginning.0);
         }
         for (position, pin) in self.pins.iter().enumerate() {
-            let at = PINS_AT + position * PIN_SIZE;
-            put_u64(&mut bytes, at, pin.node.0);
-            put_u64(&mut bytes, at + 8, pin.incarnation.0);
-            put_start(&mut bytes, at + 16, &pin.start);
+            put_pin(&mut bytes, PINS_AT + position * PIN_SIZE, pin);
         }
         for position in &self.stopped {
             assert!(*position < GROUP_COUNT_MAX, "a node has no more logs");
@@ -135,7 +138,14 @@ impl Pins {
     /// # Errors
     /// [`PinsDamaged`].
     pub fn newest(file: &[u8], node_tag: u32) -> Result<(Self, usize), PinsDamaged> {
-        let valid = valid_sectors(file, |bytes| Self::check(bytes, node_tag));
+        Self::newest_by(file, |bytes| Self::check(bytes, node_tag))
+    }
+
+    fn newest_by(
+        file: &[u8],
+        check: impl Fn(&[u8]) -> Option<Self>,
+    ) -> Result<(Self, usize), PinsDamaged> {
+        let valid = valid_sectors(file, check);
         if let Some(newest) = valid.max_by_key(|(pins, _)| pins.sequence) {
             return Ok(newest);
         }
@@ -167,14 +177,7 @@ impl Pins {
         }
         let starts =
             (0..start_count).map(|position| start_at(bytes, STARTS_AT + position * START_SIZE));
-        let pins = (0..pin_count).map(|position| {
-            let at = PINS_AT + position * PIN_SIZE;
-            Pin {
-                node: NodeId(u64_at(bytes, at)),
-                incarnation: Incarnation(u64_at(bytes, at + 8)),
-                start: start_at(bytes, at + 16),
-            }
-        });
+        let pins = (0..pin_count).map(|position| pin_at(bytes, PINS_AT + position * PIN_SIZE));
         Some(Self {
             sequence: u64_at(bytes, SEQUENCE_AT),
             starts: starts.collect(),
@@ -200,6 +203,20 @@ fn stopped_at(position: usize) -> usize {
     match position / 8 {
         byte if byte < STOPPED_SIZE => STOPPED_AT + byte,
         byte => MORE_STOPPED_AT + byte - STOPPED_SIZE,
+    }
+}
+
+fn put_pin(bytes: &mut [u8], at: usize, pin: &Pin) {
+    put_u64(bytes, at, pin.node.0);
+    put_u64(bytes, at + 8, pin.incarnation.0);
+    put_start(bytes, at + 16, &pin.start);
+}
+
+fn pin_at(bytes: &[u8], at: usize) -> Pin {
+    Pin {
+        node: NodeId(u64_at(bytes, at)),
+        incarnation: Incarnation(u64_at(bytes, at + 8)),
+        start: start_at(bytes, at + 16),
     }
 }
 

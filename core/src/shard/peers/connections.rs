@@ -35,11 +35,12 @@ impl Peers<'_> {
             version_max,
         };
         let hello = self.cx.encoder.frame(&hello).head;
-        let Some(expect) =
-            self.peers
-                .handshake
-                .expect(peer, lane, self.peers.identities.incarnation(peer))
-        else {
+        let Some(expect) = self.peers.handshake.expect(
+            peer,
+            lane,
+            self.peers.identities.incarnation(peer),
+            self.cx.topology.revision,
+        ) else {
             return hello;
         };
         let expect = self.cx.encoder.frame_v2(&v2::Message::Expect(expect));
@@ -77,7 +78,7 @@ impl Peers<'_> {
         match self
             .peers
             .handshake
-            .verify(self.cx.now, &self.cx.config, &hello, expect)
+            .verify(self.cx, &self.peers.nodes, &hello, expect)
         {
             Ok(()) => self.open_session(connection, hello, v2::VERSION, false),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
@@ -106,7 +107,7 @@ impl Peers<'_> {
                     starts: hello.starts,
                 };
                 if let Err((reason, why)) = self.peers.identities.verify(node, &directory) {
-                    let detail = format!("{}: {why}", self.cx.config.name_of(node));
+                    let detail = format!("{}: {why}", self.cx.topology.name_of(node));
                     return self.refuse(connection, reason, &detail);
                 }
                 self.peers.handshake.on_accepted(node, version);
@@ -145,14 +146,7 @@ impl Peers<'_> {
         if let Err((reason, detail)) = self.peers.handshake.admit_client(now, accepted) {
             return self.refuse(connection, reason, &detail);
         }
-        let mut frame = self.cx.encoder.frame(self.peers.handshake.welcome());
-        if version >= v2::VERSION {
-            let settings = v2::Message::Settings(self.peers.handshake.settings().clone());
-            frame.head = [self.cx.encoder.frame_v2(&settings).head, frame.head]
-                .concat()
-                .into();
-        }
-        self.cx.reply_frame(connection, frame);
+        self.send_metadata(connection, version);
     }
 
     pub(crate) fn on_stream_refused(&mut self, connection: ConnectionId, refusal: &Refusal) {
@@ -183,7 +177,16 @@ impl Peers<'_> {
     fn detach(&mut self, connection: ConnectionId) {
         self.peers.handshake.take_held(connection);
         self.peers.sessions.refuse(connection);
+        self.peers.metadata.subscribers.remove(&connection);
         self.peers.events.push_back(PeerEvent::Closed(connection));
+    }
+
+    /// Closes the connections of nodes that no longer share a log with this shard.
+    pub(super) fn close_unlinked(&mut self) {
+        for connection in self.peers.sessions.peers_other_than(&self.peers.nodes) {
+            self.cx.effects.push(Effect::Close(connection));
+            self.detach(connection);
+        }
     }
 
     pub(crate) fn refuse_clients(&mut self) {

@@ -8,6 +8,8 @@
 //! Peers keep the LSN in memory only. After a start, a node neither campaigns nor makes promises
 //! until every peer has reported or timed out, because any of them may be the only one that knows.
 
+use std::collections::BTreeMap;
+
 use super::Peers;
 use crate::frame::message::Message;
 use crate::id::{Lsn, Nanos, NodeId};
@@ -15,9 +17,8 @@ use crate::id::{Lsn, Nanos, NodeId};
 /// A peer redials within 200 ms, and a handshake takes three round trips.
 const REPORT_TIMEOUT: Nanos = Nanos::from_millis(500);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct PeerRecord {
-    node: NodeId,
     /// The peer's current journal generation.
     life: u64,
     /// Its highest reported durable LSN, and the generation that reported it.
@@ -27,43 +28,31 @@ struct PeerRecord {
     is_heard: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DurabilityReports {
-    peers: Vec<PeerRecord>,
+    peers: BTreeMap<NodeId, PeerRecord>,
     /// Set on first use.
     deadline: Option<Nanos>,
 }
 
 impl DurabilityReports {
-    pub(super) fn new(peers: &[NodeId]) -> Self {
-        let record = |peer: &NodeId| PeerRecord {
-            node: *peer,
-            life: 0,
-            through: Lsn(0),
-            reported_in: 0,
-            is_heard: false,
-        };
-        Self {
-            peers: peers.iter().map(record).collect(),
-            deadline: None,
-        }
+    pub(super) fn set_peers(&mut self, peers: &[NodeId]) {
+        let record = |peer: &NodeId| (*peer, self.peers.remove(peer).unwrap_or_default());
+        self.peers = peers.iter().map(record).collect();
     }
 
     fn record(&mut self, peer: NodeId) -> &mut PeerRecord {
-        let mut peers = self.peers.iter_mut();
-        let record = peers.find(|record| record.node == peer);
-        record.expect("the peer is known")
+        self.peers.get_mut(&peer).expect("the peer is known")
     }
 
     pub(super) fn awaits_reports(&mut self, now: Nanos) -> bool {
         let until = *self.deadline.get_or_insert(now.after(REPORT_TIMEOUT));
-        now < until && !self.peers.iter().all(|peer| peer.is_heard)
+        now < until && !self.peers.values().all(|peer| peer.is_heard)
     }
 
     /// Until a peer has reported, it is sent no new LSN, which would replace the old one.
     pub(super) fn has_reported(&self, peer: NodeId) -> bool {
-        let mut peers = self.peers.iter();
-        peers.any(|record| record.node == peer && record.is_heard)
+        self.peers.get(&peer).is_some_and(|record| record.is_heard)
     }
 
     /// Returns whether the peer has restarted.

@@ -1,5 +1,5 @@
 //! Verifies that a peer's connection has reached the node it was meant for, and that both nodes
-//! have the same logs and shards.
+//! were founded with the same logs and shards.
 //!
 //! Raft messages do not name their addressee, so a vote delivered to the wrong node would count
 //! there. A caller therefore follows its `Hello` with an `Expect`, and the callee acts on neither
@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::bugs::{self, Bug};
 use crate::frame::Lane;
 use crate::frame::code::RefusedReason;
-use crate::frame::greeting::{Hello, Welcome};
+use crate::frame::greeting::Hello;
 use crate::frame::sum::Sum;
-use crate::frame::v2::{self, Expect, LogRetention, Settings};
+use crate::frame::v2::{self, Expect};
 use crate::id::{ConnectionId, Incarnation, Nanos, NodeId};
 use crate::placement::Placement;
 use crate::raft::Membership;
+use crate::shard::common::Context;
 use crate::shard::{Config, WIRE_VERSION};
 
 /// A mismatch is reported for this long. A refused peer that still runs redials much sooner.
@@ -32,9 +33,7 @@ pub(super) type Rejection = (RefusedReason, String);
 #[derive(Debug)]
 pub(crate) struct Handshake {
     version_max: u8,
-    /// Lists the logs of all shards.
-    welcome: Welcome,
-    settings: Settings,
+    founders: Vec<NodeId>,
     /// What a caller must expect of this node.
     own: Expect,
     /// Peers' hellos that wait for their `Expect`.
@@ -48,34 +47,27 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    /// `config` lists the logs of all shards.
+    /// `config` and `placement` are the founding data, which a node that joined later lacks.
     pub(crate) fn new(config: &Config, placement: &Placement, version_max: u8) -> Self {
         let mut checksum = Sum::new();
-        let mut log_shards = Vec::with_capacity(config.logs.len());
+
         for log in &config.logs {
             let shard = placement.shard_of(log.group).0;
-            log_shards.push(shard);
+
             checksum.update(&log.group.0.to_le_bytes());
             checksum.update(&shard.to_le_bytes());
             checksum.update(log.name.as_bytes());
             checksum.update(&[0]);
         }
-        let retention = config.retention.iter().map(|(group, limit)| LogRetention {
-            bytes: limit.bytes.unwrap_or(u64::MAX),
-            seconds: limit.seconds.unwrap_or(u64::MAX),
-            group: group.0,
-        });
-        let shard_count = placement.shard_count();
+
+        let shard_count = if config.voters.is_empty() {
+            0
+        } else {
+            placement.shard_count()
+        };
         Self {
             version_max,
-            welcome: config.welcome(),
-            settings: Settings {
-                log_shards,
-                revision: 0,
-                next_group: config.logs.len() as u32 + 1,
-                retention: retention.collect(),
-                shard_count,
-            },
+            founders: config.voters.iter().map(|voter| voter.id).collect(),
             own: Expect {
                 revision: 0,
                 node: config.me.0,
@@ -93,7 +85,7 @@ impl Handshake {
 
     /// The oldest and newest wire version for a lane. Version 1 peers have only one shard.
     pub(super) fn versions(&self, lane: Lane) -> (u8, u8) {
-        if lane != Lane::Client && self.own.shard_count > 1 {
+        if lane != Lane::Client && self.own.shard_count != 1 {
             (v2::VERSION, self.version_max)
         } else {
             (WIRE_VERSION, self.version_max)
@@ -118,24 +110,18 @@ impl Handshake {
         Err((RefusedReason::UnsupportedVersion, detail))
     }
 
-    pub(super) fn welcome(&self) -> &Welcome {
-        &self.welcome
-    }
-
-    pub(super) fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
     /// The `Expect` for a new connection to `peer`, unless that connection uses version 1.
     pub(super) fn expect(
         &mut self,
         peer: NodeId,
         lane: Lane,
         recorded: Option<Incarnation>,
+        revision: u64,
     ) -> Option<Expect> {
         let is_downgraded = self.downgraded.remove(&(peer, lane));
         (self.version_max >= v2::VERSION && !is_downgraded).then(|| Expect {
             node: peer.0,
+            revision,
             incarnation: recorded.unwrap_or_default().0,
             ..self.own
         })
@@ -162,23 +148,46 @@ impl Handshake {
     /// Compares a caller's expectations with this node.
     pub(super) fn verify(
         &mut self,
-        now: Nanos,
-        config: &Config,
+        cx: &Context,
+        peers: &[NodeId],
         hello: &Hello,
         expect: &Expect,
     ) -> Result<(), Rejection> {
+        let Context {
+            now,
+            config,
+            topology,
+            ..
+        } = cx;
         let from = NodeId(hello.node);
-        let (me, caller) = (config.name_of(config.me), config.name_of(from));
+        let is_member = |node| topology.nodes.contains_key(&node);
+        // The caller retries after this code, and raises no alarm.
+        let lag = || {
+            let detail = format!(
+                "topology revision {} here, {} at the caller",
+                topology.revision, expect.revision
+            );
+            Err((RefusedReason::Overloaded, detail))
+        };
+        if expect.revision > topology.revision && !(is_member(from) && is_member(config.me)) {
+            return lag();
+        }
+        let (me, caller) = (topology.name_of(config.me), topology.name_of(from));
         let checks_addressee = !bugs::is_on(Bug::UncheckedAddressee);
         if checks_addressee && expect.node != self.own.node {
-            let meant = config.name_of(NodeId(expect.node));
-            let detail =
-                format!("the address of {meant} leads to {me}; correct the address or DNS");
+            let meant = topology.name_of(NodeId(expect.node));
+            let detail = if meant == me {
+                format!(
+                    "{me} has joined again with a new data directory; run `member replace {me} {me}`"
+                )
+            } else {
+                format!("the address of {meant} leads to {me}; correct the address or DNS")
+            };
             return Err((RefusedReason::UnknownNode, detail));
         }
         if let Some(difference) = self.difference(me, caller, expect) {
             if config.voters.iter().any(|voter| voter.id == from) {
-                self.mismatches.insert(from, (now, difference.clone()));
+                self.mismatches.insert(from, (*now, difference.clone()));
             }
             return Err((RefusedReason::WrongCluster, difference));
         }
@@ -187,6 +196,16 @@ impl Handshake {
             let detail =
                 format!("{me} has a different data directory from the one that {caller} recorded");
             return Err((RefusedReason::WrongIncarnation, detail));
+        }
+        if !is_member(from) {
+            let detail =
+                "the calling node is not a member of the cluster; it may have been removed";
+            return Err((RefusedReason::UnknownNode, detail.to_owned()));
+        }
+        if expect.revision != topology.revision
+            && (hello.shard != config.shard.0 || !peers.contains(&from))
+        {
+            return lag();
         }
         if hello.shard != config.shard.0 {
             let detail = format!("{me} has no shard {}", hello.shard);
@@ -197,7 +216,9 @@ impl Handshake {
 
     fn difference(&self, me: &str, caller: &str, theirs: &Expect) -> Option<String> {
         let own = &self.own;
-        if theirs.shard_count != own.shard_count {
+        if theirs.shard_count == 0 || own.shard_count == 0 {
+            None
+        } else if theirs.shard_count != own.shard_count {
             Some(format!(
                 "shard counts differ: {me} has {}, {caller} has {}; every node needs the same --shards",
                 own.shard_count, theirs.shard_count
@@ -251,8 +272,8 @@ impl Handshake {
             return Ok(());
         };
         let agrees = |peer| was_accepted(peer) && !self.mismatches.contains_key(&peer);
-        let founders: Vec<_> = self.welcome.nodes.iter().map(|it| NodeId(it.id)).collect();
-        if Membership::new(NodeId(self.own.node), &founders).is_quorum_with_me(agrees) {
+
+        if Membership::new(NodeId(self.own.node), &self.founders).is_quorum_with_me(agrees) {
             return Ok(());
         }
         Err((RefusedReason::WrongCluster, why.to_owned()))

@@ -1,10 +1,13 @@
 //! Measures links and scheduling stalls, and derives the election timeout from them.
 
-use std::cmp::Reverse;
+mod timeouts;
 
+use std::collections::BTreeMap;
+
+use self::timeouts::{Pace, SetTimeouts};
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
-use crate::raft::{Membership, Timeouts};
+use crate::raft::Timeouts;
 use crate::shard::common::Samples;
 
 /// Below this, ordinary scheduling noise would start elections.
@@ -28,11 +31,15 @@ const WRITE_SPAN_MAX: Nanos = Nanos::from_millis(500);
 /// factor, leadership would move from one slow disk to the next.
 pub(super) const STALL_FACTOR: u64 = 4;
 
+const BEATS_PER_TIMEOUT: u64 = 5;
+
 const RETUNE_INTERVAL: Nanos = Nanos::from_millis(100);
 
 #[derive(Debug)]
 struct PeerLink {
-    peer: NodeId,
+    pace: Pace,
+    /// When it was last sent a heartbeat on this connection.
+    sent_at: Option<Nanos>,
     connected: bool,
     round_trips: Samples,
     /// How late its heartbeats were.
@@ -74,23 +81,21 @@ impl PeerLink {
         self.last_seen = now;
     }
 
-    /// The heartbeat interval, if the peer is live.
-    fn pause(&self, now: Nanos, timeout: Nanos) -> Option<Nanos> {
-        let is_heard = self.connected && now.since(self.last_seen) <= timeout;
-        is_heard.then_some(self.interval)
+    fn is_heard(&self, now: Nanos) -> bool {
+        self.connected && now.since(self.last_seen) <= self.pace.longest
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Liveness {
-    links: Vec<PeerLink>,
+    links: BTreeMap<NodeId, PeerLink>,
     stalls: Samples,
     /// The longest stall since the last retuning.
     stall_max: Nanos,
-    timeouts: Timeouts,
-    reason: TimeoutReason,
-    /// The election timeout from measurements alone. A longer delay is a failure, not a sample.
-    measured: Nanos,
+    /// The timeouts of each replica set, by its members.
+    sets: BTreeMap<Vec<NodeId>, SetTimeouts>,
+    /// The set with the longest timeout, but with the shortest heartbeat interval of any.
+    overall: SetTimeouts,
     heartbeat_at: Nanos,
     retune_at: Nanos,
     /// When this node last wrote to its journal.
@@ -101,31 +106,35 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn new(now: Nanos, peers: impl Iterator<Item = NodeId>) -> Self {
-        let links = peers
-            .map(|peer| PeerLink {
-                peer,
-                connected: false,
-                round_trips: Samples::new(),
-                delays: Samples::new(),
-                heard_at: None,
-                interval: Nanos(0),
-                echoing_since: None,
-                stable_since: None,
-                last_echo: (now, ELECTION_UNMEASURED),
-                last_seen: now,
-                peer_timeout: ELECTION_UNMEASURED,
-                write_span: None,
-                refusal: None,
-            })
-            .collect();
+    pub(super) fn set_peers(&mut self, now: Nanos, peers: &[NodeId]) {
+        let new = || PeerLink {
+            pace: Pace::of(&SetTimeouts::UNMEASURED),
+            sent_at: None,
+            connected: false,
+            round_trips: Samples::new(),
+            delays: Samples::new(),
+            heard_at: None,
+            interval: Nanos(0),
+            echoing_since: None,
+            stable_since: None,
+            last_echo: (now, ELECTION_UNMEASURED),
+            last_seen: now,
+            peer_timeout: ELECTION_UNMEASURED,
+            write_span: None,
+            refusal: None,
+        };
+        let link = |peer: &NodeId| (*peer, self.links.remove(peer).unwrap_or_else(new));
+        self.links = peers.iter().map(link).collect();
+        self.is_stale = true;
+    }
+
+    pub(super) fn new(now: Nanos) -> Self {
         Self {
-            links,
+            links: BTreeMap::new(),
             stalls: Samples::new(),
             stall_max: Nanos(0),
-            timeouts: Timeouts::DEFAULT,
-            reason: TimeoutReason::Unmeasured,
-            measured: ELECTION_UNMEASURED,
+            sets: BTreeMap::new(),
+            overall: SetTimeouts::UNMEASURED,
             heartbeat_at: now,
             retune_at: now,
             worked_at: now,
@@ -135,49 +144,48 @@ impl Liveness {
     }
 
     pub(crate) fn timeouts(&self) -> Timeouts {
-        self.timeouts
+        self.overall.timeouts
+    }
+
+    pub(crate) fn pace(&self, peer: NodeId) -> Pace {
+        self.links[&peer].pace
     }
 
     pub(crate) fn reason(&self) -> TimeoutReason {
-        self.reason
+        self.overall.reason
     }
 
     /// Median round trip to a peer; zero when it was never measured.
     pub(crate) fn round_trip(&self, peer: NodeId) -> Nanos {
-        let link = self.links.iter().find(|link| link.peer == peer);
+        let link = self.links.get(&peer);
         link.map_or(Nanos(0), |link| link.round_trips.quantile(500))
     }
 
     /// Whether a peer is connected and was heard within the timeout. A connection alone outlives a
     /// dead machine by seconds.
     pub(crate) fn is_heard(&self, now: Nanos, peer: NodeId) -> bool {
-        let timeout = self.timeouts.election;
-        let mut links = self.links.iter();
-        links
-            .any(|link| link.peer == peer && link.connected && now.since(link.last_seen) <= timeout)
+        self.links.get(&peer).is_some_and(|link| link.is_heard(now))
     }
 
     /// The start of a peer's current period without a failure; `None` if it is failing now.
     pub(crate) fn stable_since(&self, now: Nanos, peer: NodeId) -> Option<Nanos> {
-        let link = self.links.iter().find(|link| link.peer == peer)?;
+        let link = self.links.get(&peer)?;
         link.stable_since.filter(|_| self.is_heard(now, peer))
     }
 
     pub(crate) fn has_timely_disk(&self, peer: NodeId) -> bool {
-        let link = self.links.iter().find(|link| link.peer == peer);
+        let link = self.links.get(&peer);
         link.and_then(|link| link.write_span)
             .is_some_and(|span| span < WRITE_SPAN_MAX)
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        let mut links = self.links.iter();
-        links.any(|link| link.peer == peer && link.connected)
+        self.links.get(&peer).is_some_and(|link| link.connected)
     }
 
     /// Whether a peer is live and its recent writes were much faster than `age`.
     pub(crate) fn has_faster_disk(&self, now: Nanos, peer: NodeId, age: Nanos) -> bool {
-        let mut links = self.links.iter().filter(|link| link.peer == peer);
-        let span = links.next().and_then(|link| link.write_span);
+        let span = self.links.get(&peer).and_then(|link| link.write_span);
         let enough = span.and_then(|span| span.0.checked_mul(STALL_FACTOR));
         enough.is_some_and(|enough| enough <= age.0) && self.is_heard(now, peer)
     }
@@ -185,6 +193,7 @@ impl Liveness {
     pub(crate) fn on_connected(&mut self, peer: NodeId, connected: bool) {
         if let Some(link) = self.link(peer) {
             link.connected = connected;
+            link.sent_at = None;
             // The time between two connections is no sample.
             link.heard_at = None;
             link.echoing_since = None;
@@ -205,18 +214,18 @@ impl Liveness {
     pub(super) fn refusals(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.links
             .iter()
-            .filter_map(|link| Some((link.peer, link.refusal.as_deref()?)))
+            .filter_map(|(peer, link)| Some((*peer, link.refusal.as_deref()?)))
     }
 
     pub(crate) fn on_heartbeat(&mut self, now: Nanos, peer: NodeId, timings: PeerTimings) {
-        let Timeouts {
-            election,
-            patience: shortest,
-            ..
-        } = self.timeouts;
-        let measured = self.measured;
-        let is_measured = self.reason != TimeoutReason::Unmeasured;
         if let Some(link) = self.link(peer) {
+            let Pace {
+                shortest: election,
+                interval,
+                measured,
+                is_measured,
+                ..
+            } = link.pace;
             link.on_activity(now, measured);
             if let Some(heard_at) = link.heard_at.replace(now) {
                 // An outage must not raise the timeout for the next one. A slower link shows in the
@@ -231,7 +240,8 @@ impl Liveness {
             link.write_span = Some(timings.write_span);
             // A node that has just started and its peers must adopt each other's pace at once.
             let is_slow = link.peer_timeout > election;
-            let is_heeded = link.peer_timeout < shortest || is_slow && !is_measured;
+            let is_heeded =
+                link.peer_timeout.0 / BEATS_PER_TIMEOUT < interval.0 || is_slow && !is_measured;
             if link.connected && is_heeded {
                 self.is_stale = true;
             }
@@ -244,8 +254,8 @@ impl Liveness {
         if sent_at > now || now.since(sent_at) > ELECTION_MAX {
             return;
         }
-        let (measured, election) = (self.measured, self.timeouts.election);
         if let Some(link) = self.link(peer) {
+            let (measured, election) = (link.pace.measured, link.pace.longest);
             // The timeout changes when the shard becomes idle or busy; the longer one applies.
             let (echo_at, election_then) = link.last_echo;
             if now.since(echo_at) > election.max(election_then).after(link.interval).after(late) {
@@ -282,8 +292,22 @@ impl Liveness {
         if now < self.heartbeat_at {
             return false;
         }
-        self.heartbeat_at = now.after(self.timeouts.heartbeat);
+        self.heartbeat_at = now.after(self.overall.timeouts.heartbeat);
         true
+    }
+
+    /// Whether a link gets a heartbeat in this round, because the next round would be too late.
+    pub(crate) fn take_link_due(&mut self, now: Nanos, peer: NodeId, has_news: bool) -> bool {
+        let next_round = self.heartbeat_at;
+        let link = self.link(peer).expect("the peer is linked");
+        let is_due = has_news
+            || link
+                .sent_at
+                .is_none_or(|at| at.after(link.pace.interval) <= next_round);
+        if is_due {
+            link.sent_at = Some(now);
+        }
+        is_due
     }
 
     pub(crate) fn heartbeat_now(&mut self, now: Nanos) {
@@ -294,127 +318,9 @@ impl Liveness {
         self.heartbeat_at
     }
 
-    /// Recomputes the timeouts if that is due, and returns whether it was.
-    pub(super) fn retune<'a>(
-        &mut self,
-        now: Nanos,
-        memberships: impl Iterator<Item = Membership<'a>>,
-    ) -> bool {
-        if now < self.retune_at && !self.is_stale {
-            return false;
-        }
-        self.is_stale = false;
-        let is_due = now >= self.retune_at;
-        if is_due {
-            // One sample per interval, so that short stalls do not dilute long ones.
-            self.retune_at = now.after(RETUNE_INTERVAL);
-            let stall = std::mem::take(&mut self.stall_max);
-            self.stalls.record(stall.min(ELECTION_MAX));
-        }
-        if now >= self.rotate_at {
-            self.rotate_at = now.after(WINDOW);
-            self.stalls.rotate();
-            for link in &mut self.links {
-                link.round_trips.rotate();
-                link.delays.rotate();
-            }
-        }
-        // The time in which a quorum replies, in the slowest replica set.
-        let round_trip = |node| match self.links.iter().find(|link| link.peer == node) {
-            None => Nanos(0),
-            Some(link) if link.round_trips.count() < SAMPLE_COUNT_MIN => Nanos(u64::MAX),
-            Some(link) => link.round_trips.quantile(990),
-        };
-        let quorums =
-            memberships.map(|members| members.reached(|node| Reverse(round_trip(node))).0);
-        let rtt = quorums.max().unwrap_or_default();
-        if rtt == Nanos(u64::MAX) {
-            self.adopt_peer_timeouts(now);
-            return true;
-        }
-        // p99.9: on a starved host one delay in hundreds is far longer, and each costs a leader.
-        let delays = self.links.iter().map(|link| link.delays.quantile(999));
-        let delay = delays.max().unwrap_or_default();
-        // Our own interval counts too: a leader hears from followers only through their replies.
-        let timeout = self.timeouts.election;
-        let pauses = self
-            .links
-            .iter()
-            .filter_map(|link| link.pause(now, timeout));
-        let pause = pauses.fold(self.timeouts.heartbeat, std::cmp::max);
-        // p97 ignores a single freeze, but not a starved host.
-        let stall = self.stalls.quantile(970);
-
-        let terms = [
-            (Nanos(10 * rtt.0), TimeoutReason::Rtt),
-            (Nanos(3 * delay.0), TimeoutReason::HeartbeatGap),
-            (Nanos(8 * stall.0), TimeoutReason::Stall),
-            (ELECTION_MIN, TimeoutReason::Floor),
-        ];
-        let (mut election, mut reason) = longest(&terms);
-        self.measured = election.min(ELECTION_MAX);
-        let idle = if self.is_idle(now) {
-            ELECTION_IDLE
-        } else {
-            Nanos(0)
-        };
-        let paced = [
-            (election, reason),
-            (Nanos(3 * delay.after(pause).0), TimeoutReason::HeartbeatGap),
-            (idle, TimeoutReason::Rest),
-        ];
-        (election, reason) = longest(&paced);
-        if election > ELECTION_MAX {
-            (election, reason) = (ELECTION_MAX, TimeoutReason::Ceiling);
-        }
-        // The timeout falls once per interval, so that the faster heartbeats are answered first.
-        if election < self.timeouts.election && !is_due {
-            (election, reason) = (self.timeouts.election, self.reason);
-        }
-        self.reason = reason;
-        self.set(now, election, Nanos((election.0 / 2).max(4 * rtt.0)), rtt);
-        true
-    }
-
-    /// Without measurements, uses the peers' timeouts, which set the leader's heartbeat interval.
-    fn adopt_peer_timeouts(&mut self, now: Nanos) {
-        let others = self.peer_timeouts();
-        let election = others.fold(ELECTION_UNMEASURED, std::cmp::max);
-        self.measured = election;
-        self.set(now, election, election, Nanos(0));
-    }
-
-    fn peer_timeouts(&self) -> impl Iterator<Item = Nanos> {
-        let links = self.links.iter().filter(|link| link.connected);
-        links.map(|link| link.peer_timeout)
-    }
-
-    fn set(&mut self, now: Nanos, election: Nanos, spread: Nanos, rtt: Nanos) {
-        // Heartbeats follow the shortest timeout of any connected node.
-        let shortest = self.peer_timeouts().fold(election, std::cmp::min);
-        self.timeouts = Timeouts {
-            election,
-            patience: shortest,
-            spread,
-            heartbeat: Nanos(shortest.0 / 5),
-            rtt,
-        };
-        assert!(self.timeouts.heartbeat < self.timeouts.election);
-        self.heartbeat_at = self.heartbeat_at.min(now.after(self.timeouts.heartbeat));
-    }
-
     fn link(&mut self, peer: NodeId) -> Option<&mut PeerLink> {
-        self.links.iter_mut().find(|link| link.peer == peer)
+        self.links.get_mut(&peer)
     }
-}
-
-/// The longest term; the first one on a tie.
-fn longest(terms: &[(Nanos, TimeoutReason)]) -> (Nanos, TimeoutReason) {
-    let longer = |longest: (Nanos, _), term: &(Nanos, _)| match term.0 > longest.0 {
-        true => *term,
-        false => longest,
-    };
-    terms[1..].iter().fold(terms[0], longer)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod connections;
 mod durability;
 mod handshake;
 mod liveness;
+mod metadata;
 mod pins;
 mod session;
 
@@ -14,15 +15,17 @@ pub(super) use liveness::PeerTimings;
 pub(super) use pins::Identities;
 pub(super) use session::{Party, gate_of};
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::Effect;
 use super::common::Context;
-use super::replicas::{Replicas, ReplicasState, Tuning};
+use super::replicas::{Replicas, ReplicasState};
 use crate::frame::Lane;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
+use crate::topology::Topology;
 use durability::DurabilityReports;
 use liveness::Liveness;
+use metadata::Metadata;
 use session::Sessions;
 
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +40,7 @@ pub(super) struct PeersState {
     pub(super) liveness: Liveness,
     nodes: Vec<NodeId>,
     sessions: Sessions,
+    metadata: Metadata,
     handshake: Handshake,
     identities: Identities,
     reports: DurabilityReports,
@@ -44,16 +48,12 @@ pub(super) struct PeersState {
 }
 
 impl PeersState {
-    pub(super) fn new(
-        now: Nanos,
-        nodes: Vec<NodeId>,
-        handshake: Handshake,
-        identities: Identities,
-    ) -> Self {
+    pub(super) fn new(now: Nanos, handshake: Handshake, identities: Identities) -> Self {
         Self {
-            liveness: Liveness::new(now, nodes.iter().copied()),
-            reports: DurabilityReports::new(&nodes),
-            nodes,
+            liveness: Liveness::new(now),
+            reports: DurabilityReports::default(),
+            nodes: Vec::new(),
+            metadata: Metadata::default(),
             sessions: Sessions::default(),
             handshake,
             identities,
@@ -137,21 +137,44 @@ impl Peers<'_> {
 
     /// Whether the pins file marks a replica as diverged.
     pub(super) fn is_marked_diverged(&self, group: GroupId) -> bool {
-        self.peers.identities.is_stopped(self.pins_bit(group))
+        self.peers.identities.file.diverged().any(|it| it == group)
     }
 
     pub(super) fn mark_diverged(&mut self, group: GroupId) {
-        self.peers.identities.stop(self.pins_bit(group));
+        self.peers.identities.file.set_diverged(group, true);
     }
 
-    /// The pins file identifies a log by its position in the configured list, never by its slot.
-    fn pins_bit(&self, group: GroupId) -> usize {
-        let position = self
-            .cx
-            .config
-            .logs
-            .binary_search_by_key(&group, |log| log.group);
-        position.expect("every group is configured")
+    pub(super) fn clear_diverged(&mut self, group: GroupId) {
+        self.peers.identities.file.set_diverged(group, false);
+    }
+
+    /// Updates links and clients after the topology has replaced `old`.
+    pub(super) fn follow_topology(&mut self, old: &Topology) {
+        self.update_links();
+        self.announce_changes(old);
+    }
+
+    /// Keeps state for exactly the nodes that share a log with this shard.
+    pub(super) fn update_links(&mut self) {
+        let (topology, me) = (&self.cx.topology, self.cx.config.me);
+        let is_member = |node: &NodeId| topology.nodes.contains_key(node);
+        let logs = topology
+            .logs_of(me, self.cx.config.shard)
+            .filter(|_| is_member(&me));
+        let mut holders = BTreeSet::new();
+        logs.for_each(|(_, log)| holders.extend(&log.holders));
+        let nodes: Vec<NodeId> = holders
+            .into_iter()
+            .filter(|node| *node != me && is_member(node))
+            .collect();
+        self.peers.identities.set_peers(&nodes);
+        if nodes != self.peers.nodes {
+            self.peers.liveness.set_peers(self.cx.now, &nodes);
+            self.peers.reports.set_peers(&nodes);
+            self.replicas().set_peers(&nodes);
+            self.peers.nodes = nodes;
+            self.close_unlinked();
+        }
     }
 
     /// Recomputes the timeouts when that is due, and passes them to the groups.
@@ -162,18 +185,19 @@ impl Peers<'_> {
         } = &mut *self.peers;
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
-            let round_trips = nodes.iter().map(|peer| (*peer, liveness.round_trip(*peer)));
-            groups.tune(Tuning {
-                timeouts: liveness.timeouts(),
-                round_trips: round_trips.collect(),
-            });
+            for peer in nodes {
+                self.replicas
+                    .quiescence
+                    .set_timeout(*peer, liveness.pace(*peer).shortest);
+            }
+            groups.tune(liveness.tuning());
         }
     }
 
     pub(super) fn peer_alarms(&self, alarms: &mut Vec<String>) {
         let now = self.cx.now;
-        let (config, liveness) = (&self.cx.config, &self.peers.liveness);
-        let refuses = |peer, why| format!("this node refuses {}: {why}", config.name_of(peer));
+        let (topology, liveness) = (&self.cx.topology, &self.peers.liveness);
+        let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));
         alarms.extend(
             self.peers
                 .identities
@@ -186,7 +210,10 @@ impl Peers<'_> {
             }
         }
         for (peer, why) in liveness.refusals() {
-            alarms.push(format!("{} refuses this node: {why}", config.name_of(peer)));
+            alarms.push(format!(
+                "{} refuses this node: {why}",
+                topology.name_of(peer)
+            ));
         }
     }
 }

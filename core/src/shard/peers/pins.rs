@@ -14,9 +14,9 @@ use bytes::{BufMut, Bytes};
 
 use crate::frame::code::RefusedReason;
 use crate::id::{Incarnation, Lsn, NodeId};
-use crate::limits::{SECTOR_SIZE, START_COUNT_MAX, VOTER_COUNT_MAX};
+use crate::limits::{SECTOR_SIZE, START_COUNT_MAX};
 use crate::log::arena::Arenas;
-use crate::log::pins::{Pin, Pins, Start};
+use crate::log::pins::{Change, Pin, PinsFile, Start};
 
 /// A peer's directory, as its `Hello` describes it.
 #[derive(Clone, Debug)]
@@ -30,60 +30,45 @@ pub(super) struct Directory {
 /// The pins file and its pending writes.
 #[derive(Debug)]
 pub(crate) struct Identities {
-    node_tag: u32,
-    pins: Pins,
-    /// The durable sequence number of each sector.
-    stored: [u64; 2],
-    /// The sector being written, and its sequence number.
-    writing: Option<(usize, u64)>,
-    /// The first sequence number that includes this start.
-    begins_at: u64,
-    /// Peers whose pin is not durable yet, with the sequence number that includes it.
-    waiting: BTreeMap<NodeId, u64>,
+    pub(super) file: PinsFile,
+    /// The change that records this start.
+    start: Change,
+    /// Peers whose pin is not durable yet.
+    waiting: BTreeMap<NodeId, Change>,
     refused: BTreeMap<NodeId, &'static str>,
     memory: Arenas,
 }
 
 impl Identities {
-    /// Adds this start, whose journal resumes at `beginning`. `pins` was read from `sector`.
-    pub(crate) fn open(
-        mut pins: Pins,
-        sector: usize,
-        node_tag: u32,
-        start: Start,
-        beginning: Lsn,
-    ) -> Self {
-        assert!(start.life > pins.life(), "generations increase");
+    /// Adds this start, whose journal resumes at `beginning`.
+    pub(crate) fn open(mut file: PinsFile, start: Start, beginning: Lsn) -> Self {
+        assert!(start.life > file.first().life(), "generations increase");
         assert!(start.number != 0, "a start has a number");
-        let mut stored = [0, 0];
-        stored[sector] = pins.sequence;
-        pins.sequence += 1;
-        pins.starts.insert(0, start);
-        pins.starts.truncate(START_COUNT_MAX);
-        pins.beginnings.insert(0, beginning);
-        pins.beginnings.truncate(START_COUNT_MAX);
         Self {
-            node_tag,
-            begins_at: pins.sequence,
-            pins,
-            stored,
-            writing: None,
+            start: file.add_start(start, beginning),
+            file,
             waiting: BTreeMap::new(),
             refused: BTreeMap::new(),
             memory: Arenas::new(SECTOR_SIZE, 2),
         }
     }
 
+    /// Forgets all other nodes. A pin that is not kept current would later refuse its own node.
+    pub(super) fn set_peers(&mut self, peers: &[NodeId]) {
+        self.file.unpin(|node| !peers.contains(&node));
+        self.refused.retain(|node, _| peers.contains(node));
+    }
+
     /// Whether this start is durable. Peers are not told of it before.
     pub(super) fn is_begun(&self) -> bool {
-        self.stored.iter().any(|stored| *stored >= self.begins_at)
+        self.file.is_durable(self.start)
     }
 
     /// This node's generation and start numbers, for a `Hello`.
     pub(super) fn starts(&self) -> (u64, Vec<u64>) {
-        let life = self.pins.life();
+        let life = self.file.first().life();
         let number = |past: u64| {
-            let mut starts = self.pins.starts.iter();
+            let mut starts = self.file.first().starts.iter();
             let start = starts.find(|start| start.life + past == life);
             start.map_or(0, |start| start.number)
         };
@@ -93,32 +78,31 @@ impl Identities {
 
     /// The lowest LSN at which a later generation resumed the journal.
     pub(super) fn resumed_at(&self, life: u64) -> Option<Lsn> {
-        let lives = self.pins.starts.iter().zip(&self.pins.beginnings);
+        let lives = self
+            .file
+            .first()
+            .starts
+            .iter()
+            .zip(&self.file.first().beginnings);
         let later = lives.filter(|(start, _)| start.life > life);
         later.map(|(_, beginning)| *beginning).min()
     }
 
     /// The byte position and content of the next write, if one is due.
     pub(super) fn next_write(&mut self) -> Option<(u64, Bytes)> {
-        let sequence = self.pins.sequence;
-        if self.writing.is_some() {
+        self.file.due_page()?;
+        if !self.memory.make_room(SECTOR_SIZE) {
             return None;
         }
-        let sector = usize::from(self.stored[0] > self.stored[1]);
-        if self.stored[sector] == sequence || !self.memory.make_room(SECTOR_SIZE) {
-            return None;
-        }
-        self.memory
-            .current()
-            .put_slice(&self.pins.encode(self.node_tag));
-        self.writing = Some((sector, sequence));
-        Some(((sector * SECTOR_SIZE) as u64, self.memory.cut().freeze()))
+        let (position, sector) = self.file.next_write()?;
+        self.memory.current().put_slice(&sector);
+        Some((position, self.memory.cut().freeze()))
     }
 
     pub(super) fn on_stored(&mut self) {
-        let (sector, sequence) = self.writing.take().expect("a write is in flight");
-        self.stored[sector] = sequence;
-        self.waiting.retain(|_, wanted| *wanted > sequence);
+        self.file.on_stored();
+        self.waiting
+            .retain(|_, change| !self.file.is_durable(*change));
     }
 
     /// Checks a peer's directory against its pin, and updates the pin.
@@ -131,9 +115,9 @@ impl Identities {
             Some(number) if directory.life > 0 && *number > 0 => *number,
             _ => return Err((RefusedReason::BadFrame, "its Hello has no start number")),
         };
-        let place = self.pins.pins.binary_search_by_key(&node, |pin| pin.node);
-        if let Ok(place) = place
-            && let Err((reason, why)) = verify(&self.pins.pins[place], directory)
+        let known = self.file.pins().find(|pin| pin.node == node).copied();
+        if let Some(known) = &known
+            && let Err((reason, why)) = verify(known, directory)
         {
             self.refused.insert(node, why);
             return Err((reason, why));
@@ -147,40 +131,21 @@ impl Identities {
                 number,
             },
         };
-        match place {
-            Ok(place) if self.pins.pins[place] == pin => return Ok(()),
-            Ok(place) => self.pins.pins[place] = pin,
-            Err(place) => self.pins.pins.insert(place, pin),
+        if known != Some(pin) {
+            self.waiting.insert(node, self.file.set_pin(pin));
         }
-        assert!(
-            self.pins.pins.len() <= VOTER_COUNT_MAX,
-            "only voters are pinned"
-        );
-        self.pins.sequence += 1;
-        self.waiting.insert(node, self.pins.sequence);
         Ok(())
     }
 
     /// The incarnation recorded for a peer, if it has ever been accepted.
     pub(super) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
-        let pin = self.pins.pins.iter().find(|pin| pin.node == node)?;
+        let pin = self.file.pins().find(|pin| pin.node == node)?;
         Some(pin.incarnation)
     }
 
     /// Whether a peer's pin is durable.
     pub(super) fn is_pinned(&self, node: NodeId) -> bool {
         !self.waiting.contains_key(&node)
-    }
-
-    /// Whether the log at this position in the configured list is marked as diverged.
-    pub(super) fn is_stopped(&self, position: usize) -> bool {
-        self.pins.stopped.contains(&position)
-    }
-
-    pub(super) fn stop(&mut self, position: usize) {
-        if self.pins.stopped.insert(position) {
-            self.pins.sequence += 1;
-        }
     }
 
     pub(super) fn refused(&self) -> impl Iterator<Item = (NodeId, &'static str)> {
@@ -224,9 +189,9 @@ mod tests {
     }
 
     fn known(file: &[u8], number: u64) -> Identities {
-        let (pins, sector) = Pins::newest(file, TAG).expect("valid");
-        let life = pins.life() + 1;
-        Identities::open(pins, sector, TAG, Start { life, number }, Lsn(0))
+        let pins = PinsFile::read(file, TAG, Vec::new()).expect("valid");
+        let life = pins.first().life() + 1;
+        Identities::open(pins, Start { life, number }, Lsn(0))
     }
 
     fn write(known: &mut Identities, file: &mut [u8], count: usize) {

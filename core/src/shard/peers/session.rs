@@ -79,6 +79,14 @@ impl Sessions {
         clients.map(|(connection, _)| *connection).collect()
     }
 
+    pub(super) fn peers_other_than(&self, nodes: &[NodeId]) -> Vec<ConnectionId> {
+        let others = self.parties.iter().filter(|(_, party)| match party {
+            Party::Peer(node, _) | Party::Replaced(node) => !nodes.contains(node),
+            Party::Client | Party::Refused => false,
+        });
+        others.map(|(connection, _)| *connection).collect()
+    }
+
     /// The connections that a peer's new one replaces: the one on the same lane, or all if the peer
     /// has restarted. A peer therefore holds at most one per lane, and needs no other limit.
     pub(super) fn superseded(

@@ -57,6 +57,12 @@ impl Replicas<'_> {
         let before = (raft.term(), raft.leader());
         call(raft, &mut self.replicas.outbox);
         if (raft.term(), raft.leader()) != before {
+            let role = (raft.term(), raft.is_leader());
+            if role.1 || before.1 == Some(self.cx.config.me) {
+                self.replicas
+                    .leadership
+                    .insert(self.replicas.groups[slot].id, role);
+            }
             self.end_epoch();
         }
         self.replicas.groups[slot].is_dirty = true;

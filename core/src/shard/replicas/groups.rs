@@ -44,17 +44,24 @@ impl SubAssign for Sizes {
 /// The measurements that each group's Raft needs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tuning {
-    pub(crate) timeouts: Timeouts,
-    pub(crate) round_trips: Vec<(NodeId, Nanos)>,
+    /// By members. A group whose members are not listed yet keeps its timeouts.
+    pub(crate) timeouts: BTreeMap<Vec<NodeId>, Timeouts>,
+    pub(crate) round_trips: BTreeMap<NodeId, Nanos>,
 }
 
 impl Tuning {
     fn apply_to(&self, raft: &mut Raft) {
-        if *raft.timeouts() != self.timeouts {
-            raft.set_timeouts(self.timeouts);
+        let Some((members, timeouts)) = self.timeouts.get_key_value(raft.membership().members())
+        else {
+            return;
+        };
+        if raft.timeouts() != timeouts {
+            raft.set_timeouts(*timeouts);
         }
-        for (peer, round_trip) in &self.round_trips {
-            raft.set_round_trip(*peer, *round_trip);
+        for member in members {
+            if let Some(round_trip) = self.round_trips.get(member) {
+                raft.set_round_trip(*member, *round_trip);
+            }
         }
     }
 }
@@ -156,10 +163,6 @@ impl Groups {
 
     pub(super) fn set_durable(&mut self, durable: Lsn) {
         self.durable = durable;
-    }
-
-    pub(crate) fn timeouts(&self) -> Timeouts {
-        self.tuning.timeouts
     }
 
     /// Passes new measurements to the groups, except those that sleep without a deadline.

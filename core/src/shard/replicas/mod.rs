@@ -24,7 +24,7 @@ pub(super) use quiescence::Quiescence;
 pub(super) use segment_map::{Point, SegmentFile, SegmentMap};
 pub(super) use wire::decode_message;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::Effect;
 use super::common::{Context, Slot};
@@ -76,6 +76,8 @@ pub(super) struct ReplicasState {
     pub(super) sizes: Sizes,
     /// The oldest required LSN may have advanced.
     pub(super) is_reclaim_due: bool,
+    /// Changes of leadership that the caller has not taken: the term, and whether this node leads.
+    pub(super) leadership: BTreeMap<GroupId, (Term, bool)>,
     outbox: Outbox,
     /// Effects that wait for the flush at their LSN to be durable, oldest first.
     held: Vec<(Lsn, Effect)>,
@@ -98,6 +100,7 @@ impl ReplicasState {
             quiescence,
             sizes: Sizes::default(),
             is_reclaim_due: true,
+            leadership: BTreeMap::new(),
             outbox: Outbox::default(),
             held: Vec::new(),
             open_block: None,

@@ -8,15 +8,18 @@
 //! Liveness is recorded per node, and applied to a group's Raft when that is called, when its timer
 //! expires, and before an epoch ends. Safety does not depend on any of this.
 
+use std::collections::BTreeMap;
+
 use super::Replicas;
 use crate::bugs::{self, Bug};
 use crate::id::{Nanos, NodeId};
-use crate::raft::{Beat, Raft};
+use crate::raft::{Beat, Raft, Timeouts};
 use crate::shard::common::{Slot, SlotMap};
 
 /// A follower's acknowledgement of a beat, valid while both epochs last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct QuiesceAck {
+    follower: NodeId,
     beat: Beat,
     epoch: u64,
     follower_epoch: u64,
@@ -24,7 +27,8 @@ struct QuiesceAck {
 
 #[derive(Clone, Copy, Debug)]
 struct PeerEpoch {
-    node: NodeId,
+    /// The shortest election timeout of the groups shared with it.
+    timeout: Nanos,
     /// `None` if the peer may have restarted.
     epoch: Option<u64>,
     /// When its last heartbeat and its last reply arrived.
@@ -35,8 +39,8 @@ struct PeerEpoch {
 }
 
 impl PeerEpoch {
-    fn heard_at(&self) -> Nanos {
-        self.beat_at.min(self.answered_at)
+    fn silent_at(&self) -> Nanos {
+        self.beat_at.min(self.answered_at).after(self.timeout)
     }
 }
 
@@ -44,8 +48,8 @@ impl PeerEpoch {
 struct GroupAcks {
     /// The leader, and its epoch when it last named the group.
     leader: Option<(NodeId, u64)>,
-    /// In the order of `Quiescence::peers`.
-    acks: Vec<Option<QuiesceAck>>,
+    /// At most one per follower.
+    acks: Vec<QuiesceAck>,
 }
 
 #[derive(Debug)]
@@ -56,26 +60,19 @@ pub(crate) struct Quiescence {
     version: u64,
     /// All groups have the latest liveness.
     is_applied: bool,
-    peers: Vec<PeerEpoch>,
+    peers: BTreeMap<NodeId, PeerEpoch>,
     groups: SlotMap<GroupAcks>,
 }
 
 impl Quiescence {
     /// Epochs include the journal generation, so they are not reused after a restart.
-    pub(crate) fn new(now: Nanos, life: u64, peers: &[NodeId]) -> Self {
-        let party = |node: &NodeId| PeerEpoch {
-            node: *node,
-            epoch: None,
-            beat_at: Nanos(0),
-            answered_at: Nanos(0),
-            is_silent: true,
-        };
+    pub(crate) fn new(now: Nanos, life: u64) -> Self {
         Self {
             epoch: life << 32,
             epoch_since: now,
             version: 1,
             is_applied: true,
-            peers: peers.iter().map(party).collect(),
+            peers: BTreeMap::new(),
             groups: SlotMap::default(),
         }
     }
@@ -95,25 +92,28 @@ impl Quiescence {
         self.version
     }
 
-    fn party(&self, node: NodeId) -> Option<usize> {
-        self.peers.iter().position(|party| party.node == node)
+    pub(crate) fn set_timeout(&mut self, peer: NodeId, timeout: Nanos) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.timeout = timeout;
+        }
     }
 
     fn is_new(&self, peer: NodeId, epoch: Option<u64>) -> bool {
-        let place = self.party(peer);
-        place.is_some_and(|place| self.peers[place].epoch != epoch)
+        self.peers
+            .get(&peer)
+            .is_some_and(|peer| peer.epoch != epoch)
     }
 
     fn set_epoch(&mut self, peer: NodeId, epoch: Option<u64>) {
-        if let Some(place) = self.party(peer) {
-            self.peers[place].epoch = epoch;
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.epoch = epoch;
             self.version += 1;
         }
     }
 
     pub(crate) fn on_heartbeat(&mut self, now: Nanos, from: NodeId) {
-        if let Some(place) = self.party(from) {
-            self.peers[place].beat_at = now;
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.beat_at = now;
             self.is_applied = false;
         }
     }
@@ -123,19 +123,22 @@ impl Quiescence {
     }
 
     pub(crate) fn on_answer(&mut self, now: Nanos, from: NodeId) {
-        if let Some(place) = self.party(from) {
-            self.peers[place].answered_at = now;
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.answered_at = now;
             self.is_applied = false;
         }
     }
 
     /// A peer has the whole log, and has acknowledged the `beat` sent at `sent_at`.
     pub(crate) fn ack(&mut self, slot: Slot, from: NodeId, beat: Beat, sent_at: Nanos) {
-        if let Some(place) = self.party(from)
-            && let Some(follower_epoch) = self.peers[place].epoch
+        if let Some(follower_epoch) = self.peers.get(&from).and_then(|peer| peer.epoch)
             && sent_at > self.epoch_since
         {
-            self.groups[slot].acks[place] = Some(QuiesceAck {
+            let acks = &mut self.groups[slot].acks;
+            acks.retain(|ack| ack.follower != from);
+            acks.reserve_exact(1);
+            acks.push(QuiesceAck {
+                follower: from,
                 beat,
                 epoch: self.epoch,
                 follower_epoch,
@@ -143,39 +146,34 @@ impl Quiescence {
         }
     }
 
-    fn holds(&self, place: usize, ack: &QuiesceAck) -> bool {
-        let is_held = self.peers[place].epoch == Some(ack.follower_epoch);
-        ack.epoch == self.epoch && (is_held || bugs::is_on(Bug::StaleQuiescence))
+    fn valid_acks(&self, slot: Slot) -> impl Iterator<Item = (&QuiesceAck, &PeerEpoch)> {
+        self.groups[slot].acks.iter().filter_map(|ack| {
+            let peer = self.peers.get(&ack.follower)?;
+            let is_held =
+                peer.epoch == Some(ack.follower_epoch) || bugs::is_on(Bug::StaleQuiescence);
+            (ack.epoch == self.epoch && is_held).then_some((ack, peer))
+        })
     }
 
-    /// Whether the peer at `place` does not need `beat`.
-    pub(crate) fn knows(&self, slot: Slot, place: usize, beat: &Beat) -> bool {
-        let ack = self.groups[slot].acks[place];
-        ack.is_some_and(|ack| ack.beat == *beat && self.holds(place, &ack))
+    /// Whether the peer does not need `beat`.
+    pub(crate) fn knows(&self, slot: Slot, peer: NodeId, beat: &Beat) -> bool {
+        self.valid_acks(slot)
+            .any(|(ack, _)| ack.follower == peer && ack.beat == *beat)
     }
 
     fn leader_heard_at(&self, slot: Slot, leader: NodeId) -> Option<Nanos> {
-        let party = &self.peers[self.party(leader)?];
+        let party = self.peers.get(&leader)?;
         let is_same = self.groups[slot].leader == Some((leader, party.epoch?));
         is_same.then_some(party.beat_at)
-    }
-
-    fn followers_heard_at(&self, slot: Slot) -> impl Iterator<Item = (NodeId, Nanos)> {
-        let acks = self.groups[slot].acks.iter().zip(0..);
-        let held = acks.filter_map(|(ack, place)| {
-            let ack = ack.as_ref()?;
-            self.holds(place, ack).then(|| &self.peers[place])
-        });
-        held.map(|party| (party.node, party.answered_at))
     }
 
     pub(super) fn take_unapplied(&mut self) -> bool {
         !std::mem::replace(&mut self.is_applied, true)
     }
 
-    pub(crate) fn update_silence(&mut self, now: Nanos, timeout: Nanos) {
-        for party in &mut self.peers {
-            let is_silent = party.heard_at().after(timeout) <= now;
+    pub(crate) fn update_silence(&mut self, now: Nanos) {
+        for party in self.peers.values_mut() {
+            let is_silent = party.silent_at() <= now;
             if std::mem::replace(&mut party.is_silent, is_silent) != is_silent {
                 self.version += 1;
             }
@@ -183,36 +181,34 @@ impl Quiescence {
     }
 
     /// When the next peer becomes silent if nothing arrives.
-    pub(crate) fn silent_at(&self, timeout: Nanos) -> Nanos {
-        let heard = self.peers.iter().filter(|party| !party.is_silent);
-        let silent_at = heard.map(|party| party.heard_at().after(timeout));
+    pub(crate) fn silent_at(&self) -> Nanos {
+        let heard = self.peers.values().filter(|party| !party.is_silent);
+        let silent_at = heard.map(PeerEpoch::silent_at);
         silent_at.min().unwrap_or(Nanos(u64::MAX))
     }
 
     /// Whether node liveness covers the group's leader or, on the leader, a quorum.
     pub(super) fn is_kept(&self, slot: Slot, raft: &Raft) -> bool {
         if raft.is_leader() {
-            let acks = &self.groups[slot].acks;
-            let follows = |place: usize| {
-                let is_held = acks[place].is_some_and(|ack| self.holds(place, &ack));
-                is_held && !self.peers[place].is_silent
+            let follows = |node| {
+                self.valid_acks(slot)
+                    .any(|(ack, peer)| ack.follower == node && !peer.is_silent)
             };
-            raft.membership()
-                .is_quorum_with_me(|peer| self.party(peer).is_some_and(follows))
+            raft.membership().is_quorum_with_me(follows)
         } else {
             let leader = raft.leader().and_then(|leader| {
                 self.leader_heard_at(slot, leader)?;
-                self.party(leader)
+                self.peers.get(&leader)
             });
-            leader.is_some_and(|place| !self.peers[place].is_silent)
+            leader.is_some_and(|peer| !peer.is_silent)
         }
     }
 
     /// Passes node liveness to a group's Raft.
     pub(crate) fn apply_to(&self, slot: Slot, raft: &mut Raft) {
         if raft.is_leader() {
-            for (peer, at) in self.followers_heard_at(slot) {
-                raft.heard_follower(peer, at);
+            for (ack, peer) in self.valid_acks(slot) {
+                raft.heard_follower(ack.follower, peer.answered_at);
             }
         } else if let Some(leader) = raft.leader()
             && let Some(at) = self.leader_heard_at(slot, leader)
@@ -224,9 +220,18 @@ impl Quiescence {
     pub(super) fn add_group(&mut self, slot: Slot) {
         let acks = GroupAcks {
             leader: None,
-            acks: vec![None; self.peers.len()],
+            acks: Vec::new(),
         };
         self.groups.insert(slot, acks);
+    }
+
+    pub(crate) fn remove_group(&mut self, slot: Slot) {
+        self.groups.remove(slot);
+    }
+
+    /// A member that returns has a new replica, which has acknowledged nothing.
+    pub(crate) fn on_members_changed(&mut self, slot: Slot) {
+        self.groups[slot].acks.clear();
     }
 }
 
@@ -235,6 +240,23 @@ impl Replicas<'_> {
     pub(super) fn end_epoch(&mut self) {
         self.apply_liveness();
         self.replicas.quiescence.end_epoch(self.cx.now);
+    }
+
+    pub(crate) fn set_peers(&mut self, nodes: &[NodeId]) {
+        self.apply_liveness();
+        let Quiescence { peers, version, .. } = &mut self.replicas.quiescence;
+        let unheard = PeerEpoch {
+            timeout: Timeouts::DEFAULT.election,
+            epoch: None,
+            beat_at: Nanos(0),
+            answered_at: Nanos(0),
+            is_silent: true,
+        };
+        *peers = nodes
+            .iter()
+            .map(|node| (*node, peers.remove(node).unwrap_or(unheard)))
+            .collect();
+        *version += 1;
     }
 
     pub(crate) fn on_peer_epoch(&mut self, peer: NodeId, epoch: Option<u64>) {

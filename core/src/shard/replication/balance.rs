@@ -1,17 +1,21 @@
 //! Spreads the leaders of a shard's logs over the nodes.
 //!
-//! Each node decides alone, from the leaders that it knows. It gives a log away only if that
+//! Logs with the same voters are balanced among themselves, since only those nodes know all their
+//! leaders. Each node decides alone.
+//! It gives a log away only if that
 //! improves the balance, so the moves end. It moves a few logs at a time, and only to a peer whose
 //! link has been stable for a hold-off period that doubles with each recent failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::id::{GroupId, Nanos, NodeId, Term};
-use crate::placement::Placement;
-use crate::shard::Config;
+use crate::id::{GroupId, Nanos, NodeId, ShardId, Term};
+use crate::topology::{CATALOG, Topology};
 
 /// Time between two rounds of moves.
 const ROUND_INTERVAL: Nanos = Nanos::from_millis(500);
+
+/// The same while a node is drained, or an operator has asked to balance.
+const URGENT_INTERVAL: Nanos = Nanos::from_millis(50);
 
 /// Logs moved in one round. Each move pauses the log's appends for about two round trips.
 const ROUND_MOVES_MAX: usize = 128;
@@ -31,12 +35,16 @@ const HOLD_OFF_MAX: Nanos = Nanos::from_millis(240_000);
 /// A target may be this many bytes behind. Appends pause until it has caught up.
 pub(super) const LAG_SIZE_MAX: u64 = 1 << 20;
 
+/// How long a request to balance lasts.
+const FORCED_SPAN: Nanos = Nanos::from_millis(10_000);
+
+/// For each set of voters, how many of this shard's logs each of them should lead. Leader counts that
+/// differ by one could otherwise add up on one node, over many sets and shards.
+type Quotas = BTreeMap<Vec<NodeId>, BTreeMap<NodeId, usize>>;
+
 /// What the balancer knows about one node.
 #[derive(Debug)]
 struct Member {
-    id: NodeId,
-    /// How many of this shard's logs it leads when all shards together are balanced.
-    quota: usize,
     /// Start of its link's current stable period.
     stable_since: Option<Nanos>,
     hold_off: Nanos,
@@ -60,7 +68,8 @@ impl Member {
 
 /// The state of one log, as the balancer sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LogView {
+pub(super) struct LogView<'a> {
+    pub(super) voters: &'a [NodeId],
     pub(super) group: GroupId,
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
@@ -70,57 +79,54 @@ pub(super) struct LogView {
 /// The leader balancer of one shard.
 #[derive(Debug)]
 pub(crate) struct Balancer {
-    /// All voters by ascending id, rotated so that this node is first.
-    members: Vec<Member>,
-    /// With one shard, leader counts that differ by one are balanced. With several, those
-    /// differences could add up on one node, so quotas decide them.
-    uses_quotas: bool,
+    me: NodeId,
+    shard: ShardId,
+    is_enabled: bool,
+    /// Until then, hold-offs do not apply.
+    forced_until: Nanos,
+    peers: BTreeMap<NodeId, Member>,
+    /// The topology's revision, and since when it has applied.
+    revision: (u64, Nanos),
+    /// `None` while the topology keeps changing.
+    quotas: Option<Quotas>,
     round_at: Nanos,
     /// Logs that an explicit transfer has placed here, and for which term.
     kept: BTreeMap<GroupId, Term>,
-    /// The last round's target, and the term of each log that it moved.
-    moving: Option<(usize, BTreeMap<GroupId, Term>)>,
+    /// The last round's moves: each log's term and target.
+    moving: BTreeMap<GroupId, (Term, NodeId)>,
     /// The leadership epoch and eligible peers for which no move is needed. Saves an idle shard
     /// from scanning its logs.
-    settled: Option<(u64, Vec<usize>)>,
+    settled: Option<(u64, Vec<NodeId>)>,
     /// Moves since the start.
     pub(crate) move_count: u64,
 }
 
 impl Balancer {
-    /// `config` lists the logs of all shards.
-    pub(crate) fn new(now: Nanos, config: &Config, placement: &Placement) -> Self {
-        let member = |id| Member {
-            id,
-            quota: 0,
-            stable_since: None,
-            hold_off: HOLD_OFF_MIN,
-            failed_at: now,
-        };
-        let mut members: Vec<Member> = config.voters.iter().map(|voter| member(voter.id)).collect();
-        members.sort_unstable_by_key(|member| member.id);
-        // Deals the logs of all shards to the nodes, one shard after another.
-        let shards = || config.logs.iter().map(|log| placement.shard_of(log.group));
-        let first = shards().filter(|shard| *shard < config.shard).count();
-        let end = shards().filter(|shard| *shard <= config.shard).count();
-        for number in first..end {
-            members[number % config.voters.len()].quota += 1;
-        }
-        let me = members.partition_point(|member| member.id < config.me);
-        members.rotate_left(me);
+    pub(crate) fn new(now: Nanos, me: NodeId, shard: ShardId) -> Self {
         Self {
-            members,
-            uses_quotas: placement.shard_count() > 1,
+            me,
+            shard,
+            is_enabled: true,
+            forced_until: now,
+            peers: BTreeMap::new(),
+            revision: (0, now),
+            quotas: None,
             round_at: now,
             kept: BTreeMap::new(),
-            moving: None,
+            moving: BTreeMap::new(),
             settled: None,
             move_count: 0,
         }
     }
 
     pub(crate) fn disable(&mut self) {
-        self.round_at = Nanos(u64::MAX);
+        self.is_enabled = false;
+    }
+
+    /// Balances all logs now, even if balancing is disabled.
+    pub(crate) fn force(&mut self, now: Nanos) {
+        self.kept.clear();
+        (self.round_at, self.forced_until, self.settled) = (now, now.after(FORCED_SPAN), None);
     }
 
     /// Excludes a log from balancing for one term.
@@ -129,101 +135,248 @@ impl Balancer {
         *kept = term.max(*kept);
     }
 
-    /// Starts a round if one is due. `stable_since` gives the start of a peer's current period
-    /// without a failure, or `None` if it is failing now.
+    /// Starts a round if one is due. Each peer comes with the start of its current period without a
+    /// failure, or `None` if it is failing now.
     pub(super) fn begin_round(
         &mut self,
         now: Nanos,
-        stable_since: impl Fn(NodeId) -> Option<Nanos>,
+        topology: &Topology,
+        peers: impl Iterator<Item = (NodeId, Option<Nanos>)>,
     ) -> bool {
+        if self.revision.0 != topology.revision {
+            (self.revision, self.quotas, self.settled) = ((topology.revision, now), None, None);
+            self.kept
+                .retain(|group, _| topology.logs.contains_key(group));
+            self.round_at = self.round_at.min(now.after(URGENT_INTERVAL));
+        }
         if now < self.round_at {
             return false;
         }
-        self.round_at = now.after(ROUND_INTERVAL);
-        for peer in &mut self.members[1..] {
-            let since = stable_since(peer.id);
-            if peer.stable_since.is_some() && since != peer.stable_since {
-                peer.fail(now);
-            }
-            peer.stable_since = since;
+        let is_forced = now < self.forced_until;
+        self.round_at = now.after(if is_forced {
+            URGENT_INTERVAL
+        } else {
+            ROUND_INTERVAL
+        });
+        if self.quotas.is_none() && (is_forced || now.since(self.revision.1) >= HOLD_OFF_MIN) {
+            (self.quotas, self.settled) = (Some(quotas(topology, self.shard)), None);
         }
+        let peers = peers
+            .filter(|(id, _)| may_lead(topology, *id))
+            .map(|(id, since)| {
+                let mut peer = self.peers.remove(&id).unwrap_or(Member {
+                    stable_since: None,
+                    hold_off: HOLD_OFF_MIN,
+                    failed_at: Nanos(0),
+                });
+                if peer.stable_since.is_some() && since != peer.stable_since {
+                    peer.fail(now);
+                }
+                peer.stable_since = since;
+                (id, peer)
+            });
+        self.peers = peers.collect();
         true
+    }
+
+    /// Like [`plan`](Self::plan), for a node that must give up all its logs.
+    pub(super) fn plan_drain<'a>(
+        &mut self,
+        now: Nanos,
+        logs: impl Iterator<Item = LogView<'a>>,
+        can_take: impl Fn(usize, NodeId) -> bool,
+    ) -> Vec<(usize, NodeId)> {
+        let logs: Vec<_> = logs.collect();
+        let mut counts = leader_counts(logs.iter());
+        let led = logs
+            .iter()
+            .enumerate()
+            .filter(|(_, log)| log.leader == Some(self.me) && !log.is_transferring);
+        let is_live = |node| {
+            self.peers
+                .get(&node)
+                .is_some_and(|peer| peer.stable_since.is_some())
+        };
+        let moves = led.filter_map(|(at, log)| {
+            let targets = log
+                .voters
+                .iter()
+                .filter(|to| is_live(**to) && can_take(at, **to));
+            let to = *targets.min_by_key(|to| counts.get(to).copied())?;
+            *counts.entry(to).or_default() += 1;
+            Some((at, to))
+        });
+        let moves: Vec<_> = moves.take(ROUND_MOVES_MAX).collect();
+        if !moves.is_empty() {
+            self.round_at = now.after(URGENT_INTERVAL);
+        }
+        moves
     }
 
     /// The positions of the logs to hand over in this round, each with its target. `epoch` changes
     /// whenever a leader does. `can_take` says whether a peer is up to date in a log.
-    pub(super) fn plan(
+    pub(super) fn plan<'a>(
         &mut self,
         now: Nanos,
         epoch: u64,
-        logs: impl Iterator<Item = LogView>,
+        logs: impl Iterator<Item = LogView<'a>>,
         can_take: impl Fn(usize, NodeId) -> bool,
     ) -> Vec<(usize, NodeId)> {
-        let eligible = (1..self.members.len()).filter(|at| self.members[*at].is_eligible(now));
-        let state = (epoch, eligible.collect::<Vec<usize>>());
+        let is_eligible = |peer: &Member| match now < self.forced_until {
+            true => peer.stable_since.is_some(),
+            false => self.is_enabled && peer.is_eligible(now),
+        };
+        let eligible = self.peers.iter().filter(|(_, peer)| is_eligible(peer));
+        let state = (epoch, eligible.map(|(id, _)| *id).collect::<Vec<_>>());
         if state.1.is_empty() || self.settled.as_ref() == Some(&state) {
             return Vec::new();
         }
-        let logs: Vec<LogView> = logs.collect();
+        let logs: Vec<_> = logs.collect();
         if logs.iter().any(|log| log.is_transferring) || !self.finish_moves(now, &logs) {
             return Vec::new();
         }
-        let led_by = |member: &Member| {
-            logs.iter()
-                .filter(|log| log.leader == Some(member.id))
-                .count()
+        let mut sets: BTreeMap<&[NodeId], Vec<usize>> = BTreeMap::new();
+        for (at, log) in logs
+            .iter()
+            .enumerate()
+            .filter(|(_, log)| log.group != CATALOG)
+        {
+            sets.entry(log.voters).or_default().push(at);
+        }
+        let is_movable = |at: usize, to| {
+            let log = &logs[at];
+            log.leader == Some(self.me)
+                && self.kept.get(&log.group) != Some(&log.term)
+                && can_take(at, to)
         };
-        let counts: Vec<usize> = self.members.iter().map(led_by).collect();
-        let mut targets = state.1.clone();
-        targets.retain(|at| self.is_improvement(&counts, *at));
-        targets.sort_by_key(|at| counts[*at]);
-        self.settled = targets.is_empty().then_some(state);
-        for target in targets {
-            let to = self.members[target].id;
-            let is_movable = |position: &usize| {
-                let log = &logs[*position];
-                log.leader == Some(self.members[0].id)
-                    && self.kept.get(&log.group) != Some(&log.term)
-                    && can_take(*position, to)
-            };
-            let mut positions: Vec<usize> = (0..logs.len()).rev().filter(is_movable).collect();
-            // Adjacent logs, such as the partitions of a topic, should end up on different nodes.
-            positions.sort_by_key(|position| position % self.members.len() != target);
-            let count = (counts[0] - counts[target]) / ROUND_FRACTION;
-            positions.truncate(count.clamp(1, ROUND_MOVES_MAX));
-            if !positions.is_empty() {
-                self.move_count += positions.len() as u64;
-                let terms = positions.iter().map(|at| (logs[*at].group, logs[*at].term));
-                self.moving = Some((target, terms.collect()));
-                return positions.into_iter().map(|at| (at, to)).collect();
+        let (mut moves, mut is_settled) = (Vec::new(), true);
+        for (voters, set) in sets {
+            let counts = leader_counts(set.iter().map(|at| &logs[*at]));
+            for (rank, to, count) in self.targets(voters, &counts, &state.1) {
+                is_settled = false;
+                let mut movable: Vec<_> = set
+                    .iter()
+                    .enumerate()
+                    .rev()
+                    .filter(|(_, at)| is_movable(**at, to))
+                    .collect();
+                // Adjacent logs, such as the partitions of a topic, should end up on different nodes.
+                movable.sort_by_key(|(number, _)| number % voters.len() != rank);
+                moves.extend(movable.iter().take(count).map(|(_, at)| (**at, to)));
+                if !movable.is_empty() {
+                    break;
+                }
             }
         }
-        Vec::new()
+        moves.truncate(ROUND_MOVES_MAX);
+        self.settled = is_settled.then_some(state);
+        self.move_count += moves.len() as u64;
+        self.moving = moves
+            .iter()
+            .map(|(at, to)| (logs[*at].group, (logs[*at].term, *to)))
+            .collect();
+        moves
     }
 
     /// Whether the last round's moves have all succeeded. A move that timed out counts as a
     /// failure of its target.
-    fn finish_moves(&mut self, now: Nanos, logs: &[LogView]) -> bool {
-        let Some((target, moves)) = &self.moving else {
-            return true;
+    fn finish_moves(&mut self, now: Nanos, logs: &[LogView<'_>]) -> bool {
+        let moved = || {
+            logs.iter()
+                .filter_map(|log| Some((log, self.moving.get(&log.group)?)))
         };
-        let moved = || logs.iter().filter(|log| moves.contains_key(&log.group));
-        if moved().any(|log| log.leader.is_none()) {
+        if moved().any(|(log, _)| log.leader.is_none()) {
             return false;
         }
-        let has_succeeded = moved().all(|log| log.term > moves[&log.group]);
-        if !has_succeeded {
-            self.members[*target].fail(now);
+        let failed: BTreeSet<NodeId> = moved()
+            .filter(|(log, (term, _))| log.term <= *term)
+            .map(|(_, (_, to))| *to)
+            .collect();
+        for (_, peer) in self.peers.iter_mut().filter(|(id, _)| failed.contains(id)) {
+            peer.fail(now);
         }
-        self.moving = None;
-        has_succeeded
+        self.moving.clear();
+        failed.is_empty()
     }
 
-    fn is_improvement(&self, counts: &[usize], target: usize) -> bool {
-        let approaches_quotas =
-            counts[0] > self.members[0].quota && counts[target] < self.members[target].quota;
-        counts[0] >= counts[target] + 2 || self.uses_quotas && approaches_quotas
+    /// The voters to which a move improves the balance, best first. Each comes with its position
+    /// counted from this node, and with how many logs it should get in this round.
+    fn targets(
+        &self,
+        voters: &[NodeId],
+        counts: &BTreeMap<NodeId, usize>,
+        eligible: &[NodeId],
+    ) -> Vec<(usize, NodeId, usize)> {
+        let count = |node| counts.get(&node).copied().unwrap_or(0);
+        let quotas = self.quotas.as_ref().and_then(|quotas| quotas.get(voters));
+        let quota = |node| quotas.and_then(|it| it.get(&node)).copied().unwrap_or(0);
+        let own = count(self.me);
+        let improves = |to| own >= count(to) + 2 || own > quota(self.me) && count(to) < quota(to);
+        let (before, after) = voters.split_at(voters.partition_point(|id| *id < self.me));
+        let ranked = after.iter().chain(before).copied().enumerate();
+        let mut targets: Vec<_> = ranked
+            .filter(|(_, to)| eligible.contains(to) && improves(*to))
+            .map(|(rank, to)| {
+                (
+                    rank,
+                    to,
+                    (own.saturating_sub(count(to)) / ROUND_FRACTION).max(1),
+                )
+            })
+            .collect();
+        targets.sort_by_key(|(_, to, _)| count(*to));
+        targets
     }
+}
+
+pub(super) fn may_lead(topology: &Topology, node: NodeId) -> bool {
+    topology
+        .nodes
+        .get(&node)
+        .is_some_and(|node| !node.avoids_leading)
+}
+
+fn leader_counts<'a>(logs: impl Iterator<Item = &'a LogView<'a>>) -> BTreeMap<NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    for leader in logs.filter_map(|log| log.leader) {
+        *counts.entry(leader).or_default() += 1;
+    }
+    counts
+}
+
+/// Deals the logs to their voters, one shard after another. Every node gets the same result. It is
+/// empty if the cluster has only one shard and one set of voters.
+fn quotas(topology: &Topology, shard: ShardId) -> Quotas {
+    // Divisible by every voter count.
+    const LOG_WEIGHT: i64 = 420;
+    let (mut quotas, mut excess) = (Quotas::new(), BTreeMap::<NodeId, i64>::new());
+    for shard in (0..=shard.0).map(ShardId) {
+        quotas.clear();
+        for (_, log) in topology
+            .logs
+            .iter()
+            .filter(|(group, log)| **group != CATALOG && log.shard == shard)
+        {
+            let willing = log.voters.iter().filter(|node| may_lead(topology, **node));
+            let set = quotas
+                .entry(log.voters.clone())
+                .or_insert_with(|| willing.map(|node| (*node, 0)).collect());
+            for node in set.keys() {
+                *excess.entry(*node).or_default() -= LOG_WEIGHT / set.len() as i64;
+            }
+            if let Some((node, quota)) = set
+                .iter_mut()
+                .min_by_key(|(node, quota)| (**quota, excess[node]))
+            {
+                *quota += 1;
+                *excess.entry(*node).or_default() += LOG_WEIGHT;
+            }
+        }
+    }
+    if topology.shard_count == 1 && quotas.len() == 1 {
+        quotas.clear();
+    }
+    quotas
 }
 
 #[cfg(test)]

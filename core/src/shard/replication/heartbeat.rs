@@ -105,7 +105,7 @@ impl Replication<'_> {
         if self.replicas.journal.open_lsn().is_none() {
             return;
         }
-        let timeouts = self.peers.liveness.timeouts();
+
         let (doubts_past, durable) = (
             self.replicas().is_loss_durable(),
             self.replicas.journal.durable(),
@@ -113,8 +113,8 @@ impl Replication<'_> {
         let durable = self.replicas().reportable_lsn(durable);
         let heartbeat = Heartbeat {
             sent_at: now.0,
-            timeout: timeouts.election.0,
-            interval: timeouts.heartbeat.0,
+            timeout: 0,
+            interval: 0,
             write_age: self.replication.stall.writes.age(now).0,
             write_span: self.replication.stall.writes.span(now).0,
             epoch: self.replicas.quiescence.epoch(),
@@ -124,8 +124,18 @@ impl Replication<'_> {
         };
         for (place, beats) in self.pending_beats().into_iter().enumerate() {
             let peer = self.peers.nodes()[place];
+            if !self
+                .peers
+                .liveness
+                .take_link_due(now, peer, !beats.is_empty())
+            {
+                continue;
+            }
+            let pace = self.peers.liveness.pace(peer);
             let may_report = doubts_past || self.peers.has_reported(peer);
             let frame = self.cx.encoder.frame(&Heartbeat {
+                timeout: pace.shortest.0,
+                interval: pace.interval.0,
                 durable_through: if may_report { durable.0 } else { 0 },
                 beats,
                 ..heartbeat
@@ -148,14 +158,13 @@ impl Replication<'_> {
             let group = &self.replicas.groups[slot];
             let mut is_quiescent = true;
             if let Some(beat) = group.raft.beat() {
-                for (place, beats) in pending_beats.iter_mut().enumerate() {
-                    let is_member = group.raft.membership().is_other(peers[place]);
-                    if is_member
+                for peer in group.raft.membership().others() {
+                    if let Ok(place) = peers.binary_search(&peer)
                         && connected[place]
-                        && !self.replicas.quiescence.knows(slot, place, &beat)
+                        && !self.replicas.quiescence.knows(slot, peer, &beat)
                     {
                         is_quiescent = false;
-                        beats.push(Beat {
+                        pending_beats[place].push(Beat {
                             group: group.id.0,
                             term: beat.term.0,
                             commit: beat.commit.0,

@@ -1,7 +1,7 @@
 //! Leadership transfers: for balance, on request, and at shutdown.
 
 use super::Replication;
-use super::balance::{LAG_SIZE_MAX, LogView};
+use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
 use crate::frame::Lane;
 use crate::frame::client::{ArchivedTransfer, TransferReply};
 use crate::frame::code::TransferOutcome;
@@ -21,11 +21,21 @@ impl Replication<'_> {
                 .stable_since(now, peer)
                 .filter(|_| self.peers.is_upgraded(peer))
         };
-        if !self.replication.balancer.begin_round(now, stable_since) {
+        let peers = self
+            .peers
+            .nodes()
+            .iter()
+            .map(|peer| (*peer, stable_since(*peer)));
+        if !self
+            .replication
+            .balancer
+            .begin_round(now, &self.cx.topology, peers)
+        {
             return;
         }
         let logs = self.replicas.groups.iter().map(|group| LogView {
             group: group.id,
+            voters: group.raft.voters(),
             term: group.raft.term(),
             leader: group.raft.leader(),
             is_transferring: group.is_transferring(),
@@ -45,7 +55,11 @@ impl Replication<'_> {
                 && self.peers.liveness.has_timely_disk(peer)
         };
         let epoch = self.replicas.quiescence.epoch();
-        for (at, to) in self.replication.balancer.plan(now, epoch, logs, can_take) {
+        let moves = match may_lead(&self.cx.topology, self.cx.config.me) {
+            true => self.replication.balancer.plan(now, epoch, logs, can_take),
+            false => self.replication.balancer.plan_drain(now, logs, can_take),
+        };
+        for (at, to) in moves {
             // The next round sees a refused transfer as one that timed out.
             self.replicas().try_transfer(slots[at], to);
         }

@@ -38,14 +38,14 @@ impl Replication<'_> {
             let taken = by_leader.entry(loss.leader());
             taken.or_insert((loss, Vec::new())).1.push(slot);
         }
-        let me = self.cx.config.name_of(self.cx.config.me);
+        let me = self.cx.topology.name_of(self.cx.config.me);
         for (leader, (loss, slots)) in by_leader {
             let log = &self.replicas.groups[slots[0]].name;
             let more = match slots.len() {
                 1 => String::new(),
                 count => format!(" and {} more", count - 1),
             };
-            let leader = leader.map_or("it", |leader| self.cx.config.name_of(leader));
+            let leader = leader.map_or("it", |leader| self.cx.topology.name_of(leader));
             let text = format!("{me} leads {log}{more}: {leader} {loss}");
             self.cx.effects.list.push(Effect::Notice(text));
         }

@@ -42,7 +42,7 @@ const RESUME_INTERVAL: Nanos = Nanos::from_millis(2);
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     limit: usize,
-    shard_count: usize,
+    pub(super) shard_count: usize,
     total: Arc<AtomicUsize>,
     /// This shard's usage, and how much of it is in `total`.
     own: usize,

@@ -1,15 +1,17 @@
 //! Tests of the timeouts derived from measurements.
 
 use super::*;
+use crate::raft::Membership;
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
 /// Both links have echoed since the start.
 fn liveness() -> Liveness {
-    let mut liveness = Liveness::new(Nanos(0), [A, B].into_iter());
+    let mut liveness = Liveness::new(Nanos(0));
+    liveness.set_peers(Nanos(0), &[A, B]);
     liveness.worked_at = Nanos(u64::MAX);
-    for link in &mut liveness.links {
+    for link in liveness.links.values_mut() {
         link.echoing_since = Some(Nanos(0));
         // PeerTimings has always come: what a test sends is heard from the start.
         link.last_seen = Nanos(u64::MAX / 2);
@@ -35,7 +37,8 @@ fn assert_near(found: Nanos, expected: Nanos) {
 
 #[test]
 fn a_silent_connection_is_not_live() {
-    let mut liveness = Liveness::new(Nanos(0), [A, B].into_iter());
+    let mut liveness = Liveness::new(Nanos(0));
+    liveness.set_peers(Nanos(0), &[A, B]);
     let now = Nanos::from_millis(1_000);
     liveness.on_connected(A, true);
     assert!(!liveness.is_heard(now, A), "nothing came yet");
@@ -52,7 +55,8 @@ fn a_silent_connection_is_not_live() {
 
 #[test]
 fn reported_disk_speed_counts_while_the_peer_is_live() {
-    let mut liveness = Liveness::new(Nanos(0), [A, B].into_iter());
+    let mut liveness = Liveness::new(Nanos(0));
+    liveness.set_peers(Nanos(0), &[A, B]);
     let (now, span) = (Nanos::from_millis(1_000), Nanos::from_millis(2));
     liveness.on_connected(A, true);
     assert!(
@@ -352,6 +356,27 @@ fn an_echo_from_the_future_is_no_sample() {
     let mut liveness = liveness();
     liveness.on_echo(Nanos(5), Nanos(0), A, Nanos(6));
     assert_eq!(liveness.round_trip(A), Nanos(0));
+}
+
+#[test]
+fn a_slow_or_dead_peer_affects_only_its_own_replica_sets() {
+    let (mut liveness, me, dead) = (liveness(), NodeId(99), NodeId(3));
+    liveness.set_peers(Nanos(0), &[A, B, dead]);
+    let sets = [[A, me], [B, me], [dead, me]];
+    let mut now = Nanos::from_millis(1_000);
+    for _ in 0..100 {
+        now = now.after(Nanos::from_millis(20));
+        liveness.on_echo(now, Nanos(0), A, Nanos(now.0 - 50_000));
+        liveness.on_echo(now, Nanos(0), B, Nanos(now.0 - 90_000_000));
+        liveness.retune(now, sets.iter().map(|set| Membership::new(me, set)));
+    }
+    let [fast, slow, unknown] = sets.map(|set| liveness.tuning().timeouts[&set[..]].election);
+    assert_eq!((fast, unknown), (ELECTION_MIN, ELECTION_UNMEASURED));
+    assert_near(slow, Nanos::from_millis(900));
+    assert_eq!(
+        [A, B].map(|peer| 5 * liveness.pace(peer).interval.0),
+        [fast.0, slow.0]
+    );
 }
 
 impl Liveness {

@@ -1,12 +1,14 @@
 use super::*;
-use crate::id::{ClusterId, Incarnation, ShardId};
+use crate::placement::Placement;
 use crate::shard::{LogName, Voter};
+use crate::topology::Log;
 
 /// One shard of a three-node cluster in which node 1 starts as the leader of every log.
 struct Model {
     now: Nanos,
     balancer: Balancer,
-    logs: Vec<LogView>,
+    logs: Vec<LogView<'static>>,
+    topology: Topology,
     stable_since: [Option<Nanos>; 3],
     transfers_succeed: bool,
 }
@@ -22,26 +24,13 @@ impl Model {
             group: GroupId(group),
             name: String::new(),
         };
-        let config = Config {
-            cluster: ClusterId(1),
-            cluster_name: String::new(),
-            me: NodeId(1),
-            incarnation: Incarnation(1),
-            shard: ShardId(shard),
-            voters: (1..=3).map(voter).collect(),
-            logs: (1..=log_count).map(log).collect(),
-            start: 1,
-            retention: BTreeMap::new(),
-            seed: 1,
-            version: String::new(),
-            storage: String::new(),
-        };
-        let placement = Placement::even(shard_count, config.logs.len()).unwrap();
-        let own = config
-            .logs
+        let logs: Vec<_> = (1..=log_count).map(log).collect();
+        let placement = Placement::even(shard_count, logs.len()).unwrap();
+        let own = logs
             .iter()
-            .filter(|log| placement.shard_of(log.group) == config.shard);
+            .filter(|log| placement.shard_of(log.group) == ShardId(shard));
         let view = |log: &LogName| LogView {
+            voters: &[NodeId(1), NodeId(2), NodeId(3)],
             group: log.group,
             term: Term(1),
             leader: Some(NodeId(1)),
@@ -49,7 +38,8 @@ impl Model {
         };
         Self {
             now: Nanos(0),
-            balancer: Balancer::new(Nanos(0), &config, &placement),
+            balancer: Balancer::new(Nanos(0), NodeId(1), ShardId(shard)),
+            topology: Topology::fixed(&[1, 2, 3].map(voter), &logs, &placement),
             logs: own.map(view).collect(),
             stable_since: [Some(Nanos(0)); 3],
             transfers_succeed: true,
@@ -60,10 +50,10 @@ impl Model {
     fn run(&mut self, seconds: u64) -> [usize; 3] {
         for _ in 0..10 * seconds {
             self.now = self.now.after(Nanos::from_millis(100));
-            if !self
-                .balancer
-                .begin_round(self.now, |peer| self.stable_since[peer.0 as usize - 1])
-            {
+            let peers = (2..)
+                .map(NodeId)
+                .zip(self.stable_since[1..].iter().copied());
+            if !self.balancer.begin_round(self.now, &self.topology, peers) {
                 continue;
             }
             let epoch = self.logs.iter().map(|log| log.term.0).sum();
@@ -136,5 +126,48 @@ fn a_target_that_does_not_take_over_is_tried_less_and_less() {
     assert_eq!(
         model.balancer.move_count, 6,
         "each peer after 5, 20 and 50 s"
+    );
+}
+
+#[test]
+fn a_request_overrides_transfers_hold_offs_and_the_setting() {
+    let mut model = Model::new(3, 0, 1);
+    model.balancer.disable();
+    (1..=3).for_each(|group| model.balancer.keep(GroupId(group), Term(1)));
+    model.balancer.force(model.now);
+    assert_eq!(model.run(1), [1, 1, 1]);
+}
+
+#[test]
+fn a_drained_node_gets_no_log_and_gives_up_its_own() {
+    let mut model = Model::new(4, 0, 1);
+    std::sync::Arc::make_mut(model.topology.nodes.get_mut(&NodeId(2)).unwrap()).avoids_leading =
+        true;
+    assert_eq!(model.run(20), [2, 0, 2]);
+    let moves = model
+        .balancer
+        .plan_drain(model.now, model.logs.iter().copied(), |_, _| true);
+    assert_eq!(moves, [(0, NodeId(3)), (1, NodeId(3))]);
+}
+
+#[test]
+fn quotas_are_even_when_every_log_has_other_voters() {
+    let mut topology = Model::new(0, 0, 1).topology;
+    let node = topology.nodes[&NodeId(1)].clone();
+    topology.nodes = (0..12).map(|id| (NodeId(id), node.clone())).collect();
+    for set in (0..1_u32 << 12).filter(|set| set.count_ones() == 3) {
+        let voters = (0..12).filter(|id| set >> id & 1 == 1).map(NodeId);
+        topology.logs.insert(
+            GroupId(set),
+            Log::new("", ShardId(0), voters.collect()).into(),
+        );
+    }
+    let mut totals = [0; 12];
+    for (node, quota) in quotas(&topology, ShardId(0)).into_values().flatten() {
+        totals[node.0 as usize] += quota;
+    }
+    assert!(
+        totals.iter().all(|total| (17..=20).contains(total)),
+        "{totals:?}"
     );
 }

@@ -1,0 +1,192 @@
+//! A shard's exchange with the node's control thread.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringwood_core::frame::v2::Call;
+use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId, Term};
+use ringwood_core::placement::Placement;
+use ringwood_core::topology::{ReplicaSummary, Report, Topology};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::EventLoop;
+use crate::transport::conn;
+
+/// Unanswered calls of one connection.
+const CALL_COUNT_MAX: usize = 1024;
+/// Memory for the unanswered calls of one shard.
+const CALLS_SIZE_MAX: usize = 32 << 20;
+/// What a call is charged in addition to its body.
+const CALL_OVERHEAD: usize = 1024;
+
+/// From the control thread to a shard.
+#[derive(Debug)]
+pub(crate) enum Command {
+    Topology(Arc<Topology>),
+    Reply {
+        to: Caller,
+        frame: Bytes,
+        is_last: bool,
+    },
+    Summarize(UnboundedSender<Vec<ReplicaSummary>>),
+    Rebalance,
+}
+
+/// From a shard to the control thread.
+#[derive(Debug)]
+pub(crate) enum ShardEvent {
+    Report(ShardId, Report),
+    /// It counts against the limits until its last reply, even if the client has gone.
+    Call(Caller, Call),
+    Leadership {
+        group: GroupId,
+        term: Term,
+        is_leader: bool,
+    },
+}
+
+/// Where the replies to one call go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Caller {
+    pub(crate) shard: ShardId,
+    connection: ConnectionId,
+    size: usize,
+}
+
+/// Sends a shard's events, and bounds its unanswered calls.
+#[derive(Debug)]
+pub(crate) struct ControlLink {
+    shard: ShardId,
+    events: UnboundedSender<ShardEvent>,
+    call_counts: BTreeMap<ConnectionId, usize>,
+    calls_size: usize,
+}
+
+impl ControlLink {
+    pub(crate) fn new(shard: ShardId, events: UnboundedSender<ShardEvent>) -> Self {
+        Self {
+            shard,
+            events,
+            call_counts: BTreeMap::new(),
+            calls_size: 0,
+        }
+    }
+
+    /// Passes a call on, or says why the client must be refused.
+    pub(crate) fn forward(
+        &mut self,
+        connection: ConnectionId,
+        call: Call,
+    ) -> Result<(), &'static str> {
+        let (shard, size) = (self.shard, call.body.len() + CALL_OVERHEAD);
+        if self.calls_size + size > CALLS_SIZE_MAX
+            || self.call_counts.get(&connection) == Some(&CALL_COUNT_MAX)
+        {
+            return Err("too many catalog requests at once");
+        }
+        self.events
+            .send(ShardEvent::Call(
+                Caller {
+                    shard,
+                    connection,
+                    size,
+                },
+                call,
+            ))
+            .map_err(|_| "this node is not serving catalog requests")?;
+        self.calls_size += size;
+        *self.call_counts.entry(connection).or_default() += 1;
+        Ok(())
+    }
+
+    fn finish(&mut self, caller: Caller) {
+        self.calls_size = self.calls_size.saturating_sub(caller.size);
+        if let Some(count @ 2..) = self.call_counts.remove(&caller.connection) {
+            self.call_counts.insert(caller.connection, count - 1);
+        }
+    }
+}
+
+impl EventLoop {
+    pub(super) fn run_commands(&mut self, now: Nanos) {
+        while let Some(command) = self.mesh.next_command() {
+            match command {
+                Command::Topology(topology) => {
+                    self.shard
+                        .set_topology(now, Arc::clone(&topology), &mut self.effects);
+                    self.follow_topology(now, &topology);
+                }
+                Command::Reply { to, frame, is_last } => {
+                    self.effects.list.push(conn::reply(to.connection, frame));
+                    if is_last {
+                        self.control.finish(to);
+                    }
+                }
+                Command::Summarize(reply) => _ = reply.send(self.shard.replica_summaries()),
+                Command::Rebalance => self.shard.rebalance(),
+            }
+        }
+    }
+
+    /// Brings links and routing in line with the topology that the shard has.
+    pub(crate) fn follow_topology(&mut self, now: Nanos, topology: &Topology) {
+        self.router.set_placement(Placement::of(topology));
+        self.connections
+            .set_shard_count(topology.shard_count.into());
+        self.notices.set_nodes(topology.nodes.clone());
+        for socket in self
+            .peers
+            .set_nodes(now, self.shard.linked_nodes(), topology)
+        {
+            self.ring.close(&socket);
+        }
+        self.peers.set_gossiped(&self.board.moved());
+    }
+
+    /// Sending fails only when the node is stopping.
+    pub(super) fn send_events(&mut self) {
+        let ControlLink { shard, events, .. } = &self.control;
+        for report in self.shard.take_reports() {
+            let _ = events.send(ShardEvent::Report(*shard, report));
+        }
+        while let Some((group, (term, is_leader))) = self.shard.take_leadership() {
+            let _ = events.send(ShardEvent::Leadership {
+                group,
+                term,
+                is_leader,
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_calls_are_bounded_by_count_and_size() {
+        let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
+        let mut link = ControlLink::new(ShardId(0), sender);
+        let fill = |link: &mut ControlLink, id, size| {
+            (0..)
+                .take_while(|&request| {
+                    link.forward(
+                        ConnectionId(id),
+                        Call {
+                            request,
+                            body: vec![0; size],
+                        },
+                    )
+                    .is_ok()
+                })
+                .count()
+        };
+        assert_eq!(fill(&mut link, 1, 0), CALL_COUNT_MAX);
+        assert_eq!(fill(&mut link, 2, 1 << 20), 30);
+        while let Ok(ShardEvent::Call(caller, _)) = events.try_recv() {
+            link.finish(caller);
+        }
+        assert_eq!((link.calls_size, link.call_counts.len()), (0, 0));
+    }
+}

@@ -1,0 +1,169 @@
+//! Creates and opens shards, at startup and when the shard count grows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::id::{NodeId, ShardId};
+use ringwood_core::placement::Placement;
+use ringwood_core::router::Router;
+use ringwood_core::shard::{Config, Shape, Shard};
+use ringwood_core::topology::Topology;
+
+use super::config::shard_directory;
+use super::cores::{self, core_count};
+use super::failure::StartError;
+use super::notices::Notices;
+use crate::clock;
+use crate::disk::files::Files;
+use crate::disk::read_retry::ReadRetry;
+use crate::disk::{Calibration, Directory, DiskError, journal_name};
+use crate::event_loop::mesh::Mesh;
+use crate::event_loop::{ControlLink, EventLoop, Network};
+use crate::gossip::board::Board;
+use crate::ring::{Ring, RingOptions, Socket, SpinMode};
+use crate::transport::conn::{Budget, Connections};
+use crate::transport::peers::Peers;
+use crate::transport::resolver::{self, Resolver};
+
+/// Holds the number of shards that have a journal, once that exceeds the founding count.
+const SHARDS_FILE: &str = "shards";
+
+/// What all shards of a node start from.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// Each shard sets its own `shard`, `start` and `seed`.
+    pub(super) config: Config,
+    pub(super) founding: Placement,
+    pub(super) shape: Shape,
+    pub(super) balances_leaders: bool,
+    pub(super) root: Directory,
+    pub(super) calibration: Calibration,
+    pub(super) ring: RingOptions,
+    pub(super) cpus: Vec<usize>,
+    /// Peers that are dialled only at these addresses.
+    pub(super) relayed: BTreeMap<NodeId, String>,
+    pub(super) board: Arc<Board>,
+    pub(super) budget: Budget,
+    pub(super) notices: Notices,
+}
+
+/// What differs between shards.
+pub(super) struct ShardPlan {
+    pub(super) id: ShardId,
+    pub(super) topology: Arc<Topology>,
+    /// Only shard 0 accepts connections.
+    pub(super) listener: Option<Socket>,
+    pub(super) mesh: Mesh,
+    pub(super) control: ControlLink,
+}
+
+impl Plan {
+    fn directory(&self, shard: ShardId) -> Result<Directory, DiskError> {
+        shard_directory(shard).map_or_else(|| self.root.duplicate(), |name| self.root.child(&name))
+    }
+
+    /// Journals are created before their shards first run. After that, a missing journal is lost data,
+    /// and must not be replaced by an empty one.
+    pub(super) fn check_journals(&self) -> Result<(), DiskError> {
+        let (mut missing, mut has_started) = (None, false);
+        for shard in (0..created_count(&self.root, &self.founding)?).map(ShardId) {
+            let path = self
+                .root
+                .path()
+                .join(shard_directory(shard).unwrap_or_default());
+            has_started |= path.exists() && self.directory(shard)?.has_started()?;
+            missing = missing.or(Some(path.join(journal_name(0))).filter(|path| !path.exists()));
+        }
+        match missing {
+            Some(path) if has_started => Err(DiskError::Missing { path }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records that this many shards have journals. Call it before they run.
+    pub(super) fn record_created(&self, count: u16) -> Result<(), DiskError> {
+        if count > created_count(&self.root, &self.founding)? {
+            self.root
+                .replace_small(SHARDS_FILE, format!("{}\n", count).as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Sets up the ring and recovers the journal, on the shard's thread.
+    pub(super) fn open(&self, own: ShardPlan) -> Result<EventLoop, StartError> {
+        let ShardPlan {
+            id,
+            topology,
+            listener,
+            mesh,
+            control,
+        } = own;
+        let mut options = self.ring.clone();
+        if usize::from(topology.shard_count) > core_count() {
+            options.spin = SpinMode::Never;
+        }
+        let notices = match topology.shard_count {
+            1 => self.notices.clone(),
+            _ => self.notices.of_shard(id),
+        };
+        let mut ring = Ring::new(&options)?;
+        let mut files = Files::open(self.directory(id)?, &self.calibration, ring.waker())?;
+        let names = Resolver::start(ring.waker(), resolver::look_up).map_err(StartError::Thread)?;
+        // After the worker threads have started, so that they do not inherit the pin.
+        if let Some(cpu) = self.cpus.get(usize::from(id.0))
+            && let Err(error) = cores::pin(*cpu)
+        {
+            notices.report(format!("cannot pin the thread to CPU {cpu}: {error}"));
+        }
+        let config = Config {
+            shard: id,
+            start: clock::random_u64().max(1),
+            seed: clock::random_u64(),
+            ..self.config.clone()
+        };
+        let now = clock::now();
+        let mut retry = ReadRetry::new();
+        let mut read = |source, position, size| retry.read(|| files.read(source, position, size));
+        let shard = Shard::open_in(
+            now,
+            config,
+            &self.founding,
+            Arc::clone(&topology),
+            self.shape,
+            &mut read,
+        );
+        // A file that cannot be opened explains more than the recovery error that follows from it.
+        if let Some(error) = files.take_open_error() {
+            return Err(error.into());
+        }
+        let mut shard = shard?;
+        if !self.balances_leaders {
+            shard.disable_balancing();
+        }
+        // The ring's probe reports whether the kernel accepts the registration.
+        let _ = ring.register(shard.memory());
+        let network = Network {
+            listener,
+            connections: Connections::new(ClusterTag::of(self.config.cluster), self.budget.clone()),
+            peers: Peers::new(self.relayed.clone(), names),
+            router: Router::new(id, Placement::of(&topology)),
+            mesh,
+            control,
+            board: Arc::clone(&self.board),
+        };
+        let mut event_loop = EventLoop::new(ring, shard, network, files, notices);
+        event_loop.follow_topology(now, &topology);
+        Ok(event_loop)
+    }
+}
+
+/// How many shards must have a journal. A damaged record only weakens the check, and is rewritten.
+pub(super) fn created_count(root: &Directory, founding: &Placement) -> Result<u16, DiskError> {
+    let recorded = match root.read_small(SHARDS_FILE, 8) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0),
+        Err(DiskError::Missing { .. } | DiskError::Size { .. }) => 0,
+        Err(error) => return Err(error),
+    };
+    Ok(founding.shard_count().max(recorded))
+}

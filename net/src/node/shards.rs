@@ -1,0 +1,196 @@
+//! The handle by which other threads reach a node's shards.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::JoinHandle;
+
+use crossbeam::channel::{Sender, bounded};
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::frame::v2;
+use ringwood_core::id::ShardId;
+use ringwood_core::topology::{ReplicaSummary, Topology};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use super::failure::{NodeFailure, StartError};
+use super::launch::{Plan, ShardPlan};
+use crate::event_loop::mesh::Mesh;
+pub(crate) use crate::event_loop::{Caller, ShardEvent};
+use crate::event_loop::{Command, ControlLink};
+use crate::gossip::Member;
+use crate::ring::Socket;
+
+/// Shared by the shard threads, and dropped with the last of them. That unlocks the directory and
+/// disconnects the channels.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) plan: Plan,
+    pub(super) node_name: String,
+    pub(super) mesh: Mesh,
+    pub(super) stopping: Arc<AtomicBool>,
+    pub(super) handles: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    pub(super) events: UnboundedSender<ShardEvent>,
+    pub(super) failures: Sender<NodeFailure>,
+}
+
+impl Running {
+    /// Opens the topology's missing shards in parallel. None runs unless all have opened. Returns the
+    /// io_uring features in use.
+    pub(super) fn start_shards(
+        self: &Arc<Self>,
+        topology: &Arc<Topology>,
+        mut listener: Option<Socket>,
+    ) -> Result<String, StartError> {
+        let mut starting = Vec::new();
+        for id in (self.mesh.shard_count() as u16..topology.shard_count).map(ShardId) {
+            let own = ShardPlan {
+                id,
+                topology: Arc::clone(topology),
+                listener: listener.take(),
+                mesh: self.mesh.of_shard(id),
+                control: ControlLink::new(id, self.events.clone()),
+            };
+            let ((report, opened), (release, released)) = (bounded(1), bounded(1));
+            let running = Arc::clone(self);
+            let run = move || {
+                let _abort = AbortOnPanic;
+                let mut event_loop = match running.plan.open(own) {
+                    Ok(event_loop) => event_loop,
+                    Err(error) => return drop(report.send(Err(error))),
+                };
+                let _ = report.send(Ok((
+                    event_loop.ring.waker(),
+                    event_loop.ring.probe().to_string(),
+                )));
+                if released.recv().is_ok()
+                    && let Err(failure) =
+                        event_loop.run(|| running.stopping.load(Ordering::Acquire))
+                {
+                    running.fail(failure);
+                }
+            };
+            let handle = std::thread::Builder::new()
+                .name(format!("shard-{id} {}", self.node_name))
+                .spawn(run)
+                .map_err(StartError::Thread)?;
+            self.handles
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(handle);
+            starting.push((id, opened, release));
+        }
+        let reports: Vec<_> = starting
+            .iter()
+            .map(|(_, opened, _)| {
+                opened
+                    .recv()
+                    .expect("a thread reports, or aborts the process")
+            })
+            .collect();
+        let (wakers, mut features): (Vec<_>, Vec<_>) =
+            reports.into_iter().collect::<Result<_, _>>()?;
+        self.plan.record_created(topology.shard_count)?;
+        for ((id, ..), waker) in starting.iter().zip(wakers) {
+            self.mesh.of_shard(*id).attach(waker);
+        }
+        for (.., release) in starting {
+            release.send(()).expect("the thread waits for it");
+        }
+        Ok(features.pop().unwrap_or_default())
+    }
+
+    fn fail(&self, failure: NodeFailure) {
+        // Only the first failure is reported.
+        let _ = self.failures.try_send(failure);
+        self.stop();
+    }
+
+    pub(super) fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        self.mesh.wake_all();
+    }
+}
+
+/// Does not keep the node alive. Once the shards have stopped, its methods do nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct Shards(pub(super) Weak<Running>);
+
+impl Shards {
+    /// Passes a durable topology to the shards and to gossip. Blocks while it creates new shards.
+    pub(crate) fn set_topology(&self, topology: Arc<Topology>) -> Result<(), StartError> {
+        let Some(running) = self.0.upgrade() else {
+            return Ok(());
+        };
+        if running.mesh.shard_count() < topology.shard_count.into() {
+            running.start_shards(&topology, None)?;
+        }
+        running
+            .mesh
+            .command_all(|| Command::Topology(Arc::clone(&topology)));
+        running.plan.board.set_topology(topology);
+        Ok(())
+    }
+
+    pub(crate) fn reply(&self, to: Caller, message: v2::Message) {
+        if let Some(running) = self.0.upgrade() {
+            let frame = message.frame(ClusterTag::of(running.plan.config.cluster));
+            let is_last = matches!(message, v2::Message::CallReply(reply) if reply.is_last != 0);
+            running
+                .mesh
+                .command(to.shard, Command::Reply { to, frame, is_last });
+        }
+    }
+
+    /// The state of every replica on this node.
+    pub(crate) async fn summaries(&self) -> Vec<ReplicaSummary> {
+        let (sender, mut replies) = unbounded_channel();
+        self.command_all(move || Command::Summarize(sender.clone()));
+        let mut all = Vec::new();
+        while let Some(summaries) = replies.recv().await {
+            all.extend(summaries);
+        }
+        all
+    }
+
+    /// Balances the leaders of this node's logs at once.
+    pub(crate) fn rebalance(&self) {
+        self.command_all(|| Command::Rebalance);
+    }
+
+    fn command_all(&self, command: impl Fn() -> Command) {
+        if let Some(running) = self.0.upgrade() {
+            running.mesh.command_all(command);
+        }
+    }
+
+    /// Stops the node with this failure.
+    pub(crate) fn fail(&self, failure: NodeFailure) {
+        if let Some(running) = self.0.upgrade() {
+            running.fail(failure);
+        }
+    }
+
+    /// The members that gossip knows.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        self.0
+            .upgrade()
+            .map(|running| running.plan.board.members())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0
+            .upgrade()
+            .is_none_or(|running| running.stopping.load(Ordering::Acquire))
+    }
+}
+
+/// Aborts the process when its thread panics: the shard's state can no longer be trusted.
+struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::process::abort();
+        }
+    }
+}
