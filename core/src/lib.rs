@@ -12,10 +12,14 @@ pub mod bugs;
 pub mod id;
 pub mod limits;
 
+#[doc(hidden)]
+pub mod catalog;
 pub mod client;
 pub mod frame;
 #[doc(hidden)]
 pub mod gossip;
+#[doc(hidden)]
+pub mod lease;
 pub mod log;
 #[doc(hidden)]
 pub mod placement;

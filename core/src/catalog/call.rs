@@ -1,0 +1,90 @@
+//! The requests in `Call` frames. Any node answers any of them, with a `Result<_, CallError>` in JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Change, Plan, Refusal};
+use crate::lease;
+
+/// A request, and the type of its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    /// [`Overview`](super::Overview). It is answered even if the catalog has no quorum.
+    Overview,
+    /// `u64`: a revision that includes every change committed before the request.
+    Revision,
+    /// [`Plan`]. Without a change, the plan only has the failures tolerated.
+    Plan(Option<Change>),
+    /// [`Accepted`]. `id` is random, and the same in every retry.
+    Apply {
+        id: u64,
+        change: Change,
+        if_version: Option<u64>,
+    },
+    /// [`Operation`](super::Operation), once it has ended or after a short wait.
+    Operation(u64),
+    /// `()` if every log keeps a live majority without this node.
+    SafeToStop(String),
+    /// `()`, once every node has been told to balance its leaders.
+    BalanceLeaders,
+    /// [`lease::Answer`], and the offset that follows the entry.
+    Lease { id: u64, command: lease::Command },
+    /// `Vec<LeaseInfo>`.
+    Leases,
+    /// `Option<LeaseInfo>` and an offset of at least `offset`, once `until` holds or after a short wait.
+    WatchLease {
+        name: String,
+        offset: u64,
+        until: lease::Until,
+    },
+    /// A request from another node, about the answering node only.
+    Local(Local),
+}
+
+/// A request between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Local {
+    /// `Vec<ReplicaSummary>`.
+    Replicas,
+    /// [`Catalog`](super::Catalog).
+    Snapshot,
+    /// `Option<u64>`: the node's revision if it has a catalog. If it is behind, it fetches a snapshot
+    /// from `address`.
+    Compare { revision: u64, address: String },
+    /// `()`, once the node's shards have applied this revision.
+    AwaitRevision(u64),
+    /// `()`, once the node has a catalog.
+    EnableCatalog,
+    /// `()`.
+    BalanceLeaders,
+}
+
+/// A change that the cluster has committed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Accepted {
+    /// The plan that is carried out. It is empty if the first reply was lost.
+    pub plan: Plan,
+    /// The operation, which may still be running. Creating and deleting logs needs none.
+    pub operation: Option<u64>,
+    /// A revision that includes the change.
+    pub revision: u64,
+}
+
+/// Why a node could not answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CallError {
+    Refused(Refusal),
+    /// The catalog is unavailable for this reason, and nothing was proposed.
+    Unavailable(String),
+    /// The entry was proposed, and may still commit.
+    Unknown,
+}
+
+impl From<Refusal> for CallError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}

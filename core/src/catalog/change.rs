@@ -1,0 +1,266 @@
+//! What an operator can ask for, and the plan or refusal that comes back.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::limits::NAME_SIZE_MAX;
+use crate::shard::Retention;
+
+/// A change to a cluster. A node is given by its name, or by its id where two share a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Change {
+    /// Creates all of these logs, or none.
+    CreateLogs(Vec<String>, LogOptions),
+    /// Changes the options that are set.
+    AlterLogs(Vec<String>, LogOptions),
+    /// Deletes logs and their records.
+    DeleteLogs(Vec<String>),
+    /// Makes joining nodes members, and moves a fair share of the replicas to them.
+    AddMembers(Vec<String>),
+    /// Moves the replicas of nodes to the others, and then removes the nodes.
+    RemoveMembers(Vec<String>),
+    /// Moves the replicas of one node to another, and then removes the first.
+    ReplaceMember {
+        /// The node that leaves. It may be down.
+        old: String,
+        /// The node that takes over.
+        new: String,
+    },
+    /// Spreads the replicas evenly over the members.
+    BalanceReplicas,
+    /// Changes the address at which nodes and clients reach a node.
+    SetAddress {
+        /// The node.
+        node: String,
+        /// `HOST:PORT`.
+        address: String,
+    },
+    /// Makes a node hand over the logs that it leads. New logs avoid it. Its replicas stay.
+    Drain(String),
+    /// Undoes [`Drain`](Self::Drain).
+    Undrain(String),
+    /// Raises the number of shards per node. Existing logs stay on their shards.
+    SetShards(u16),
+    /// Rebuilds the replicas of a node that has been dead for this long; `None` turns that off.
+    ReplaceDeadAfter(Option<Duration>),
+    /// Stops a running operation. Logs that have moved stay where they are.
+    Cancel(u64),
+    /// Gives a cluster that was created by release 0.1.0 its catalog. That release cannot open the
+    /// data directories afterwards.
+    Upgrade,
+    #[doc(hidden)]
+    Register {
+        node: NodeId,
+        name: String,
+        address: String,
+        rack: String,
+    },
+    #[doc(hidden)]
+    ReplaceDead(Vec<NodeId>),
+}
+
+/// The settings of a log. Those that are not set keep their default or current value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[must_use]
+pub struct LogOptions {
+    pub(super) replicas: Option<usize>,
+    /// `u64::MAX` lifts the limit.
+    retain_seconds: Option<u64>,
+    retain_bytes: Option<u64>,
+}
+
+impl LogOptions {
+    /// The number of replicas, 1 to 7. The default is 3, or every member of a smaller cluster.
+    pub fn replicas(self, count: usize) -> Self {
+        Self {
+            replicas: Some(count),
+            ..self
+        }
+    }
+
+    /// Deletes records after this age, rounded up to seconds. `None`, the default, keeps them.
+    pub fn retain_for(self, age: Option<Duration>) -> Self {
+        let seconds = |age: Duration| {
+            age.as_secs()
+                .saturating_add(u64::from(age.subsec_nanos() > 0))
+        };
+        Self {
+            retain_seconds: Some(age.map_or(u64::MAX, seconds)),
+            ..self
+        }
+    }
+
+    /// Deletes the oldest segments beyond this many bytes. `None`, the default, keeps them.
+    pub fn retain_size(self, bytes: Option<u64>) -> Self {
+        Self {
+            retain_bytes: Some(bytes.unwrap_or(u64::MAX)),
+            ..self
+        }
+    }
+
+    /// `current` with the limits that are set; `None` if none is.
+    pub(super) fn retention(&self, current: Retention) -> Option<Retention> {
+        self.retain_seconds.or(self.retain_bytes)?;
+        let limit = |new: Option<u64>, old: Option<u64>| new.or(old).filter(|it| *it != u64::MAX);
+        Some(Retention {
+            bytes: limit(self.retain_bytes, current.bytes),
+            seconds: limit(self.retain_seconds, current.seconds),
+        })
+    }
+}
+
+/// What a change will do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The change in a few words.
+    pub summary: String,
+    /// The steps, in order.
+    pub steps: Vec<String>,
+    /// Consequences that may be unexpected.
+    pub warnings: Vec<String>,
+    /// The logs whose replicas change, counting the catalog.
+    pub logs_moved: usize,
+    /// The bytes to copy, at the logs' present sizes.
+    pub bytes: u64,
+    /// For the weakest of the logs concerned, or of all logs if the change moves nothing.
+    pub failures_tolerated: Tolerance,
+    /// The state of the cluster that the plan was made for.
+    pub version: u64,
+}
+
+/// How many more nodes may fail without a log losing its quorum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Tolerance {
+    /// Now.
+    pub before: usize,
+    /// While both the old and the new voters must agree.
+    pub during: usize,
+    /// Once the change is complete.
+    pub after: usize,
+}
+
+/// Why a change was refused. Nothing was changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Refusal {
+    /// The check that failed.
+    pub check: Check,
+    /// What was found.
+    pub reason: String,
+    /// What to do instead.
+    pub fix: String,
+}
+
+/// The checks that a change must pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Check {
+    /// There is no such log, node or operation.
+    NotFound,
+    /// The name or address is in use.
+    Duplicate,
+    /// A log would have fewer nodes than replicas.
+    TooFewNodes,
+    /// A log has, or would have, no live majority.
+    NoMajority,
+    /// A node that is needed does not answer.
+    Unreachable,
+    /// Another operation is running.
+    Conflict,
+    /// The cluster changed after the plan was made.
+    Outdated,
+    /// A stated limit would be exceeded.
+    Limit,
+    /// The cluster has no catalog yet, or a node runs an older release.
+    NotUpgraded,
+    /// The request is malformed or makes no sense.
+    #[serde(other)]
+    Invalid,
+}
+
+impl Refusal {
+    #[doc(hidden)]
+    pub fn new(check: Check, reason: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self {
+            check,
+            reason: reason.into(),
+            fix: fix.into(),
+        }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outdated() -> Self {
+        Self::new(
+            Check::Outdated,
+            "the cluster changed after the plan was made",
+            "run the command again",
+        )
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn not_upgraded() -> Self {
+        let fix = "upgrade every node, then run 'ringwood cluster upgrade'";
+        Self::new(Check::NotUpgraded, "the cluster has no catalog yet", fix)
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.reason, self.fix)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// Whether a log, node or rack may have this name.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=NAME_SIZE_MAX).contains(&name.len())
+        && name.bytes().all(is_plain)
+        && !name.starts_with(['.', '-'])
+}
+
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+    if is_valid_name(name) {
+        return Ok(());
+    }
+    let fix = format!(
+        "use 1 to {NAME_SIZE_MAX} letters, digits, '.', '_' or '-', not starting with '.' or '-'"
+    );
+    Err(Refusal::new(
+        Check::Invalid,
+        format!("{name:?} is not a valid {what} name"),
+        fix,
+    ))
+}
+
+/// A count with its noun: "1 log", "2 logs".
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first few names, and how many more there are.
+pub(super) fn listed<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<String> = names
+        .by_ref()
+        .take(5)
+        .map(|name| name.as_ref().to_owned())
+        .collect();
+    match names.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}

@@ -1,0 +1,163 @@
+//! The entries of the catalog log. Their JSON form is stored, so names and shapes never change.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
+use crate::lease;
+use crate::limits::VOTER_COUNT_MAX;
+use crate::shard::Retention;
+use crate::topology::Settled;
+
+/// One record of the catalog log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Identifies the request.
+    pub id: u64,
+    pub(super) era: u64,
+    /// The proposer's wall clock. It is only displayed.
+    pub(super) time: UnixSeconds,
+    pub(super) action: Action,
+}
+
+/// What an entry does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Starts the catalog and enables the formats that release 0.1.0 cannot read.
+    Found {
+        founding: u32,
+        addresses: BTreeMap<NodeId, String>,
+    },
+    /// A node runs with another address or rack than the catalog has.
+    Announce {
+        node: NodeId,
+        address: String,
+        rack: String,
+    },
+    /// The reports of a node's shards. `applied` is the lowest of all its shards.
+    Progress {
+        node: NodeId,
+        applied: u64,
+        settled: Vec<(GroupId, Settled)>,
+    },
+    /// An operator's change, planned at `version`.
+    Edit {
+        version: u64,
+        summary: String,
+        edit: Edit,
+    },
+    /// A request about a lease or an election.
+    Lease(lease::Command),
+}
+
+/// A planned change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Edit {
+    CreateLogs {
+        nodes: Roster,
+        logs: Vec<NewLog>,
+        retention: Option<Retention>,
+    },
+    DeleteLogs {
+        groups: Vec<GroupId>,
+    },
+    AlterLogs {
+        retention: Vec<(Retention, Vec<GroupId>)>,
+        moves: Option<Moves>,
+    },
+    /// Adds a joining node. It `replaces` earlier registrations of its name.
+    Register {
+        node: NodeId,
+        name: String,
+        address: String,
+        rack: String,
+        replaces: Vec<NodeId>,
+    },
+    Unregister {
+        nodes: Vec<NodeId>,
+    },
+    SetAddress {
+        node: NodeId,
+        address: String,
+    },
+    Drain {
+        node: NodeId,
+        is_drained: bool,
+    },
+    Settings {
+        shard_count: u16,
+        replace_dead_after_ms: Option<u64>,
+    },
+    Move(Moves),
+    Cancel {
+        operation: u64,
+    },
+}
+
+/// Sorted node ids. Replica sets refer to them by position, so that all logs fit in one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster(pub(super) Vec<NodeId>);
+
+/// Name, shard and voters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLog(pub(super) String, pub(super) ShardId, pub(super) Vec<u16>);
+
+/// An operation that moves replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moves {
+    pub(super) nodes: Roster,
+    /// Each log, its new voters, and the bytes to copy.
+    pub(super) targets: Vec<(GroupId, Vec<u16>, u64)>,
+    /// Nodes that become members at the start.
+    pub(super) adding: Vec<NodeId>,
+    /// Nodes that are removed at the end.
+    pub(super) leaving: Vec<NodeId>,
+    /// If the cluster started it by itself: the nodes that were down then.
+    pub(super) automatic: Option<Vec<NodeId>>,
+}
+
+/// The result of an accepted entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    Done,
+    /// The operation that it started or changed.
+    Operation(u64),
+    Lease(lease::Answer),
+}
+
+impl Action {
+    /// Whether applying it twice is harmless.
+    pub(super) fn is_repeatable(&self) -> bool {
+        !matches!(
+            self,
+            Self::Edit { .. } | Self::Lease(lease::Command::Release { .. })
+        )
+    }
+}
+
+impl Roster {
+    pub(super) fn positions(&self, nodes: &[NodeId]) -> Vec<u16> {
+        let position = |node| {
+            self.0
+                .binary_search(node)
+                .expect("the roster has every member") as u16
+        };
+        nodes.iter().map(position).collect()
+    }
+
+    /// The sorted nodes at these positions; `None` unless they form a voter set.
+    pub(super) fn resolve(&self, positions: &[u16]) -> Option<Vec<NodeId>> {
+        let nodes = positions
+            .iter()
+            .map(|at| self.0.get(usize::from(*at)).copied());
+        let mut nodes: Vec<NodeId> = nodes.collect::<Option<_>>()?;
+        nodes.sort_unstable();
+        nodes.dedup();
+        (nodes.len() == positions.len() && (1..=VOTER_COUNT_MAX).contains(&nodes.len()))
+            .then_some(nodes)
+    }
+}

@@ -1,0 +1,241 @@
+//! Applies the records of the catalog log, and writes and reads the snapshots in it.
+//!
+//! A record is an [`Entry`] in JSON, or a part of a snapshot. A snapshot holds the state at an earlier
+//! offset, and the log is trimmed to that offset once all parts are committed. A reader that finds
+//! its position trimmed scans for a snapshot, and then continues from that snapshot's offset.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crc32c::crc32c;
+
+use super::{Action, Catalog, Entry, Outcome, Refusal};
+use crate::id::NodeId;
+
+/// Starts a part. Its snapshot's offset (u64), its number and the count of parts (u32 each) follow.
+const PART_TAG: u8 = b'S';
+const PART_SIZE: usize = 512 << 10;
+/// A snapshot is due after this many bytes of entries, or twice the size of the last one.
+const SNAPSHOT_DISTANCE_MIN: usize = 1 << 20;
+
+/// A catalog that follows the log.
+#[derive(Debug)]
+pub struct Follower {
+    catalog: Catalog,
+    /// While scanning: the first offset of the log, and the parts found so far by snapshot and number.
+    scan: Option<(u64, BTreeMap<(u64, u32), Vec<u8>>)>,
+    entry_bytes: usize,
+    snapshot_bytes: usize,
+}
+
+/// What a record did.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Applied {
+    Nothing,
+    /// The id of an entry, and its result.
+    Entry(u64, Result<Outcome, Refusal>),
+    /// A snapshot was installed. Continue reading at [`Follower::position`].
+    Snapshot,
+}
+
+/// Why a node cannot follow the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FollowError {
+    OtherFounding,
+    Rewound,
+    /// The cluster was recovered without this node.
+    ShutOut,
+    /// The cluster was recovered from a state that lacks changes that this node has applied.
+    RecoveredFromOlder,
+}
+
+impl fmt::Display for FollowError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OtherFounding => "this node was initialised with other logs or shards than the cluster; initialise it again",
+            Self::Rewound => "the catalog has lost changes that this node has applied; stop this node and run 'ringwood recover' on it, with --keep for all other nodes",
+            Self::ShutOut => "the cluster was recovered without this node, whose data is left as it is; to use the machine again, run 'ringwood init --join' on an empty directory",
+            Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; restore the copies of the directories, and run 'ringwood recover' on this node instead",
+        })
+    }
+}
+
+impl Entry {
+    /// The record.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data")
+    }
+}
+
+impl Catalog {
+    /// The snapshot: a CRC-32C in 8 hexadecimal digits, a newline, and the JSON that it covers.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_vec(self).expect("plain data");
+        [format!("{:08x}\n", crc32c(&json)).into_bytes(), json].concat()
+    }
+
+    /// Reads a snapshot; `None` if it is corrupt.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (head, json) = bytes.split_at_checked(9)?;
+        (head == format!("{:08x}\n", crc32c(json)).as_bytes())
+            .then(|| serde_json::from_slice(json).ok())?
+    }
+
+    /// The snapshot as records. Once they are committed, trim the log to [`offset`](Self::offset).
+    #[must_use]
+    pub fn snapshot_records(&self) -> Vec<Vec<u8>> {
+        let bytes = self.encode();
+        let count = bytes.len().div_ceil(PART_SIZE) as u32;
+        let record = |(part, number): (&[u8], u32)| {
+            [
+                &[PART_TAG][..],
+                &self.offset.to_le_bytes(),
+                &number.to_le_bytes(),
+                &count.to_le_bytes(),
+                part,
+            ]
+            .concat()
+        };
+        bytes.chunks(PART_SIZE).zip(0..).map(record).collect()
+    }
+}
+
+impl Follower {
+    /// Continues from a stored state.
+    #[must_use]
+    pub fn new(catalog: Catalog) -> Self {
+        Self {
+            catalog,
+            scan: None,
+            entry_bytes: 0,
+            snapshot_bytes: 0,
+        }
+    }
+
+    /// The state so far.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// See [`Catalog::enable`].
+    pub fn enable(&mut self) {
+        self.catalog.enable();
+    }
+
+    /// Places a recovered state at the end of the log.
+    pub fn attach(&mut self, end_offset: u64) {
+        let catalog = &mut self.catalog;
+        (catalog.offset, catalog.last_checksum, catalog.is_detached) = (end_offset, None, false);
+        catalog.topology.revision += 1;
+    }
+
+    /// Where to start reading. The last record is read again, to detect a log that has lost it.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.catalog.offset - u64::from(self.catalog.last_checksum.is_some())
+    }
+
+    /// The log starts after [`position`](Self::position). Read from `first_offset` instead.
+    pub fn on_trimmed(&mut self, first_offset: u64) {
+        self.scan = (first_offset > self.catalog.offset).then(|| (first_offset, BTreeMap::new()));
+    }
+
+    /// Whether the leader should write a snapshot.
+    #[must_use]
+    pub fn is_snapshot_due(&self) -> bool {
+        self.entry_bytes > SNAPSHOT_DISTANCE_MIN.max(2 * self.snapshot_bytes)
+    }
+
+    /// Applies a record. One that is not valid is skipped, by every node alike.
+    pub fn apply(
+        &mut self,
+        me: NodeId,
+        offset: u64,
+        record: &[u8],
+    ) -> Result<Applied, FollowError> {
+        if self.scan.is_some() {
+            return match self.collect(record) {
+                Some(snapshot) => self.install(me, snapshot).map(|_| Applied::Snapshot),
+                None => Ok(Applied::Nothing),
+            };
+        }
+        let checksum = crc32c(record);
+        if offset + 1 == self.catalog.offset
+            && self.catalog.last_checksum.is_some_and(|it| it != checksum)
+        {
+            return Err(FollowError::Rewound);
+        }
+        if offset != self.catalog.offset {
+            return Ok(Applied::Nothing);
+        }
+        let entry = serde_json::from_slice::<Entry>(record).ok();
+        if let Some(Entry {
+            action: Action::Found { founding, .. },
+            ..
+        }) = entry
+            && founding != self.catalog.founding
+            && !self.catalog.topology.is_upgraded
+        {
+            return Err(FollowError::OtherFounding);
+        }
+        (self.catalog.offset, self.catalog.last_checksum) = (offset + 1, Some(checksum));
+        match parse_part(record) {
+            Some((_, _, count, _)) => {
+                (self.entry_bytes, self.snapshot_bytes) = (0, count as usize * PART_SIZE)
+            }
+            None => self.entry_bytes += record.len(),
+        }
+        Ok(entry.map_or(Applied::Nothing, |entry| {
+            Applied::Entry(entry.id, self.catalog.apply(entry))
+        }))
+    }
+
+    fn collect(&mut self, record: &[u8]) -> Option<Catalog> {
+        let (first_offset, parts) = self.scan.as_mut()?;
+        let (offset, number, count, data) =
+            parse_part(record).filter(|(offset, ..)| offset >= first_offset)?;
+        parts.insert((offset, number), data.to_vec());
+        let all: Option<Vec<&[u8]>> = (0..count)
+            .map(|number| Some(&parts.get(&(offset, number))?[..]))
+            .collect();
+        Catalog::decode(&all?.concat())
+    }
+
+    /// Takes another node's state if it is newer, and returns whether it was.
+    pub fn install(&mut self, me: NodeId, other: Catalog) -> Result<bool, FollowError> {
+        let own = &self.catalog;
+        if other.founding != own.founding {
+            return Err(FollowError::OtherFounding);
+        }
+        if other.era() > own.era() && !other.members.contains_key(&me) {
+            return Err(FollowError::ShutOut);
+        }
+        // Taking it would delete the replicas that the recovered node had not heard of.
+        if other.era() > own.era() && other.recovered_from < own.topology.revision {
+            return Err(FollowError::RecoveredFromOlder);
+        }
+        let is_newer = (other.era(), other.offset) > (own.era(), own.offset)
+            && other.topology.revision >= own.topology.revision
+            && !other.is_detached;
+        if is_newer {
+            *self = Self::new(other);
+        }
+        Ok(is_newer)
+    }
+}
+
+fn parse_part(record: &[u8]) -> Option<(u64, u32, u32, &[u8])> {
+    let (offset, rest) = record.strip_prefix(&[PART_TAG])?.split_first_chunk()?;
+    let (number, rest) = rest.split_first_chunk()?;
+    let (count, data) = rest.split_first_chunk()?;
+    Some((
+        u64::from_le_bytes(*offset),
+        u32::from_le_bytes(*number),
+        u32::from_le_bytes(*count),
+        data,
+    ))
+}

@@ -1,0 +1,127 @@
+//! Which nodes and replicas work, and what that means for each log's quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::change::listed;
+use super::{Catalog, Check, Refusal};
+use crate::id::{GroupId, NodeId};
+use crate::topology::ReplicaSummary;
+
+/// What the planning node has observed. The default assumes that everything works.
+#[derive(Clone, Debug, Default)]
+pub struct Health {
+    /// Nodes that do not answer.
+    pub down: BTreeSet<NodeId>,
+    /// Nodes that gossip does not consider alive. They get replicas only if no other node can.
+    pub suspect: BTreeSet<NodeId>,
+    /// Replicas of running nodes that cannot count toward a quorum.
+    pub unfit: BTreeSet<(GroupId, NodeId)>,
+    /// The size of each log's largest replica.
+    pub sizes: BTreeMap<GroupId, u64>,
+}
+
+impl Health {
+    /// Adds the answer of a node.
+    pub fn observe(&mut self, node: NodeId, replicas: &[ReplicaSummary]) {
+        for replica in replicas {
+            let size = self.sizes.entry(replica.group).or_default();
+            *size = replica.size.max(*size);
+            if !replica.is_healthy {
+                self.unfit.insert((replica.group, node));
+            }
+        }
+    }
+
+    pub(super) fn is_live(&self, group: GroupId, node: NodeId) -> bool {
+        !self.down.contains(&node) && !self.unfit.contains(&(group, node))
+    }
+
+    /// The further failures that these voters tolerate; `None` without a live majority.
+    pub(super) fn tolerance(&self, group: GroupId, voters: &[NodeId]) -> Option<usize> {
+        let live = voters.iter().filter(|node| self.is_live(group, **node));
+        live.count().checked_sub(voters.len() / 2 + 1)
+    }
+}
+
+impl Catalog {
+    /// Checks that every log on a node has a live majority without it.
+    pub fn check_stop(&self, name: &str, mut health: Health) -> Result<(), Refusal> {
+        let node = self.find_node(name)?;
+        health.down.insert(node);
+        let mut failing = self.topology.logs.iter().filter_map(|(group, log)| {
+            let sets = [self.origin_of(*group), &log.voters, self.target_of(*group)];
+            let fails =
+                |set: &&[NodeId]| set.contains(&node) && health.tolerance(*group, set).is_none();
+            Some((*group, log.name.as_str(), sets.into_iter().find(fails)?))
+        });
+        let logs = listed(failing.clone().map(|(_, name, _)| name));
+        let Some((group, _, voters)) = failing.next() else {
+            return Ok(());
+        };
+        let others = voters
+            .iter()
+            .filter(|it| **it != node && !health.is_live(group, **it));
+        let fix = match self.names(others) {
+            others if others.is_empty() => {
+                "a log needs 3 replicas to survive a stop; see 'ringwood log alter --replicas'"
+                    .to_owned()
+            }
+            others => format!("wait until {others} is up and has caught up"),
+        };
+        Err(Refusal::new(
+            Check::NoMajority,
+            format!("without {name}, there is no live majority for {logs}"),
+            fix,
+        ))
+    }
+
+    pub(super) fn names<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+        let mut names: Vec<&str> = nodes
+            .into_iter()
+            .map(|node| self.topology.name_of(*node))
+            .collect();
+        names.sort_unstable();
+        listed(names)
+    }
+
+    /// The nodes with this name or id, oldest first. There is at least one.
+    pub(super) fn find_nodes(&self, name: &str) -> Result<Vec<NodeId>, Refusal> {
+        let id = name.parse().ok().map(NodeId);
+        let nodes = self
+            .topology
+            .nodes
+            .iter()
+            .filter(|(it, node)| node.name == name || Some(**it) == id);
+        let mut nodes: Vec<NodeId> = nodes.map(|(id, _)| *id).collect();
+        nodes.sort_by_key(|node| self.members[node].since);
+        if nodes.is_empty() {
+            let fix = format!(
+                "its nodes are {}; a new one needs 'ringwood init --join' and 'ringwood serve' first",
+                self.names(self.members.keys())
+            );
+            return Err(Refusal::new(
+                Check::NotFound,
+                format!("the cluster has no node {name}"),
+                fix,
+            ));
+        }
+        Ok(nodes)
+    }
+
+    /// The only node with this name or id.
+    pub fn find_node(&self, name: &str) -> Result<NodeId, Refusal> {
+        match self.find_nodes(name)?[..] {
+            [old, .., new] => {
+                let fix = format!(
+                    "run 'ringwood member replace {name} {name}', or give an id: {old} (old) or {new} (new)"
+                );
+                Err(Refusal::new(
+                    Check::Duplicate,
+                    format!("two nodes are named {name}"),
+                    fix,
+                ))
+            }
+            ref only => Ok(only[0]),
+        }
+    }
+}

@@ -1,0 +1,513 @@
+//! The catalog: the cluster's nodes, logs, operations and leases, as a replicated state machine.
+//!
+//! Its entries are records of the log [`CATALOG`]. Every node applies them in order, and gives the
+//! resulting [`Topology`] to its shards.
+//!
+//! A [`Change`] is planned by one node ([`Catalog::plan`]) and becomes an [`Edit`] that names every
+//! replica. Applying it involves no placement policy, so releases with different policies agree.
+
+pub mod call;
+mod change;
+mod dead;
+mod entry;
+mod follower;
+mod health;
+mod moves;
+mod place;
+mod plan;
+mod recover;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
+pub use self::dead::DeadNodes;
+pub use self::entry::{Action, Edit, Entry, Outcome};
+use self::entry::{NewLog, Roster};
+pub use self::follower::{Applied, FollowError, Follower};
+pub use self::health::Health;
+use self::moves::{Move, Running};
+pub use self::recover::Recovery;
+pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
+use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
+use crate::lease::Leases;
+use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
+use crate::topology::{CATALOG, CATALOG_NAME, Log, Node, Topology};
+
+/// Nodes of a cluster, including those that wait to be added.
+pub const NODE_COUNT_MAX: usize = 4096;
+/// Operations kept for `member history`.
+const HISTORY_COUNT_MAX: usize = 1024;
+/// Results kept, so that a retried request is answered and not repeated.
+const RESULT_COUNT_MAX: usize = 256;
+/// The bits of a revision above these count the recoveries from a lost quorum.
+const ERA_SHIFT: u32 = 32;
+
+/// How many recoveries precede a revision. Nodes of different eras have different histories.
+#[must_use]
+pub fn era_of(revision: u64) -> u64 {
+    revision >> ERA_SHIFT
+}
+
+/// The state of the catalog. Its JSON form is the snapshot format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The offset of the next record.
+    offset: u64,
+    /// The checksum of the record before it, if this state has applied that record.
+    last_checksum: Option<u32>,
+    /// A checksum of the founding logs. Nodes that were initialised differently disagree on it.
+    founding: u32,
+    /// Counts the edits. An edit that was planned for another version is refused.
+    version: u64,
+    topology: Topology,
+    members: BTreeMap<NodeId, Member>,
+    moves: BTreeMap<GroupId, Move>,
+    running: Option<Running>,
+    history: VecDeque<Operation>,
+    replace_dead_after_ms: Option<u64>,
+    /// The revision from which the latest recovery started.
+    recovered_from: u64,
+    /// `offset` is unknown, because a recovery made this state offline.
+    is_detached: bool,
+    leases: Leases,
+    results: VecDeque<(u64, Outcome)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Member {
+    rack: String,
+    /// The revision at which it registered; 0 for a founder.
+    since: u64,
+    /// It waits for `member add` or `member replace`.
+    is_joining: bool,
+    is_drained: bool,
+    /// The operator has set its address, which then overrides identity files.
+    has_set_address: bool,
+    /// The latest revision that it has reported as durably applied.
+    applied: u64,
+}
+
+/// The number of catalog replicas. Four would tolerate no more failures than three.
+fn catalog_size(node_count: usize) -> usize {
+    if node_count == 4 {
+        3
+    } else {
+        node_count.min(5)
+    }
+}
+
+impl Catalog {
+    /// The state of a cluster as initialised. It has no log of its own until [`enable`](Self::enable).
+    #[must_use]
+    pub fn founding(topology: Topology) -> Self {
+        let logs = topology
+            .logs
+            .values()
+            .map(|log| format!("{}@{},", log.name, log.shard));
+        let described = format!("{}:{}", topology.shard_count, logs.collect::<String>());
+        Self {
+            offset: 0,
+            last_checksum: None,
+            founding: crc32c::crc32c(described.as_bytes()),
+            version: 0,
+            members: topology
+                .nodes
+                .keys()
+                .map(|id| (*id, Member::default()))
+                .collect(),
+            topology,
+            moves: BTreeMap::new(),
+            running: None,
+            history: VecDeque::new(),
+            replace_dead_after_ms: None,
+            recovered_from: 0,
+            is_detached: false,
+            leases: Leases::default(),
+            results: VecDeque::new(),
+        }
+    }
+
+    /// Adds the catalog's own log, on the founders whose names sort first.
+    pub fn enable(&mut self) {
+        let mut voters: Vec<NodeId> = self.members.keys().copied().collect();
+        voters.sort_by_key(|id| self.topology.name_of(*id));
+        voters.truncate(catalog_size(voters.len()));
+        let log = || Arc::new(Log::new(CATALOG_NAME, ShardId(0), voters));
+        self.topology.logs.entry(CATALOG).or_insert_with(log);
+    }
+
+    /// Whether the catalog has a log.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.topology.logs.contains_key(&CATALOG)
+    }
+
+    /// The nodes and logs.
+    #[must_use]
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    /// The leases and elections.
+    #[must_use]
+    pub fn leases(&self) -> &Leases {
+        &self.leases
+    }
+
+    /// The offset of the next record.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// See [`era_of`].
+    #[must_use]
+    pub fn era(&self) -> u64 {
+        era_of(self.topology.revision)
+    }
+
+    /// A node's rack; empty if it has none.
+    #[must_use]
+    pub fn rack_of(&self, node: NodeId) -> &str {
+        self.members.get(&node).map_or("", |member| &member.rack)
+    }
+
+    /// Whether the operator has set the node's address.
+    #[must_use]
+    pub fn has_set_address(&self, node: NodeId) -> bool {
+        self.members
+            .get(&node)
+            .is_some_and(|member| member.has_set_address)
+    }
+
+    /// The result of a recent request that succeeded.
+    #[must_use]
+    pub fn result_of(&self, id: u64) -> Option<&Outcome> {
+        self.results
+            .iter()
+            .find(|(known, _)| *known == id)
+            .map(|(_, outcome)| outcome)
+    }
+
+    /// The first entry of the log. `addressed` has the addresses as the proposing node uses them.
+    #[must_use]
+    pub fn found(&self, addressed: &Topology) -> Action {
+        let addresses = addressed
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, node.address.clone()));
+        Action::Found {
+            founding: self.founding,
+            addresses: addresses.collect(),
+        }
+    }
+
+    /// An entry for this catalog. `id` is random, and the same in every retry.
+    #[must_use]
+    pub fn entry(&self, id: u64, time: UnixSeconds, action: Action) -> Entry {
+        Entry {
+            id,
+            era: self.era(),
+            time,
+            action,
+        }
+    }
+
+    /// Applies the next entry. A refused entry changes nothing.
+    pub fn apply(&mut self, entry: Entry) -> Result<Outcome, Refusal> {
+        let Entry {
+            id,
+            era,
+            time,
+            action,
+        } = entry;
+        let is_first = matches!(action, Action::Found { .. });
+        if era != self.era() || self.topology.is_upgraded == is_first {
+            return Err(Refusal::outdated());
+        }
+        let is_repeatable = action.is_repeatable();
+        if !is_repeatable && let Some(outcome) = self.result_of(id) {
+            return Ok(outcome.clone());
+        }
+        let mut outcome = Outcome::Done;
+        match action {
+            Action::Found { addresses, .. } => {
+                for (id, address) in addresses {
+                    self.set_address(id, address);
+                }
+                self.topology.is_upgraded = true;
+                self.topology.revision += 1;
+                self.record(
+                    time,
+                    format!("start the catalog with {} nodes", self.members.len()),
+                );
+            }
+            Action::Announce {
+                node,
+                address,
+                rack,
+            } => {
+                let member = self.members.get_mut(&node).ok_or_else(Refusal::outdated)?;
+                member.rack = rack;
+                if !member.has_set_address {
+                    self.set_address(node, address);
+                }
+                self.topology.revision += 1;
+            }
+            Action::Progress {
+                node,
+                applied,
+                settled,
+            } => self.on_progress(time, node, applied, settled),
+            Action::Edit {
+                version,
+                summary,
+                edit,
+            } => {
+                // Creations are validated instead, so that concurrent ones do not conflict.
+                if version != self.version && !matches!(edit, Edit::CreateLogs { .. }) {
+                    return Err(Refusal::outdated());
+                }
+                outcome = self.edit(time, summary, edit)?;
+                self.version += 1;
+                self.topology.revision += 1;
+                self.advance_moves(time);
+                self.refresh_leading();
+            }
+            Action::Lease(command) => outcome = Outcome::Lease(self.leases.apply(command)),
+        }
+        if !is_repeatable {
+            if self.results.len() == RESULT_COUNT_MAX {
+                self.results.pop_front();
+            }
+            self.results.push_back((id, outcome.clone()));
+        }
+        Ok(outcome)
+    }
+
+    fn edit(&mut self, time: UnixSeconds, summary: String, edit: Edit) -> Result<Outcome, Refusal> {
+        match edit {
+            Edit::CreateLogs {
+                nodes,
+                logs,
+                retention,
+            } => {
+                for mut log in self.check_new_logs(&nodes, &logs)? {
+                    log.retention = retention;
+                    self.topology
+                        .logs
+                        .insert(self.topology.next_group, Arc::new(log));
+                    self.topology.next_group.0 += 1;
+                }
+                return Ok(Outcome::Done);
+            }
+            Edit::DeleteLogs { groups } => {
+                for group in groups.into_iter().filter(|group| *group != CATALOG) {
+                    self.topology.logs.remove(&group);
+                    self.moves.remove(&group);
+                }
+                return Ok(Outcome::Done);
+            }
+            Edit::AlterLogs { retention, moves } => {
+                let outcome = match moves {
+                    Some(moves) => self.start(time, summary, moves)?,
+                    None => Outcome::Done,
+                };
+                for (limits, groups) in retention {
+                    for group in groups.into_iter().filter(|group| *group != CATALOG) {
+                        if let Some(log) = self.topology.logs.get_mut(&group) {
+                            Arc::make_mut(log).retention = Some(limits);
+                        }
+                    }
+                }
+                return Ok(outcome);
+            }
+            Edit::Move(moves) => return self.start(time, summary, moves),
+            Edit::Cancel { operation } => return self.cancel(time, operation),
+            Edit::Register {
+                node,
+                name,
+                address,
+                rack,
+                replaces,
+            } => {
+                if self.members.contains_key(&node) || node == NodeId(0) {
+                    return Err(Refusal::outdated());
+                }
+                self.unregister(&replaces);
+                let since = self.topology.revision + 1;
+                self.members.insert(
+                    node,
+                    Member {
+                        rack,
+                        since,
+                        is_joining: true,
+                        ..Member::default()
+                    },
+                );
+                self.topology.nodes.insert(
+                    node,
+                    Arc::new(Node {
+                        name,
+                        address,
+                        avoids_leading: false,
+                    }),
+                );
+            }
+            Edit::Unregister { nodes } => self.unregister(&nodes),
+            Edit::SetAddress { node, address } => {
+                self.members
+                    .get_mut(&node)
+                    .ok_or_else(Refusal::outdated)?
+                    .has_set_address = true;
+                self.set_address(node, address);
+            }
+            Edit::Drain { node, is_drained } => {
+                self.members
+                    .get_mut(&node)
+                    .ok_or_else(Refusal::outdated)?
+                    .is_drained = is_drained;
+            }
+            Edit::Settings {
+                shard_count,
+                replace_dead_after_ms,
+            } => {
+                if !(self.topology.shard_count..=SHARD_COUNT_MAX as u16).contains(&shard_count) {
+                    return Err(Refusal::outdated());
+                }
+                self.topology.shard_count = shard_count;
+                self.replace_dead_after_ms = replace_dead_after_ms;
+            }
+        }
+        Ok(Outcome::Operation(self.record(time, summary).id))
+    }
+
+    fn check_new_logs(&self, nodes: &Roster, logs: &[NewLog]) -> Result<Vec<Log>, Refusal> {
+        self.check_new_names(logs.iter().map(|NewLog(name, ..)| name.as_str()))?;
+        let check = |NewLog(name, shard, places): &NewLog| {
+            let voters = nodes.resolve(places)?;
+            let is_valid = shard.0 < self.topology.shard_count
+                && voters.iter().all(|node| self.takes_replicas(*node));
+            is_valid.then(|| Log::new(name, *shard, voters))
+        };
+        logs.iter()
+            .map(|log| check(log).ok_or_else(Refusal::outdated))
+            .collect()
+    }
+
+    fn check_new_names<'a>(
+        &'a self,
+        names: impl ExactSizeIterator<Item = &'a str>,
+    ) -> Result<(), Refusal> {
+        let count = self.user_logs().count() + names.len();
+        let has_groups = self
+            .topology
+            .next_group
+            .0
+            .checked_add(names.len() as u32)
+            .is_some();
+        if count > GROUP_COUNT_MAX || !has_groups {
+            let reason =
+                format!("the cluster would have {count} logs, and the limit is {GROUP_COUNT_MAX}");
+            return Err(Refusal::new(
+                Check::Limit,
+                reason,
+                "delete logs that are not needed",
+            ));
+        }
+        let existing: BTreeSet<&str> = self.user_logs().map(|(_, log)| log.name.as_str()).collect();
+        let mut listed = BTreeSet::new();
+        for name in names {
+            change::check_name("log", name)?;
+            if existing.contains(name) {
+                let fix = "use another name, or delete that log first";
+                return Err(Refusal::new(
+                    Check::Duplicate,
+                    format!("log {name} already exists"),
+                    fix,
+                ));
+            }
+            if !listed.insert(name) {
+                return Err(Refusal::new(
+                    Check::Duplicate,
+                    format!("log {name} is listed twice"),
+                    "name each log once",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn user_logs(&self) -> impl Iterator<Item = (GroupId, &Log)> {
+        self.topology
+            .logs
+            .range(GroupId(1)..)
+            .map(|(group, log)| (*group, &**log))
+    }
+
+    fn is_leaving(&self, node: NodeId) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.leaving.contains(&node))
+    }
+
+    fn takes_replicas(&self, node: NodeId) -> bool {
+        self.members
+            .get(&node)
+            .is_some_and(|member| !member.is_joining)
+            && !self.is_leaving(node)
+    }
+
+    fn set_address(&mut self, id: NodeId, address: String) {
+        if let Some(node) = self.topology.nodes.get_mut(&id) {
+            Arc::make_mut(node).address = address;
+        }
+    }
+
+    /// Drops those of the nodes that hold no replica.
+    fn unregister(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            if !self
+                .topology
+                .logs
+                .values()
+                .any(|log| log.holders.contains(node))
+            {
+                self.members.remove(node);
+                self.topology.nodes.remove(node);
+            }
+        }
+    }
+
+    fn refresh_leading(&mut self) {
+        for (id, member) in &self.members {
+            let avoids = member.is_drained || self.is_leaving(*id);
+            if let Some(node) = self
+                .topology
+                .nodes
+                .get_mut(id)
+                .filter(|it| it.avoids_leading != avoids)
+            {
+                Arc::make_mut(node).avoids_leading = avoids;
+            }
+        }
+    }
+
+    /// Adds a completed operation to the history.
+    fn record(&mut self, time: UnixSeconds, summary: String) -> &mut Operation {
+        if self.history.len() == HISTORY_COUNT_MAX {
+            let is_running = self.history[0].state == OperationState::Running;
+            self.history.remove(usize::from(is_running));
+        }
+        let id = self.history.back().map_or(1, |last| last.id + 1);
+        self.history
+            .push_back(Operation::completed(id, summary, time));
+        self.history.back_mut().expect("just added")
+    }
+}

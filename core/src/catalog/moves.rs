@@ -1,0 +1,293 @@
+//! Runs an operation: starts its moves a batch at a time, and completes them as nodes report.
+//!
+//! This is part of the state machine, so an operation needs no coordinator that could fail.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::entry::Moves;
+use super::{Catalog, Operation, OperationState, Outcome, Refusal};
+use crate::id::{GroupId, NodeId, UnixSeconds};
+use crate::topology::Settled;
+
+/// Moves in progress. Each batch costs every node a few writes of the catalog file.
+const ACTIVE_COUNT_MAX: usize = 256;
+/// Beyond [`ACTIVE_COUNT_MIN`] moves, the bytes that they may copy together.
+const ACTIVE_SIZE_MAX: u64 = 256 << 20;
+const ACTIVE_COUNT_MIN: usize = 4;
+
+/// A log whose voters are changing. It outlives a cancelled operation, and may get a new target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Move {
+    /// The last settled voters.
+    pub(super) from: Vec<NodeId>,
+    pub(super) to: Vec<NodeId>,
+    /// The revision that the new holders must apply before the leader is told; `None` afterwards.
+    /// A holder that lags could otherwise delete an earlier replica that is in use again.
+    awaits: Option<u64>,
+}
+
+/// The operation in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Running {
+    pub(super) id: u64,
+    pub(super) adding: Vec<NodeId>,
+    pub(super) leaving: Vec<NodeId>,
+    pub(super) automatic: Option<Vec<NodeId>>,
+    pub(super) pending: VecDeque<(GroupId, Vec<NodeId>, u64)>,
+    /// The moves that it has started, with their bytes.
+    pub(super) active: BTreeMap<GroupId, u64>,
+}
+
+impl Catalog {
+    /// The running operation.
+    #[must_use]
+    pub fn running(&self) -> Option<&Operation> {
+        self.operation(self.running.as_ref()?.id)
+    }
+
+    /// An operation that is still in the history.
+    #[must_use]
+    pub fn operation(&self, id: u64) -> Option<&Operation> {
+        self.history.iter().rfind(|operation| operation.id == id)
+    }
+
+    /// Whether no replica is moving.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.running.is_none() && self.moves.is_empty()
+    }
+
+    /// Whether a move waits to hear that `node` has applied `revision`.
+    #[must_use]
+    pub fn awaits_applied(&self, node: NodeId, revision: u64) -> bool {
+        let known = self
+            .members
+            .get(&node)
+            .map_or(u64::MAX, |member| member.applied);
+        let awaits = |it: &Move| {
+            it.awaits
+                .is_some_and(|awaited| known < awaited && awaited <= revision)
+        };
+        self.moves
+            .values()
+            .any(|it| awaits(it) && it.to.contains(&node) && !it.from.contains(&node))
+    }
+
+    /// Whether a move waits for this report.
+    #[must_use]
+    pub fn awaits_settled(&self, group: GroupId, settled: Settled) -> bool {
+        self.moves.get(&group).is_some_and(|it| it.awaits.is_none())
+            && self.topology.logs[&group].epoch == settled.epoch
+    }
+
+    /// The voters that a log has, or is moving to.
+    pub(super) fn target_of(&self, group: GroupId) -> &[NodeId] {
+        self.moves
+            .get(&group)
+            .map_or(&self.topology.logs[&group].voters, |it| &it.to)
+    }
+
+    /// A log's last settled voters.
+    pub(super) fn origin_of(&self, group: GroupId) -> &[NodeId] {
+        self.moves
+            .get(&group)
+            .map_or(&self.topology.logs[&group].voters, |it| &it.from)
+    }
+
+    pub(super) fn start(
+        &mut self,
+        time: UnixSeconds,
+        summary: String,
+        moves: Moves,
+    ) -> Result<Outcome, Refusal> {
+        let Moves {
+            nodes,
+            targets,
+            adding,
+            leaving,
+            automatic,
+        } = moves;
+        let stays = |node: &NodeId| self.members.contains_key(node) && !leaving.contains(node);
+        let resolve = |(group, to, size): &(GroupId, Vec<u16>, u64)| {
+            Some((
+                *group,
+                nodes.resolve(to).filter(|to| to.iter().all(stays))?,
+                *size,
+            ))
+        };
+        let pending: Option<VecDeque<_>> = targets.iter().map(resolve).collect();
+        let pending = pending
+            .filter(|_| self.running.is_none())
+            .ok_or_else(Refusal::outdated)?;
+        for (_, member) in self
+            .members
+            .iter_mut()
+            .filter(|(id, _)| adding.contains(id))
+        {
+            member.is_joining = false;
+        }
+        let operation = self.record(time, summary);
+        (operation.state, operation.ended_at) = (OperationState::Running, None);
+        operation.logs_total = pending.len();
+        operation.bytes_total = total(pending.iter().map(|(.., size)| size));
+        let id = operation.id;
+        self.running = Some(Running {
+            id,
+            adding,
+            leaving,
+            automatic,
+            pending,
+            active: BTreeMap::new(),
+        });
+        Ok(Outcome::Operation(id))
+    }
+
+    /// Ends the operation at once. Its unfinished moves are reversed in the background.
+    pub(super) fn cancel(&mut self, time: UnixSeconds, id: u64) -> Result<Outcome, Refusal> {
+        let running = self
+            .running
+            .take_if(|running| running.id == id)
+            .ok_or_else(Refusal::outdated)?;
+        for group in running.active.into_keys() {
+            self.begin_move(group, self.origin_of(group).to_vec());
+        }
+        for node in running.adding {
+            let is_used = self
+                .topology
+                .logs
+                .keys()
+                .any(|group| self.target_of(*group).contains(&node));
+            self.members
+                .entry(node)
+                .and_modify(|member| member.is_joining = !is_used);
+        }
+        self.end(time, id, OperationState::Cancelled);
+        Ok(Outcome::Operation(id))
+    }
+
+    pub(super) fn on_progress(
+        &mut self,
+        time: UnixSeconds,
+        node: NodeId,
+        applied: u64,
+        settled: Vec<(GroupId, Settled)>,
+    ) {
+        self.members
+            .entry(node)
+            .and_modify(|member| member.applied = member.applied.max(applied));
+        for (group, settled) in settled {
+            if self.awaits_settled(group, settled) {
+                self.moves.remove(&group);
+                let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("it was moving"));
+                (log.holders, log.settled, log.is_forced) = (log.voters.clone(), settled, false);
+                self.topology.revision += 1;
+            }
+        }
+        self.advance_moves(time);
+    }
+
+    /// Starts and publishes the moves that are due, and ends a finished operation.
+    pub(super) fn advance_moves(&mut self, time: UnixSeconds) {
+        if let Some(mut running) = self.running.take() {
+            running
+                .active
+                .retain(|group, _| self.moves.contains_key(group));
+            self.begin_batch(&mut running);
+            let left = running
+                .pending
+                .iter()
+                .map(|(.., size)| size)
+                .chain(running.active.values());
+            let operation = self
+                .history
+                .iter_mut()
+                .rfind(|it| it.id == running.id)
+                .expect("it is kept");
+            operation.logs_done = operation.logs_total - left.clone().count();
+            operation.bytes_done = operation.bytes_total - total(left);
+            if running.active.is_empty() {
+                self.unregister(&running.leaving);
+                self.end(time, running.id, OperationState::Done);
+            } else {
+                self.running = Some(running);
+            }
+        }
+        let epoch = self.topology.revision + 1;
+        for (group, it) in &mut self.moves {
+            let Some(awaited) = it.awaits else { continue };
+            let has_applied = |node: &NodeId| {
+                self.members
+                    .get(node)
+                    .is_some_and(|it| it.applied >= awaited)
+            };
+            if it
+                .to
+                .iter()
+                .all(|node| it.from.contains(node) || has_applied(node))
+            {
+                it.awaits = None;
+                let log = Arc::make_mut(self.topology.logs.get_mut(group).expect("it is moving"));
+                (log.voters, log.epoch) = (it.to.clone(), epoch);
+                self.topology.revision = epoch;
+            }
+        }
+    }
+
+    fn begin_batch(&mut self, running: &mut Running) {
+        if running.active.len() > ACTIVE_COUNT_MAX / 2 {
+            return;
+        }
+        while let Some((.., size)) = running.pending.front() {
+            let fits = total(running.active.values().chain([size])) <= ACTIVE_SIZE_MAX;
+            if running.active.len()
+                >= if fits {
+                    ACTIVE_COUNT_MAX
+                } else {
+                    ACTIVE_COUNT_MIN
+                }
+            {
+                break;
+            }
+            let (group, to, size) = running.pending.pop_front().expect("it has a front");
+            if self.topology.logs.contains_key(&group) {
+                self.begin_move(group, to);
+                running.active.insert(group, size);
+            }
+        }
+    }
+
+    pub(super) fn begin_move(&mut self, group: GroupId, to: Vec<NodeId>) {
+        self.topology.revision += 1;
+        let from = self.origin_of(group).to_vec();
+        let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
+        log.holders.extend(&to);
+        log.holders.sort_unstable();
+        log.holders.dedup();
+        self.moves.insert(
+            group,
+            Move {
+                from,
+                to,
+                awaits: Some(self.topology.revision),
+            },
+        );
+    }
+
+    pub(super) fn end(&mut self, time: UnixSeconds, id: u64, state: OperationState) {
+        let operation = self
+            .history
+            .iter_mut()
+            .rfind(|it| it.id == id)
+            .expect("it is kept");
+        (operation.state, operation.ended_at) = (state, Some(time.0));
+        self.version += 1;
+        self.topology.revision += 1;
+    }
+}
+
+fn total<'a>(sizes: impl Iterator<Item = &'a u64>) -> u64 {
+    sizes.fold(0, |sum, size| sum.saturating_add(*size))
+}

@@ -1,0 +1,242 @@
+//! Chooses nodes and shards for replicas.
+//!
+//! In order of priority, a replica goes to a healthy node, to a rack that the log does not use yet,
+//! and to the node with the fewest replicas. Ties are broken by id, so logs tend to share the same
+//! sets of nodes. That keeps links few, and makes it unlikely that two failures hit one log.
+
+use std::collections::BTreeMap;
+
+use super::{Catalog, Health};
+use crate::id::{GroupId, NodeId, ShardId};
+use crate::topology::CATALOG;
+
+#[derive(Debug)]
+struct Candidate<'a> {
+    /// 0 if it is healthy and not drained; higher is worse.
+    penalty: u8,
+    rack: &'a str,
+    load: usize,
+    shard_loads: Vec<usize>,
+}
+
+/// A draft of every log's voters.
+#[derive(Debug)]
+pub(super) struct Placer<'a> {
+    catalog: &'a Catalog,
+    health: &'a Health,
+    candidates: BTreeMap<NodeId, Candidate<'a>>,
+    pub(super) voters: BTreeMap<GroupId, Vec<NodeId>>,
+}
+
+impl<'a> Placer<'a> {
+    /// Starts from the state after the running operation. Replicas may go to the members and to
+    /// `adding`, but not to `excluded`.
+    pub(super) fn new(
+        catalog: &'a Catalog,
+        health: &'a Health,
+        adding: &[NodeId],
+        excluded: &[NodeId],
+    ) -> Self {
+        let mut candidates = BTreeMap::new();
+        for (id, member) in &catalog.members {
+            if (catalog.takes_replicas(*id) || adding.contains(id)) && !excluded.contains(id) {
+                let faults = [
+                    member.is_drained,
+                    health.suspect.contains(id),
+                    health.down.contains(id),
+                ];
+                let penalty = faults
+                    .iter()
+                    .rposition(|it| *it)
+                    .map_or(0, |worst| worst as u8 + 1);
+                let shard_loads = vec![0; catalog.topology.shard_count.into()];
+                candidates.insert(
+                    *id,
+                    Candidate {
+                        penalty,
+                        rack: &member.rack,
+                        load: 0,
+                        shard_loads,
+                    },
+                );
+            }
+        }
+        let mut placer = Self {
+            catalog,
+            health,
+            candidates,
+            voters: BTreeMap::new(),
+        };
+        for group in catalog.topology.logs.keys() {
+            placer.set(*group, catalog.target_of(*group).to_vec());
+        }
+        for (group, to, _) in catalog.running.iter().flat_map(|running| &running.pending) {
+            if catalog.topology.logs.contains_key(group) {
+                placer.set(*group, to.clone());
+            }
+        }
+        placer
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.candidates.len()
+    }
+
+    pub(super) fn set(&mut self, group: GroupId, mut voters: Vec<NodeId>) {
+        voters.sort_unstable();
+        let before = self
+            .voters
+            .insert(group, voters.clone())
+            .unwrap_or_default();
+        if group != CATALOG {
+            let shard = self.catalog.topology.logs[&group].shard;
+            self.count(&before, shard, -1);
+            self.count(&voters, shard, 1);
+        }
+    }
+
+    fn count(&mut self, nodes: &[NodeId], shard: ShardId, change: isize) {
+        for node in nodes {
+            if let Some(it) = self.candidates.get_mut(node) {
+                for load in [&mut it.load, &mut it.shard_loads[usize::from(shard.0)]] {
+                    *load = load.saturating_add_signed(change);
+                }
+            }
+        }
+    }
+
+    /// Places a new log. There must be `count` nodes.
+    pub(super) fn create(&mut self, count: usize) -> (ShardId, Vec<NodeId>) {
+        let mut voters = Vec::new();
+        while voters.len() < count {
+            voters.push(self.best(&voters).expect("there are enough nodes"));
+        }
+        let load = |shard: &u16| -> usize {
+            voters
+                .iter()
+                .map(|node| self.candidates[node].shard_loads[usize::from(*shard)])
+                .sum()
+        };
+        let shard = ShardId(
+            (0..self.catalog.topology.shard_count)
+                .min_by_key(load)
+                .unwrap_or(0),
+        );
+        self.count(&voters, shard, 1);
+        (shard, voters)
+    }
+
+    /// The log's voters without the excluded nodes, grown or shrunk to `count`. The list is short if
+    /// too few nodes are up.
+    pub(super) fn resized(
+        &self,
+        group: GroupId,
+        count: usize,
+        preferred: Option<NodeId>,
+    ) -> Vec<NodeId> {
+        let mut voters = self.voters[&group].clone();
+        voters.retain(|node| self.candidates.contains_key(node));
+        while voters.len() > count {
+            let worst = voters.iter().copied().max_by_key(|node| {
+                let it = &self.candidates[node];
+                (
+                    !self.health.is_live(group, *node),
+                    it.penalty,
+                    self.sharing(it.rack, &voters),
+                    it.load,
+                )
+            });
+            voters.retain(|node| Some(*node) != worst);
+        }
+        while voters.len() < count {
+            let next = preferred
+                .filter(|node| !voters.contains(node))
+                .or_else(|| self.best(&voters));
+            let Some(next) = next.filter(|node| !self.health.down.contains(node)) else {
+                break;
+            };
+            voters.push(next);
+        }
+        voters
+    }
+
+    /// Moves replicas until no single move spreads a log over more racks, or evens out two nodes.
+    /// Logs with a failed replica stay.
+    pub(super) fn balance(&mut self) {
+        let is_intact = |(group, voters): &(&GroupId, &Vec<NodeId>)| {
+            voters.iter().all(|it| self.health.is_live(**group, *it))
+        };
+        let groups: Vec<GroupId> = self
+            .voters
+            .iter()
+            .filter(is_intact)
+            .map(|(group, _)| *group)
+            .collect();
+        // Large differences come first, so that few replicas move.
+        let mut gap = self
+            .candidates
+            .values()
+            .map(|it| it.load)
+            .max()
+            .unwrap_or(0)
+            .max(2);
+        loop {
+            let moved = groups
+                .iter()
+                .filter(|group| self.improve(**group, gap))
+                .count();
+            if moved == 0 && gap == 2 {
+                return;
+            }
+            gap = (gap / 2).max(2);
+        }
+    }
+
+    fn improve(&mut self, group: GroupId, gap: usize) -> bool {
+        let voters = &self.voters[&group];
+        let swaps = voters.iter().filter_map(|old| {
+            let mut others = voters.clone();
+            others.retain(|node| node != old);
+            let new = self.best(&others)?;
+            let (from, to) = (self.candidates.get(old)?, &self.candidates[&new]);
+            let spread = self
+                .sharing(from.rack, &others)
+                .checked_sub(self.sharing(to.rack, &others))?;
+            let evens = group != CATALOG && from.load >= to.load + gap;
+            others.push(new);
+            (to.penalty == 0 && (spread > 0 || evens)).then_some((spread, from.load, others))
+        });
+        swaps
+            .max()
+            .map(|(.., voters)| self.set(group, voters))
+            .is_some()
+    }
+
+    fn best(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let racks: Vec<&str> = voters
+            .iter()
+            .map(|node| self.catalog.rack_of(*node))
+            .filter(|it| !it.is_empty())
+            .collect();
+        let free = self
+            .candidates
+            .iter()
+            .filter(|(id, _)| !voters.contains(id));
+        let key = |it: &Candidate<'_>| {
+            (
+                it.penalty,
+                racks.iter().filter(|rack| **rack == it.rack).count(),
+                it.load,
+            )
+        };
+        free.min_by_key(|(_, it)| key(it)).map(|(id, _)| *id)
+    }
+
+    /// How many of the nodes are in a rack. Nodes without a rack share none.
+    fn sharing(&self, rack: &str, nodes: &[NodeId]) -> usize {
+        nodes
+            .iter()
+            .filter(|node| !rack.is_empty() && self.catalog.rack_of(**node) == rack)
+            .count()
+    }
+}

@@ -1,0 +1,167 @@
+//! Plans for creating, altering and deleting logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Planner, unchanged};
+use crate::catalog::change::{counted, listed};
+use crate::catalog::entry::NewLog;
+use crate::catalog::place::Placer;
+use crate::catalog::{Check, Edit, LogOptions, Refusal};
+use crate::id::GroupId;
+use crate::limits::VOTER_COUNT_MAX;
+use crate::shard::Retention;
+
+const REPLICA_COUNT_DEFAULT: usize = 3;
+
+impl Planner<'_> {
+    pub(super) fn create_logs(
+        &mut self,
+        names: &[String],
+        options: &LogOptions,
+    ) -> Result<Edit, Refusal> {
+        self.catalog
+            .check_new_names(names.iter().map(String::as_str))?;
+        let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
+        let count = options
+            .replicas
+            .unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
+        self.check_replica_count(count, &placer)?;
+        let nodes = self.roster();
+        let (mut logs, mut used, mut tolerance) = (Vec::new(), BTreeSet::new(), (count - 1) / 2);
+        for name in names {
+            let (shard, voters) = placer.create(count);
+            let Some(tolerated) = self
+                .health
+                .tolerance(self.catalog.topology.next_group, &voters)
+            else {
+                let down = self.catalog.names(&self.health.down);
+                let reason =
+                    format!("log {name} would have no live majority, because {down} is down");
+                return Err(Refusal::new(
+                    Check::NoMajority,
+                    reason,
+                    "start the nodes, or use fewer --replicas",
+                ));
+            };
+            tolerance = tolerance.min(tolerated);
+            logs.push(NewLog(name.clone(), shard, nodes.positions(&voters)));
+            used.extend(voters);
+        }
+        self.plan.summary = format!("create {}", listed(names));
+        self.plan.failures_tolerated = unchanged(tolerance);
+        self.step(format!(
+            "place {} of {} on {}",
+            counted(names.len(), "log"),
+            counted(count, "replica"),
+            self.catalog.names(&used)
+        ));
+        Ok(Edit::CreateLogs {
+            nodes,
+            logs,
+            retention: options.retention(Retention::default()),
+        })
+    }
+
+    pub(super) fn alter_logs(
+        &mut self,
+        names: &[String],
+        options: &LogOptions,
+    ) -> Result<Edit, Refusal> {
+        let groups = self.find_logs(names)?;
+        self.plan.summary = format!("alter {}", listed(names));
+        let mut retention: Vec<(Retention, Vec<GroupId>)> = Vec::new();
+        for group in &groups {
+            let current = self.catalog.topology.logs[group]
+                .retention
+                .unwrap_or_default();
+            let Some(limits) = options.retention(current) else {
+                break;
+            };
+            match retention.iter_mut().find(|(known, _)| *known == limits) {
+                Some((_, groups)) => groups.push(*group),
+                None => retention.push((limits, vec![*group])),
+            }
+        }
+        if !retention.is_empty() {
+            self.step("change the retention limits, and delete the records beyond them");
+        }
+        let Some(count) = options.replicas else {
+            return Ok(Edit::AlterLogs {
+                retention,
+                moves: None,
+            });
+        };
+        self.require_idle()?;
+        let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
+        self.check_replica_count(count, &placer)?;
+        for group in groups {
+            self.resize(&mut placer, group, count, None)?;
+        }
+        self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
+        Ok(Edit::AlterLogs {
+            retention,
+            moves: Some(self.moves(&placer, Vec::new(), Vec::new())?),
+        })
+    }
+
+    pub(super) fn delete_logs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
+        let groups = self.find_logs(names)?;
+        self.plan.summary = format!("delete {}", listed(names));
+        self.step(format!(
+            "delete all records of {} on every node",
+            counted(groups.len(), "log")
+        ));
+        self.plan.warnings.push("this cannot be undone".into());
+        Ok(Edit::DeleteLogs {
+            groups: groups.into_iter().collect(),
+        })
+    }
+
+    fn find_logs(&self, names: &[String]) -> Result<BTreeSet<GroupId>, Refusal> {
+        let groups: BTreeMap<_, _> = self
+            .catalog
+            .user_logs()
+            .map(|(group, log)| (&log.name, group))
+            .collect();
+        let unknown = |name| {
+            Refusal::new(
+                Check::NotFound,
+                format!("the cluster has no log {name}"),
+                "see 'ringwood log list'",
+            )
+        };
+        names
+            .iter()
+            .map(|name| groups.get(name).copied().ok_or_else(|| unknown(name)))
+            .collect()
+    }
+
+    fn check_replica_count(&mut self, count: usize, placer: &Placer<'_>) -> Result<(), Refusal> {
+        if !(1..=VOTER_COUNT_MAX).contains(&count) {
+            let reason = format!("a log cannot have {count} replicas");
+            return Err(Refusal::new(
+                Check::Invalid,
+                reason,
+                format!("use 1 to {VOTER_COUNT_MAX}"),
+            ));
+        }
+        if count > placer.node_count() {
+            let reason = format!(
+                "{count} replicas need {count} members, and the cluster has {}",
+                placer.node_count()
+            );
+            return Err(Refusal::new(
+                Check::TooFewNodes,
+                reason,
+                "use fewer --replicas, or add members",
+            ));
+        }
+        if count.is_multiple_of(2) {
+            self.plan.warnings.push(format!(
+                "{count} replicas tolerate no more failures than {}",
+                count - 1
+            ));
+        }
+        Ok(())
+    }
+}

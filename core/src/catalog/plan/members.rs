@@ -1,0 +1,380 @@
+//! Plans for adding, removing, replacing and draining nodes.
+
+use std::collections::BTreeSet;
+
+use super::Planner;
+use crate::catalog::change::check_name;
+use crate::catalog::entry::Moves;
+use crate::catalog::place::Placer;
+use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal, catalog_size};
+use crate::id::{GroupId, NodeId};
+use crate::topology::CATALOG;
+
+/// A DNS name, a colon and a port.
+const ADDRESS_SIZE_MAX: usize = 253 + 6;
+
+impl Planner<'_> {
+    /// A name or address may be taken over from a member that is down, in order to replace it.
+    pub(super) fn register(
+        &mut self,
+        node: NodeId,
+        name: &str,
+        address: &str,
+        rack: &str,
+    ) -> Result<Edit, Refusal> {
+        check_name("node", name)?;
+        check_address(address)?;
+        if !rack.is_empty() {
+            check_name("rack", rack)?;
+        }
+        if self.catalog.members.len() >= NODE_COUNT_MAX {
+            let reason = format!("the cluster has {NODE_COUNT_MAX} nodes, which is the limit");
+            return Err(Refusal::new(Check::Limit, reason, "remove a node first"));
+        }
+        let mut replaces = Vec::new();
+        for (id, other) in &self.catalog.topology.nodes {
+            let (is_down, is_joining) = (
+                self.health.down.contains(id),
+                self.catalog.members[id].is_joining,
+            );
+            if other.name == name && !is_down {
+                let reason = format!("a node named {name} is running at {}", other.address);
+                return Err(Refusal::new(Check::Duplicate, reason, "use another name"));
+            } else if other.name == name && is_joining {
+                replaces.push(*id);
+            } else if other.address == address && (is_joining || !is_down) {
+                return Err(address_in_use(address, &other.name));
+            } else if other.name == name || other.address == address {
+                self.step(format!("ringwood member replace {} {name}", other.name));
+            }
+        }
+        self.plan.summary = format!("register {name} at {address}");
+        Ok(Edit::Register {
+            node,
+            name: name.into(),
+            address: address.into(),
+            rack: rack.into(),
+            replaces,
+        })
+    }
+
+    pub(super) fn add(&mut self, names: &[String]) -> Result<Edit, Refusal> {
+        let adding = self.find_all(names)?;
+        for node in &adding {
+            if !self.catalog.members[node].is_joining {
+                let reason = format!("{} is already a member", self.catalog.names([node]));
+                return Err(Refusal::new(
+                    Check::Duplicate,
+                    reason,
+                    "to move replicas to it, run 'ringwood member balance'",
+                ));
+            }
+            self.check_newcomer(*node, None)?;
+        }
+        self.require_idle()?;
+        self.plan.summary = format!("add {}", self.catalog.names(&adding));
+        self.step(format!("make {} a member", self.catalog.names(&adding)));
+        self.spread(adding)
+    }
+
+    pub(super) fn balance(&mut self) -> Result<Edit, Refusal> {
+        self.require_idle()?;
+        self.plan.summary = "balance the replicas".into();
+        self.spread(Vec::new())
+    }
+
+    fn spread(&mut self, adding: Vec<NodeId>) -> Result<Edit, Refusal> {
+        let mut placer = Placer::new(self.catalog, self.health, &adding, &[]);
+        self.resize_catalog(&mut placer, None)?;
+        placer.balance();
+        let weak = self
+            .catalog
+            .user_logs()
+            .filter(|(_, log)| log.voters.len() < 3);
+        let weak = self.log_names(weak.map(|(group, _)| group));
+        if !weak.is_empty() && placer.node_count() >= 3 {
+            self.plan.warnings.push(format!(
+                "{weak} will still have fewer than 3 replicas; see 'ringwood log alter --replicas'"
+            ));
+        }
+        self.moves(&placer, adding, Vec::new()).map(Edit::Move)
+    }
+
+    pub(super) fn remove(&mut self, names: &[String]) -> Result<Edit, Refusal> {
+        let leaving = self.find_all(names)?;
+        self.plan.summary = format!("remove {}", self.catalog.names(&leaving));
+        if leaving
+            .iter()
+            .all(|node| self.catalog.members[node].is_joining)
+            && self.logs_on(&leaving).is_empty()
+        {
+            self.step(format!(
+                "forget {}, which holds no data",
+                self.catalog.names(&leaving)
+            ));
+            return Ok(Edit::Unregister { nodes: leaving });
+        }
+        self.evacuate(leaving, None)
+    }
+
+    pub(super) fn replace(&mut self, old_name: &str, new_name: &str) -> Result<Edit, Refusal> {
+        let old = self.catalog.find_nodes(old_name)?[0];
+        let new = *self
+            .catalog
+            .find_nodes(new_name)?
+            .last()
+            .expect("there is at least one");
+        if old == new {
+            let fix = "stop it, run 'ringwood init --join' on an empty directory, and serve that";
+            return Err(Refusal::new(
+                Check::Invalid,
+                format!("no new node has joined as {new_name}"),
+                fix,
+            ));
+        }
+        if self.catalog.members[&old].is_joining {
+            let fix = "the node that leaves comes first: 'ringwood member replace OLD NEW'";
+            return Err(Refusal::new(
+                Check::Invalid,
+                format!("{old_name} is not a member yet"),
+                fix,
+            ));
+        }
+        self.check_newcomer(new, Some(old))?;
+        self.plan.summary = format!(
+            "replace {} with {}",
+            self.catalog.names([&old]),
+            self.catalog.names([&new])
+        );
+        self.evacuate(vec![old], Some(new))
+    }
+
+    fn evacuate(
+        &mut self,
+        leaving: Vec<NodeId>,
+        successor: Option<NodeId>,
+    ) -> Result<Edit, Refusal> {
+        self.require_idle()?;
+        let adding = Vec::from_iter(successor.filter(|node| self.catalog.members[node].is_joining));
+        let mut placer = Placer::new(self.catalog, self.health, &adding, &leaving);
+        for group in self
+            .logs_on(&leaving)
+            .into_iter()
+            .filter(|group| *group != CATALOG)
+        {
+            self.resize(
+                &mut placer,
+                group,
+                self.catalog.target_of(group).len(),
+                successor,
+            )?;
+        }
+        self.resize_catalog(&mut placer, successor)?;
+        self.moves(&placer, adding, leaving).map(Edit::Move)
+    }
+
+    /// Moves what can be moved. The nodes stay members, and keep the logs that have no quorum.
+    pub(super) fn replace_dead(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
+        self.require_idle()?;
+        let dead: Vec<NodeId> = nodes
+            .iter()
+            .copied()
+            .filter(|node| self.health.down.contains(node))
+            .collect();
+        let mut placer = Placer::new(self.catalog, self.health, &[], &dead);
+        for group in self.logs_on(&dead) {
+            let count = self.catalog.target_of(group).len();
+            let voters = placer.resized(group, count, None);
+            let has_majority = |voters: &[NodeId]| self.health.tolerance(group, voters).is_some();
+            if voters.len() == count
+                && has_majority(&voters)
+                && has_majority(self.catalog.origin_of(group))
+            {
+                placer.set(group, voters);
+            }
+        }
+        self.plan.summary = format!(
+            "rebuild the replicas of {} (dead)",
+            self.catalog.names(&dead)
+        );
+        let moves = self.moves(&placer, Vec::new(), Vec::new())?;
+        if moves.targets.is_empty() {
+            return Err(Refusal::new(
+                Check::TooFewNodes,
+                "no replica can be rebuilt",
+                "add a node",
+            ));
+        }
+        Ok(Edit::Move(Moves {
+            automatic: Some(self.health.down.iter().copied().collect()),
+            ..moves
+        }))
+    }
+
+    pub(super) fn set_address(&mut self, name: &str, address: &str) -> Result<Edit, Refusal> {
+        let node = self.catalog.find_node(name)?;
+        check_address(address)?;
+        let mut others = self
+            .catalog
+            .topology
+            .nodes
+            .iter()
+            .filter(|(id, _)| **id != node);
+        if let Some((_, other)) = others.find(|(_, other)| other.address == address) {
+            return Err(address_in_use(address, &other.name));
+        }
+        // `health` describes the node at its new address, which may be mistyped.
+        if self.health.down.contains(&node) {
+            self.catalog
+                .check_stop(name, self.health.clone())
+                .map_err(|refusal| {
+                    let reason = format!(
+                        "{name} does not answer at {address}, and {}",
+                        refusal.reason
+                    );
+                    Refusal::new(
+                        Check::Unreachable,
+                        reason,
+                        format!("start it there first, with 'ringwood serve --listen {address}'"),
+                    )
+                })?;
+            self.plan.warnings.push(format!(
+                "{name} does not answer at {address} yet; start it with --listen {address}"
+            ));
+        }
+        self.plan.summary = format!("move {name} to {address}");
+        self.step(format!(
+            "tell all nodes and clients to use {address} instead of {}",
+            self.catalog.topology.nodes[&node].address
+        ));
+        Ok(Edit::SetAddress {
+            node,
+            address: address.into(),
+        })
+    }
+
+    pub(super) fn drain(&mut self, name: &str, is_drained: bool) -> Result<Edit, Refusal> {
+        let node = self.catalog.find_node(name)?;
+        if !is_drained {
+            self.plan.summary = format!("undrain {name}");
+            self.step(format!("let {name} lead logs and take new ones again"));
+            return Ok(Edit::Drain { node, is_drained });
+        }
+        let can_lead = |group: GroupId, other: &NodeId| {
+            *other != node
+                && self.health.is_live(group, *other)
+                && self
+                    .catalog
+                    .topology
+                    .nodes
+                    .get(other)
+                    .is_some_and(|it| !it.avoids_leading)
+        };
+        let mut stuck = self.logs_on(&[node]);
+        stuck.retain(|group| {
+            !self
+                .catalog
+                .target_of(*group)
+                .iter()
+                .any(|it| can_lead(*group, it))
+        });
+        if !stuck.is_empty() {
+            let reason = format!("no other node could lead {}", self.log_names(stuck));
+            return Err(Refusal::new(
+                Check::TooFewNodes,
+                reason,
+                "start or undrain another node, or give the logs more replicas",
+            ));
+        }
+        self.plan.summary = format!("drain {name}");
+        self.step(format!("hand the logs that {name} leads to other nodes"));
+        self.step("place new logs elsewhere if possible; its replicas stay");
+        Ok(Edit::Drain { node, is_drained })
+    }
+
+    /// The catalog grows only onto nodes that are up.
+    fn resize_catalog(
+        &self,
+        placer: &mut Placer<'_>,
+        preferred: Option<NodeId>,
+    ) -> Result<(), Refusal> {
+        let wanted = catalog_size(placer.node_count());
+        let possible = catalog_size(placer.resized(CATALOG, wanted, preferred).len());
+        self.resize(
+            placer,
+            CATALOG,
+            possible.max(wanted.min(3).min(self.catalog.target_of(CATALOG).len())),
+            preferred,
+        )
+    }
+
+    fn check_newcomer(&self, node: NodeId, replaced: Option<NodeId>) -> Result<(), Refusal> {
+        let nodes = &self.catalog.topology.nodes;
+        let (name, address) = (&nodes[&node].name, &nodes[&node].address);
+        let mut others = nodes
+            .iter()
+            .filter(|(id, _)| **id != node && Some(**id) != replaced);
+        // A namesake of the replaced node is an earlier replacement that failed.
+        let is_namesake = replaced.is_some_and(|old| nodes[&old].name == *name);
+        if !is_namesake
+            && let Some((_, other)) =
+                others.find(|(_, it)| it.name == *name || it.address == *address)
+        {
+            let reason = format!("{name} has the name or address of member {}", other.name);
+            return Err(Refusal::new(
+                Check::Duplicate,
+                reason,
+                format!("run 'ringwood member replace {} {name}'", other.name),
+            ));
+        }
+        if self.health.down.contains(&node) {
+            let fix = "start it with 'ringwood serve DIR'; if the address is wrong, use 'ringwood member set-address'";
+            return Err(Refusal::new(
+                Check::Unreachable,
+                format!("{name} is unreachable at {address}"),
+                fix,
+            ));
+        }
+        Ok(())
+    }
+
+    fn find_all(&self, names: &[String]) -> Result<Vec<NodeId>, Refusal> {
+        let nodes: Result<BTreeSet<NodeId>, Refusal> = names
+            .iter()
+            .map(|name| self.catalog.find_node(name))
+            .collect();
+        Ok(nodes?.into_iter().collect())
+    }
+
+    fn logs_on(&self, nodes: &[NodeId]) -> Vec<GroupId> {
+        let logs = self.catalog.topology.logs.iter();
+        logs.filter(|(_, log)| log.holders.iter().any(|it| nodes.contains(it)))
+            .map(|(group, _)| *group)
+            .collect()
+    }
+}
+
+fn address_in_use(address: &str, owner: &str) -> Refusal {
+    Refusal::new(
+        Check::Duplicate,
+        format!("{address} is the address of {owner}"),
+        "use another address",
+    )
+}
+
+fn check_address(address: &str) -> Result<(), Refusal> {
+    let is_valid = address.rsplit_once(':').is_some_and(|(host, port)| {
+        !["", "0.0.0.0", "[::]"].contains(&host) && matches!(port.parse::<u16>(), Ok(1..))
+    });
+    if is_valid
+        && address.len() <= ADDRESS_SIZE_MAX
+        && address.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        Check::Invalid,
+        format!("other nodes cannot connect to {address:?}"),
+        "give the node's own HOST:PORT",
+    ))
+}

@@ -1,0 +1,363 @@
+//! Turns a [`Change`] into a [`Plan`] for the operator and an [`Edit`] for the log, or refuses it.
+
+mod logs;
+mod members;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::change::{counted, listed};
+use super::entry::{Moves, Roster};
+use super::place::Placer;
+use super::{Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, Tolerance};
+use crate::id::{GroupId, NodeId};
+use crate::limits::SHARD_COUNT_MAX;
+use crate::topology::CATALOG;
+
+/// A plan lists the copies to each node, up to this many.
+const LISTED_NODE_COUNT_MAX: usize = 12;
+
+struct Planner<'a> {
+    catalog: &'a Catalog,
+    health: &'a Health,
+    plan: Plan,
+}
+
+impl Catalog {
+    /// Checks and plans a change. [`Change::Upgrade`] has no action, because the catalog's first
+    /// leader proposes it.
+    pub fn plan(
+        &self,
+        change: &Change,
+        health: &Health,
+    ) -> Result<(Plan, Option<Action>), Refusal> {
+        if !self.topology.is_upgraded && *change != Change::Upgrade {
+            return Err(Refusal::not_upgraded());
+        }
+        let mut planner = Planner {
+            catalog: self,
+            health,
+            plan: self.empty_plan(health),
+        };
+        let edit = match change {
+            Change::CreateLogs(names, options) => planner.create_logs(names, options),
+            Change::AlterLogs(names, options) => planner.alter_logs(names, options),
+            Change::DeleteLogs(names) => planner.delete_logs(names),
+            Change::Register {
+                node,
+                name,
+                address,
+                rack,
+            } => planner.register(*node, name, address, rack),
+            Change::AddMembers(names) => planner.add(names),
+            Change::RemoveMembers(names) => planner.remove(names),
+            Change::ReplaceMember { old, new } => planner.replace(old, new),
+            Change::ReplaceDead(nodes) => planner.replace_dead(nodes),
+            Change::BalanceReplicas => planner.balance(),
+            Change::SetAddress { node, address } => planner.set_address(node, address),
+            Change::Drain(name) => planner.drain(name, true),
+            Change::Undrain(name) => planner.drain(name, false),
+            Change::SetShards(count) => planner.set_shards(*count),
+            Change::ReplaceDeadAfter(delay) => planner.set_dead_delay(*delay),
+            Change::Cancel(id) => planner.cancel(*id),
+            Change::Upgrade => return planner.upgrade().map(|plan| (plan, None)),
+        }?;
+        let action = Action::Edit {
+            version: self.version,
+            summary: planner.plan.summary.clone(),
+            edit,
+        };
+        Ok((planner.plan, Some(action)))
+    }
+
+    /// A plan that moves nothing.
+    #[must_use]
+    pub fn empty_plan(&self, health: &Health) -> Plan {
+        let tolerances = self
+            .topology
+            .logs
+            .iter()
+            .map(|(group, log)| health.tolerance(*group, &log.voters));
+        Plan {
+            failures_tolerated: unchanged(tolerances.min().flatten().unwrap_or(0)),
+            version: self.version,
+            ..Plan::default()
+        }
+    }
+}
+
+fn unchanged(count: usize) -> Tolerance {
+    Tolerance {
+        before: count,
+        during: count,
+        after: count,
+    }
+}
+
+impl Planner<'_> {
+    fn step(&mut self, text: impl Into<String>) {
+        self.plan.steps.push(text.into());
+    }
+
+    fn roster(&self) -> Roster {
+        Roster(self.catalog.members.keys().copied().collect())
+    }
+
+    fn log_names(&self, groups: impl IntoIterator<Item = GroupId>) -> String {
+        listed(
+            groups
+                .into_iter()
+                .map(|group| &self.catalog.topology.logs[&group].name),
+        )
+    }
+
+    fn require_idle(&self) -> Result<(), Refusal> {
+        let Some(running) = self.catalog.running() else {
+            return Ok(());
+        };
+        let (id, summary) = (running.id, &running.summary);
+        let fix = format!(
+            "wait for it with 'ringwood op watch {id}', or stop it with 'ringwood op cancel {id}'"
+        );
+        Err(Refusal::new(
+            Check::Conflict,
+            format!("operation {id} ({summary}) is still running"),
+            fix,
+        ))
+    }
+
+    /// Gives a log `count` replicas on the nodes that the placer may use.
+    fn resize(
+        &self,
+        placer: &mut Placer<'_>,
+        group: GroupId,
+        count: usize,
+        preferred: Option<NodeId>,
+    ) -> Result<(), Refusal> {
+        let (name, nodes) = (self.log_names([group]), placer.node_count());
+        if count > nodes || count == 0 {
+            let reason = format!(
+                "log {name} needs {}, but there would be only {nodes}",
+                counted(count.max(1), "node")
+            );
+            let fix = "add a node first, use 'ringwood member replace', or lower the count with 'ringwood log alter --replicas'";
+            return Err(Refusal::new(Check::TooFewNodes, reason, fix));
+        }
+        let voters = placer.resized(group, count, preferred);
+        if voters.len() < count {
+            let reason = format!(
+                "log {name} needs another node, but {} is down",
+                self.catalog.names(&self.health.down)
+            );
+            return Err(Refusal::new(
+                Check::Unreachable,
+                reason,
+                "start that node, or add another",
+            ));
+        }
+        placer.set(group, voters);
+        Ok(())
+    }
+
+    /// Checks the quorums of the placer's draft, and describes how to get there.
+    fn moves(
+        &mut self,
+        placer: &Placer<'_>,
+        adding: Vec<NodeId>,
+        leaving: Vec<NodeId>,
+    ) -> Result<Moves, Refusal> {
+        let (catalog, health) = (self.catalog, self.health);
+        let mut moves = Moves {
+            nodes: self.roster(),
+            adding,
+            leaving,
+            ..Moves::default()
+        };
+        let mut copies: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        let mut donors = BTreeSet::new();
+        let (mut before, mut after) = (usize::MAX, usize::MAX);
+        for (&group, to) in &placer.voters {
+            let (log, from) = (&catalog.topology.logs[&group], catalog.origin_of(group));
+            if to == catalog.target_of(group)
+                && !moves.leaving.iter().any(|it| log.holders.contains(it))
+            {
+                continue;
+            }
+            if log.is_forced {
+                let reason = format!("log {} is still being recovered", log.name);
+                return Err(Refusal::new(
+                    Check::Conflict,
+                    reason,
+                    "wait until 'ringwood status' is healthy",
+                ));
+            }
+            before = before.min(self.require_majority(group, from, "has")?);
+            after = after.min(self.require_majority(group, to, "would have")?);
+            let mut bytes = 0;
+            for node in to.iter().filter(|node| !from.contains(node)) {
+                copies.entry(*node).or_default().push(group);
+                bytes += health.sizes.get(&group).unwrap_or(&0);
+            }
+            donors.extend(from.iter().filter(|node| !to.contains(node)));
+            self.plan.bytes += bytes;
+            moves
+                .targets
+                .push((group, moves.nodes.positions(to), bytes));
+        }
+        if copies.len() > LISTED_NODE_COUNT_MAX {
+            let count = copies.values().map(Vec::len).sum();
+            self.step(format!(
+                "copy {} to {}, as learners",
+                counted(count, "replica"),
+                catalog.names(copies.keys())
+            ));
+        } else {
+            for (node, groups) in &copies {
+                self.step(format!(
+                    "copy {} to {}, as a learner",
+                    described(groups),
+                    catalog.names([node])
+                ));
+            }
+        }
+        self.plan.logs_moved = moves.targets.len();
+        if !moves.targets.is_empty() {
+            self.plan.failures_tolerated = Tolerance {
+                before,
+                during: before.min(after),
+                after,
+            };
+            self.step("switch each log to its new voters once they have caught up");
+        }
+        if !donors.is_empty() {
+            self.step(format!(
+                "delete the old replicas on {}",
+                catalog.names(donors)
+            ));
+        }
+        if !moves.leaving.is_empty() {
+            self.step(format!(
+                "remove {} from the cluster",
+                catalog.names(&moves.leaving)
+            ));
+        }
+        if after == 0 {
+            self.plan
+                .warnings
+                .push("afterwards, one more failure can stop a log".into());
+        }
+        Ok(moves)
+    }
+
+    fn require_majority(
+        &self,
+        group: GroupId,
+        voters: &[NodeId],
+        verb: &str,
+    ) -> Result<usize, Refusal> {
+        self.health.tolerance(group, voters).ok_or_else(|| {
+            let failed = self.catalog.names(voters.iter().filter(|it| !self.health.is_live(group, **it)));
+            let (log, all) = (self.log_names([group]), self.catalog.names(voters));
+            let reason = format!("log {log} {verb} no live majority of {all}; down or unsure: {failed}");
+            let fix = "start or replace the failed nodes first; if a majority is lost for good, see 'ringwood recover --help'";
+            Refusal::new(Check::NoMajority, reason, fix)
+        })
+    }
+
+    fn set_shards(&mut self, shard_count: u16) -> Result<Edit, Refusal> {
+        let current = self.catalog.topology.shard_count;
+        if !(current..=SHARD_COUNT_MAX as u16).contains(&shard_count) {
+            let reason = format!("the shard count is {current}, and cannot become {shard_count}");
+            return Err(Refusal::new(
+                Check::Invalid,
+                reason,
+                format!("use {current} to {SHARD_COUNT_MAX}; it only grows"),
+            ));
+        }
+        self.plan.summary = format!("set the shard count to {shard_count}");
+        let added = counted((shard_count - current).into(), "more shard");
+        self.step(format!(
+            "start {added} on every node, each with a thread and a 256 MiB journal"
+        ));
+        self.step("place new logs on the emptiest shards; existing logs stay");
+        self.plan
+            .warnings
+            .push("the shard count cannot be lowered again".into());
+        Ok(Edit::Settings {
+            shard_count,
+            replace_dead_after_ms: self.catalog.replace_dead_after_ms,
+        })
+    }
+
+    fn set_dead_delay(&mut self, delay: Option<std::time::Duration>) -> Result<Edit, Refusal> {
+        let millis = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        self.plan.summary = match delay {
+            _ if millis == Some(0) => {
+                return Err(Refusal::new(
+                    Check::Invalid,
+                    "the delay is zero",
+                    "give a longer one, or 'off'",
+                ));
+            }
+            Some(delay) => format!("rebuild the replicas of nodes that are dead for {delay:?}"),
+            None => "never rebuild the replicas of dead nodes automatically".into(),
+        };
+        self.step("store the setting in the catalog");
+        Ok(Edit::Settings {
+            shard_count: self.catalog.topology.shard_count,
+            replace_dead_after_ms: millis,
+        })
+    }
+
+    fn cancel(&mut self, id: u64) -> Result<Edit, Refusal> {
+        let Some(running) = self.catalog.running().filter(|running| running.id == id) else {
+            return Err(Refusal::new(
+                Check::NotFound,
+                format!("operation {id} is not running"),
+                "see 'ringwood op list'",
+            ));
+        };
+        self.plan.summary = format!("cancel operation {id} ({})", running.summary);
+        self.step(format!(
+            "keep the new voters of {}",
+            counted(running.logs_done, "moved log")
+        ));
+        self.step(format!(
+            "keep or restore the old voters of {}",
+            counted(running.logs_total - running.logs_done, "log")
+        ));
+        Ok(Edit::Cancel { operation: id })
+    }
+
+    fn upgrade(mut self) -> Result<Plan, Refusal> {
+        self.plan.summary = "upgrade the cluster".into();
+        if self.catalog.topology.is_upgraded {
+            return Ok(self.plan);
+        }
+        if !self.health.down.is_empty() {
+            let reason = format!(
+                "{} is down, or runs a release without a catalog",
+                self.catalog.names(&self.health.down)
+            );
+            return Err(Refusal::new(
+                Check::NotUpgraded,
+                reason,
+                "run the new release on every node first",
+            ));
+        }
+        self.step("mark every data directory as format 3");
+        self.step("start the catalog");
+        self.plan
+            .warnings
+            .push("release 0.1.0 cannot open the data directories afterwards".into());
+        Ok(self.plan)
+    }
+}
+
+/// Such as "16 logs and the catalog".
+fn described(groups: &[GroupId]) -> String {
+    match groups {
+        [CATALOG] => "the catalog".into(),
+        [CATALOG, logs @ ..] => format!("{} and the catalog", counted(logs.len(), "log")),
+        logs => counted(logs.len(), "log"),
+    }
+}

@@ -1,0 +1,125 @@
+//! Restarts a cluster from its surviving nodes after a quorum is lost for good.
+
+use std::sync::Arc;
+
+use super::{Catalog, Check, ERA_SHIFT, OperationState, Refusal};
+use crate::id::{GroupId, NodeId, UnixSeconds};
+use crate::topology::CATALOG;
+
+/// Group numbers that are skipped, because the lost nodes may have given them to logs.
+const GROUP_GAP: u32 = 1 << 20;
+
+/// What a recovery does to the nodes and logs, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// Nodes that are shut out.
+    pub removed: Vec<String>,
+    /// Logs that keep a majority, and lose nothing.
+    pub intact: Vec<String>,
+    /// Logs that continue from one replica, with its node. Records that it lacks are lost.
+    pub forced: Vec<(GroupId, String, String)>,
+    /// Logs without a surviving voter. They are deleted.
+    pub lost: Vec<String>,
+}
+
+impl Catalog {
+    /// Starts a new era in which only `me` and the nodes named in `keep` are members.
+    pub fn recover(
+        &mut self,
+        time: UnixSeconds,
+        me: NodeId,
+        keep: &[String],
+    ) -> Result<Recovery, Refusal> {
+        if !self
+            .topology
+            .logs
+            .values()
+            .any(|log| log.voters.contains(&me))
+        {
+            return Err(Refusal::new(
+                Check::Invalid,
+                "this node is not a voter of any log",
+                "recover from another node's directory",
+            ));
+        }
+        let mut kept = vec![me];
+        for name in keep {
+            kept.push(self.find_node(name)?);
+        }
+        self.enable();
+        self.recovered_from = self.topology.revision;
+        self.topology.revision = (self.era() + 1) << ERA_SHIFT;
+        self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
+        (self.topology.is_upgraded, self.is_detached) = (true, true);
+        self.leases.skip_tokens(self.era());
+        if let Some(running) = self.running.take() {
+            self.end(time, running.id, OperationState::Cancelled);
+        }
+        let mut recovery = Recovery::default();
+        for group in self.topology.logs.keys().copied().collect::<Vec<_>>() {
+            self.recover_log(group, &kept, &mut recovery);
+        }
+        let removed: Vec<NodeId> = self
+            .members
+            .keys()
+            .copied()
+            .filter(|node| !kept.contains(node))
+            .collect();
+        recovery.removed = removed
+            .iter()
+            .map(|node| self.topology.name_of(*node).to_owned())
+            .collect();
+        recovery.removed.sort_unstable();
+        self.unregister(&removed);
+        self.record(time, format!("recover from {}", self.names(&kept)));
+        self.advance_moves(time);
+        self.refresh_leading();
+        Ok(recovery)
+    }
+
+    fn recover_log(&mut self, group: GroupId, kept: &[NodeId], recovery: &mut Recovery) {
+        let log = Arc::clone(&self.topology.logs[&group]);
+        let origin = self.origin_of(group).to_vec();
+        let surviving = |set: &[NodeId]| -> Vec<NodeId> {
+            set.iter().copied().filter(|it| kept.contains(it)).collect()
+        };
+        let has_majority = |set: &[NodeId]| 2 * surviving(set).len() > set.len();
+        // During a move, the log may be in either configuration.
+        let is_forced = group == CATALOG
+            || log.is_forced
+            || !has_majority(&origin)
+            || !has_majority(&log.voters);
+        let voters = if group == CATALOG {
+            vec![kept[0]]
+        } else if !is_forced {
+            recovery.intact.push(log.name.clone());
+            surviving(&origin)
+        } else if let Some(node) = [&origin, &log.voters]
+            .iter()
+            .find_map(|set| kept.iter().find(|it| set.contains(it)))
+        {
+            recovery.forced.push((
+                group,
+                log.name.clone(),
+                self.topology.name_of(*node).to_owned(),
+            ));
+            vec![*node]
+        } else {
+            recovery.lost.push(log.name.clone());
+            self.topology.logs.remove(&group);
+            self.moves.remove(&group);
+            return;
+        };
+        self.moves.remove(&group);
+        let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
+        (log.holders, log.voters, log.is_forced) =
+            (surviving(&log.holders), voters.clone(), is_forced);
+        self.begin_move(group, voters);
+    }
+
+    /// Whether this state comes from a recovery, and has no position in the log yet.
+    #[must_use]
+    pub fn is_detached(&self) -> bool {
+        self.is_detached
+    }
+}

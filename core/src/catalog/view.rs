@@ -1,0 +1,250 @@
+//! The catalog as clients see it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Catalog;
+use crate::gossip::State;
+use crate::id::{GroupId, NodeId, UnixSeconds};
+use crate::shard::Retention;
+use crate::topology::{CATALOG, Topology};
+
+/// A cluster's members, logs and operations, as one node knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Overview {
+    /// Increases with every change.
+    pub revision: u64,
+    /// False for a cluster of release 0.1.0 before `cluster upgrade`.
+    pub has_catalog: bool,
+    /// Why the catalog could not confirm that this is up to date.
+    pub problem: Option<String>,
+    /// Shards per node.
+    pub shards: u16,
+    /// See [`Change::ReplaceDeadAfter`](super::Change::ReplaceDeadAfter).
+    pub replace_dead_after: Option<Duration>,
+    /// By name.
+    pub members: Vec<MemberView>,
+    /// In order of creation.
+    pub logs: Vec<LogView>,
+    /// Recent operations, oldest first.
+    pub operations: Vec<Operation>,
+}
+
+/// A node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberView {
+    /// Its id.
+    pub id: NodeId,
+    /// Its name.
+    pub name: String,
+    /// `HOST:PORT`.
+    pub address: String,
+    /// Its rack.
+    pub rack: Option<String>,
+    /// Its part in the cluster.
+    pub state: MemberState,
+    /// `alive`, `suspect`, `dead` or `left`, if gossip has heard of it.
+    pub gossip: Option<String>,
+    /// The logs of which it keeps a replica, without the catalog.
+    pub replicas: usize,
+    /// Whether it keeps a replica of the catalog.
+    pub holds_catalog: bool,
+}
+
+/// A node's part in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MemberState {
+    /// It is registered, and waits to be added.
+    Joining,
+    /// It is being added, and is catching up.
+    Learner,
+    /// It is a full member.
+    Active,
+    /// It keeps its replicas, but avoids leading.
+    Drained,
+    /// Its replicas are moving away.
+    Leaving,
+}
+
+/// A log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogView {
+    /// Its name.
+    pub name: String,
+    /// Its id. A log that is deleted and created again gets a new one.
+    pub group: GroupId,
+    /// Its shard on every node.
+    pub shard: u16,
+    /// The nodes that vote.
+    pub voters: Vec<NodeId>,
+    /// The nodes to which it is being copied.
+    pub learners: Vec<NodeId>,
+    /// `None` if each node applies its own settings.
+    pub retention: Option<Retention>,
+}
+
+/// A change to the members, the settings or the replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Operation {
+    /// Counts from 1.
+    pub id: u64,
+    /// The change in a few words.
+    pub summary: String,
+    /// Whether it has ended.
+    pub state: OperationState,
+    /// In seconds since 1970.
+    pub started_at: u64,
+    /// In seconds since 1970.
+    pub ended_at: Option<u64>,
+    /// The logs that it has moved.
+    pub logs_done: usize,
+    /// The logs that it moves.
+    pub logs_total: usize,
+    /// The bytes copied.
+    pub bytes_done: u64,
+    /// The bytes to copy, as planned.
+    pub bytes_total: u64,
+    /// Nodes that the moves in progress need, and that do not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<String>,
+}
+
+/// Whether an operation has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum OperationState {
+    /// It continues until it is done or cancelled, whichever nodes fail meanwhile.
+    Running,
+    /// It is complete.
+    Done,
+    /// It was stopped early.
+    Cancelled,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl fmt::Display for OperationState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl Operation {
+    pub(super) fn completed(id: u64, summary: String, time: UnixSeconds) -> Self {
+        Self {
+            id,
+            summary,
+            state: OperationState::Done,
+            started_at: time.0,
+            ended_at: Some(time.0),
+            logs_done: 0,
+            logs_total: 0,
+            bytes_done: 0,
+            bytes_total: 0,
+            waiting_for: Vec::new(),
+        }
+    }
+}
+
+impl Overview {
+    /// A member by id.
+    #[must_use]
+    pub fn member(&self, id: NodeId) -> Option<&MemberView> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+impl Catalog {
+    /// `addressed` has the addresses that the answering node uses.
+    #[must_use]
+    pub fn overview(&self, addressed: &Topology, gossip: &BTreeMap<NodeId, State>) -> Overview {
+        let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for node in self.user_logs().flat_map(|(_, log)| &log.holders) {
+            *loads.entry(*node).or_default() += 1;
+        }
+        let members = self.topology.nodes.iter().map(|(id, node)| MemberView {
+            id: *id,
+            name: node.name.clone(),
+            address: addressed.nodes.get(id).unwrap_or(node).address.clone(),
+            rack: Some(self.rack_of(*id).to_owned()).filter(|rack| !rack.is_empty()),
+            state: self.state_of(*id),
+            gossip: gossip.get(id).map(State::to_string),
+            replicas: loads.get(id).copied().unwrap_or(0),
+            holds_catalog: self
+                .topology
+                .logs
+                .get(&CATALOG)
+                .is_some_and(|log| log.holders.contains(id)),
+        });
+        let mut members: Vec<MemberView> = members.collect();
+        members
+            .sort_by_cached_key(|it| (it.name.len(), it.name.clone(), self.members[&it.id].since));
+        let logs = self.user_logs().map(|(group, log)| LogView {
+            name: log.name.clone(),
+            group,
+            shard: log.shard.0,
+            voters: self.origin_of(group).to_vec(),
+            learners: self.learners_of(group).collect(),
+            retention: log.retention,
+        });
+        Overview {
+            revision: self.topology.revision,
+            has_catalog: self.is_enabled(),
+            problem: None,
+            shards: self.topology.shard_count,
+            replace_dead_after: self.replace_dead_after_ms.map(Duration::from_millis),
+            members,
+            logs: logs.collect(),
+            operations: self.history.iter().cloned().collect(),
+        }
+    }
+
+    /// The logs that are being copied to each node.
+    #[must_use]
+    pub fn copies(&self) -> BTreeMap<NodeId, BTreeSet<GroupId>> {
+        let mut copies: BTreeMap<NodeId, BTreeSet<GroupId>> = BTreeMap::new();
+        for group in self.moves.keys() {
+            for node in self.learners_of(*group) {
+                copies.entry(node).or_default().insert(*group);
+            }
+        }
+        copies
+    }
+
+    fn learners_of(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
+        self.target_of(group)
+            .iter()
+            .copied()
+            .filter(move |node| !self.origin_of(group).contains(node))
+    }
+
+    fn state_of(&self, id: NodeId) -> MemberState {
+        match &self.members[&id] {
+            _ if self.is_leaving(id) => MemberState::Leaving,
+            _ if self
+                .running
+                .as_ref()
+                .is_some_and(|it| it.adding.contains(&id)) =>
+            {
+                MemberState::Learner
+            }
+            member if member.is_joining => MemberState::Joining,
+            member if member.is_drained => MemberState::Drained,
+            _ => MemberState::Active,
+        }
+    }
+}
