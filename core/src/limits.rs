@@ -108,6 +108,13 @@ pub const GROUP_COUNT_MAX: usize = 10_240;
 
 /// Producers a group remembers; the one silent for longest is forgotten first.
 pub const PRODUCER_COUNT_MAX: usize = 256;
+/// Producers that a log of an upgraded cluster remembers. Its checkpoint must fit in one flush.
+pub const LOG_PRODUCER_COUNT_MAX: usize = 12_288;
+/// The most bytes that one of them takes in a checkpoint.
+pub(crate) const EXTENDED_PRODUCER_SIZE_MAX: usize = 24 + PRODUCER_WINDOW * 17;
+/// The largest encoded state of a log: its producers, and a sector for everything else.
+pub(crate) const LOG_STATE_SIZE_MAX: usize =
+    LOG_PRODUCER_COUNT_MAX * EXTENDED_PRODUCER_SIZE_MAX + SECTOR_SIZE;
 
 /// Those of all groups of a shard together: they are part of the state that is re-journaled.
 pub const PRODUCER_SHARD_COUNT_MAX: usize = 256_000;

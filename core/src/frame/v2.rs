@@ -6,6 +6,7 @@
 
 mod control;
 mod gossip;
+mod report;
 
 use bytes::{Bytes, BytesMut};
 use rkyv::api::low::{from_bytes, to_bytes_in_with_alloc};
@@ -18,6 +19,7 @@ pub use self::control::{
     CALL_REPLY_SIZE_MAX, CALL_SIZE_MAX, Call, CallReply, Changed, MetadataRequest,
 };
 pub use self::gossip::{Addresses, MemberStatus, Members, MembersRequest, NodeAddress};
+pub use self::report::{GroupMembers, MemberReport};
 use super::header::{ClusterTag, FrameHeader};
 use super::sum::crc32c;
 use super::writer::padding;
@@ -135,6 +137,7 @@ messages! {
     MembersRequest = 68, Gate::Lane(Lane::Client), size_of::<gossip::ArchivedMembersRequest>();
     Members = 69, Gate::Any, FRAME_BODY_SIZE_MAX;
     Addresses = 70, Gate::Any, FRAME_BODY_SIZE_MAX;
+    MemberReport = 80, Gate::Lane(Lane::Control), 1024;
     Changed = 71, Gate::Any, size_of::<control::ArchivedChanged>();
     MetadataRequest = 72, Gate::Lane(Lane::Client), size_of::<control::ArchivedMetadataRequest>();
     Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::FIELDS_SIZE;

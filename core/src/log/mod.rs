@@ -19,7 +19,7 @@ mod meta;
 pub mod offline;
 pub mod recovery;
 pub mod segment;
-mod state;
+pub(crate) mod state;
 #[cfg(test)]
 mod test_rng;
 

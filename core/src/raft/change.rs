@@ -213,7 +213,11 @@ impl Raft {
         out: &mut Outbox,
     ) -> Index {
         let learners: Vec<_> = configuration.learners().collect();
-        let planned = self.plan_change(configuration.voters(), &learners).ok();
+        let planned = match self.plan_change(configuration.voters(), &learners) {
+            // The host may repeat the configuration, to commit data of its own with it.
+            Err(ChangeRefusal::Unchanged) => Some(self.configuration().clone()),
+            planned => planned.ok(),
+        };
         let allowed = planned.or_else(|| self.final_configuration());
         assert!(
             allowed.as_ref() == Some(&configuration),
@@ -259,6 +263,15 @@ impl Raft {
         };
         (is_due && self.can_propose().is_ok() && !self.must_hand_over())
             .then(|| self.configuration().without_outgoing())
+    }
+
+    pub(crate) fn has_fixed_voters(&self) -> bool {
+        self.is_fixed
+    }
+
+    /// The block that holds the configuration in effect.
+    pub(crate) fn configuration_block(&self) -> BlockId {
+        self.history.latest().block
     }
 
     /// Whether this node leads although the committed configuration wants other voters.

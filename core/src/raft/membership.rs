@@ -96,7 +96,7 @@ fn majority_value<T: Copy + Ord>(voters: &[NodeId], value: impl Fn(NodeId) -> T)
 }
 
 impl Configuration {
-    pub(super) fn membership(&self, me: NodeId) -> Membership<'_> {
+    pub(crate) fn membership(&self, me: NodeId) -> Membership<'_> {
         Membership {
             me,
             voters: self.voters(),

@@ -16,6 +16,7 @@
 //! before the answer that counts them. A message that waits says so by [`After::Stored`]; raft
 //! remembers the lsn at which it last put its hard state, and each entry the lsn of its run.
 
+mod bootstrap;
 mod candidate;
 mod change;
 mod configuration;
@@ -399,6 +400,10 @@ impl Raft {
         }
     }
 
+    pub(crate) fn set_tail_keep_count(&mut self, count: u64) {
+        self.config.bounds.tail_keep_count = count;
+    }
+
     /// Records that the block at `index` was durably relocated to `place`.
     pub fn carried(&mut self, index: Index, place: Place) {
         assert!(place.lsn < self.durable, "the copy is durable");
@@ -460,6 +465,10 @@ impl Raft {
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         self.hard
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.config.me
     }
 
     /// Whom this node follows; itself when leading.

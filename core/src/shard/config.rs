@@ -54,13 +54,7 @@ pub struct Config {
     pub storage: String,
 }
 
-impl Config {
-    pub(super) fn name_of(&self, node: NodeId) -> &str {
-        let mut voters = self.voters.iter();
-        let voter = voters.find(|voter| voter.id == node);
-        voter.map_or("?", |voter| &voter.name)
-    }
-}
+impl Config {}
 
 /// The tag in a directory's files. It includes the incarnation, so that a client's record cannot
 /// pass for a journal flush.

@@ -1,10 +1,12 @@
 //! Routes inputs and frames to the components.
 
+use super::common::Slot;
 use super::effects::Effects;
 use super::input::Input;
 use super::peers::{Party, gate_of};
 use super::reader::Origin;
 use super::replicas::decode_message;
+use super::requests::RequestKind;
 use super::transfer::Incoming;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
@@ -12,6 +14,7 @@ use crate::client::Wish;
 use crate::frame::message::Message;
 use crate::frame::{Frame, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
+use crate::topology::CATALOG;
 
 impl Shard {
     /// Handles one input. `now` must not decrease.
@@ -104,6 +107,14 @@ impl Shard {
             {
                 self.peers().send_metadata(connection, v2::VERSION)
             }
+            v2::Message::MemberReport(report) => {
+                if let Some(from) = self
+                    .peer(connection)
+                    .filter(|from| self.peers.is_pinned(*from))
+                {
+                    self.replicas().on_member_report(from, report);
+                }
+            }
             _ => self.peers().on_handshake_v2(connection, message),
         }
     }
@@ -191,21 +202,54 @@ impl Shard {
         message: &Message<'_>,
         frame: &Frame<'_>,
     ) {
+        if let Some((kind, group, request)) = RequestKind::of(message) {
+            let Some(slot) = self.slot_for(connection, kind, group, request) else {
+                return;
+            };
+            return match message {
+                Message::Append(body) => self.requests().on_append(slot, connection, body, frame),
+                Message::Fetch(body) => self.requests().on_fetch(slot, connection, body),
+                Message::TrimRequest(body) => self.requests().on_trim(slot, connection, body),
+                Message::Transfer(body) => self.replication().on_transfer(connection, body),
+                _ => unreachable!("no other request has a kind"),
+            };
+        }
         match message {
-            Message::Append(body) => self.requests().on_append(connection, body, frame),
-            Message::Fetch(body) => self.requests().on_fetch(connection, body),
             Message::BlockRequest(body) => {
                 self.transfer()
                     .on_block_request(Origin::Client(connection), body);
             }
-            Message::TrimRequest(body) => self.requests().on_trim(connection, body),
-            Message::Transfer(body) => self.replication().on_transfer(connection, body),
+
             _ => {
                 let (request, wish) = Wish::of(message).expect("a client's frame kind");
                 let status = self.status_after(request, wish);
                 self.cx.reply(connection, &status);
             }
         }
+    }
+
+    /// The replica that serves a request. If there is none, the request is answered.
+    fn slot_for(
+        &mut self,
+        connection: ConnectionId,
+        kind: RequestKind,
+        group: GroupId,
+        request: u64,
+    ) -> Option<Slot> {
+        if group == CATALOG && !self.peers.is_v2_client(connection) {
+            self.requests()
+                .reply_absent(connection, kind, request, None);
+            return None;
+        }
+        let slot = self.replicas.groups.find(group);
+        if slot.is_none() {
+            // Shard 0 forwards a request only for a log that it knows.
+            let follows_catalog = self.peers.is_v2_client(connection) || self.cx.config.shard.0 > 0;
+            let redirect = self.requests().redirect(group, request, follows_catalog);
+            self.requests()
+                .reply_absent(connection, kind, request, redirect);
+        }
+        slot
     }
 
     fn on_peer_message(&mut self, from: NodeId, message: &Message<'_>, frame: &Frame<'_>) {

@@ -6,6 +6,7 @@ use super::peers::PeerEvent;
 use super::reader::{Purpose, RawPurpose, ReadEvent};
 use super::replicas::RaftEvent;
 use super::storage::{Storage, StorageEvent};
+use crate::topology::Report;
 
 impl Shard {
     /// Most calls find no event, so the check is inlined.
@@ -48,6 +49,12 @@ impl Shard {
             RaftEvent::CatchUp { to, next } => self.replication().on_catch_up(slot, to, next),
             RaftEvent::TookOver(loss) => self.replication.on_took_over(now, slot, loss),
             RaftEvent::SteppedDown { leader } => self.requests().on_stepped_down(slot, leader),
+            RaftEvent::MembersChanged => self
+                .repair
+                .on_members_changed(slot, &self.replicas.groups[slot]),
+            RaftEvent::Settled(settled) => self
+                .reports
+                .push(Report::Settled(self.replicas.groups[slot].id, settled)),
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {
                 self.replication().note_outpaced(slot, index);

@@ -29,6 +29,7 @@ mod events;
 mod input;
 #[cfg(feature = "sim")]
 mod inspect;
+mod lifecycle;
 mod open;
 mod peers;
 mod reader;
@@ -88,6 +89,7 @@ pub struct Shard {
     /// The quiescence version with which the sleeping groups were last checked.
     checked_version: u64,
     reports: Vec<Report>,
+    lifecycle: lifecycle::Lifecycle,
 }
 
 /// The phases of a graceful shutdown. Pending appends finish before the handover, which would make

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::common::Context;
-use super::config::{Config, LogName, WIRE_VERSION, node_tag};
+use super::config::{Config, WIRE_VERSION, node_tag};
 use super::effects::{MISSING, Read, Source};
+use super::lifecycle::Lifecycle;
 use super::peers::{Handshake, Identities, PeersState};
 use super::reader::ReaderState;
 use super::repair::RepairState;
-use super::replicas::{Gaps, Group, Quiescence, Removal, ReplicasState, SegmentMap, Stopped};
+use super::replicas::{Quiescence, Removal, ReplicasState, SegmentMap};
 use super::replication::{Balancer, ReplicationState};
 use super::requests::RequestsState;
 use super::shape::Shape;
@@ -22,21 +23,16 @@ use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::frame::v2;
 use crate::id::{GroupId, Index, Lsn, Nanos, ShardId};
-use crate::limits::{TAIL_KEEP_SHARD_COUNT, producer_count_max};
 use crate::log::arena::Arenas;
 use crate::log::journal::Journal;
 use crate::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
-use crate::log::pieces::Pieces;
 use crate::log::pins::{PINS_FILE_SIZE_MAX, PinsDamaged, PinsFile, Start};
-use crate::log::producers::{ProducerTable, Producers};
 use crate::log::recovery::{
     self, DiskFault, Finding, GroupRecovered, Identity, Recovered, RecoveryError,
 };
-use crate::log::trims::Trims;
-use crate::log::{Base, Doubt, HardState, Tail};
 use crate::placement::Placement;
-use crate::raft::{self, Bounds, Raft};
-use crate::topology::{Report, Topology};
+use crate::topology::Topology;
+use crate::topology::{CATALOG, Log};
 
 /// Why a shard cannot open. Nothing on disk was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,14 +144,9 @@ impl Shard {
         let is_own = |group: GroupId| placement.shard_of(group) == config.shard;
         config.logs.retain(|log| is_own(log.group));
         let logs = topology.logs_of(config.me, config.shard);
-        let logs: Vec<LogName> = logs
-            .map(|(group, log)| LogName {
-                group,
-                name: log.name.clone(),
-            })
-            .collect();
+        let held: Vec<GroupId> = logs.map(|(group, _)| group).collect();
         shape.assert_valid();
-        let shape = shape.for_logs(config.logs.len());
+        let shape = shape.for_logs(held.len());
 
         let identity = Identity {
             ring: shape.ring,
@@ -169,7 +160,7 @@ impl Shard {
             |slot, position, size| read(Source::Journal { slot }, position, size);
         let recovered = recovery::recover_recorded(&identity, &recorded, &mut read_journal);
         let recovered = recovered.map_err(OpenError::Journal)?;
-        if let Some(lost) = lost(&config, &shape, &recovered) {
+        if let Some(lost) = lost(&topology, &shape, &recovered) {
             return Err(OpenError::Journal(lost));
         }
         let Recovered {
@@ -179,9 +170,24 @@ impl Shard {
             findings,
             ..
         } = recovered;
-        for log in &logs {
-            if doubt.is_any() && !groups.contains_key(&log.group) {
-                journal.doubt(log.group, doubt);
+        if let Some((&group, _)) = groups.range(topology.next_group..).next()
+            && topology.logs.contains_key(&CATALOG)
+        {
+            // The topology is older than the journal, whose newer logs would be overwritten.
+            return Err(OpenError::Journal(RecoveryError::Contradiction {
+                group,
+                index: Index(0),
+            }));
+        }
+        for (group, log) in topology
+            .logs
+            .iter()
+            .filter(|(_, log)| log.shard == config.shard)
+        {
+            // A log that has moved may have left a tombstone here.
+            let may_be_lost = log.holders.contains(&config.me) || log.epoch > 0;
+            if doubt.is_any() && may_be_lost && !journal.has_group(*group) {
+                journal.doubt(*group, doubt);
             }
         }
         let pins = read_pins(identity.node_tag, &config, read)?;
@@ -199,8 +205,9 @@ impl Shard {
             Journal::open_in(journal, Arenas::new(shape.arena_size, shape.arena_count));
         journal.limit_writes(shape.journal_writes_max);
         let mut shard = Self {
-            reports: vec![Report::Applied(topology.revision)],
-            cx: Context::new(now, config, topology, shape),
+            reports: Vec::new(),
+            lifecycle: Lifecycle::new(held.iter().copied()),
+            cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
             peers: PeersState::new(now, handshake, identities),
             reader: ReaderState::default(),
@@ -213,32 +220,37 @@ impl Shard {
             checked_version: 0,
         };
         shard.peers().update_links();
-        for log in logs {
-            let found = groups.remove(&log.group).filter(|it| {
+        for group in held {
+            let found = groups.remove(&group).filter(|it| {
                 !bugs::is_on(Bug::LogWithoutCheckpointLost) || it.checkpoint.is_some()
             });
-            shard.open_group(&log, found.unwrap_or_else(|| nothing(doubt)), read)?;
+            match found {
+                Some(found) => shard.open_group(group, &topology.logs[&group], found, read)?,
+                None => _ = shard.add_empty_replica(group, &topology.logs[&group]),
+            }
+        }
+        for (group, found) in groups.into_iter().filter(|_| topology.is_upgraded) {
+            shard.open_for_deletion(group, found);
         }
         Ok(shard)
     }
 
     fn open_group(
         &mut self,
-        log: &LogName,
+        group: GroupId,
+        log: &Arc<Log>,
         found: GroupRecovered,
         read: &mut Read<'_>,
     ) -> Result<(), OpenError> {
-        let now = self.cx.now;
-        let config = &self.cx.config;
-        let group = log.group;
+        let (config, origin) = (&self.cx.config, self.first_segment(group));
         let mut lost = Vec::new();
         let segments = match &found.checkpoint {
-            None => SegmentMap::recovered(&[], 0, 0, 0),
+            None => SegmentMap::recovered(&[], 0, 0, origin),
             Some(checkpoint) => {
                 // After a snapshot, a log has no segment until its first write.
                 let is_begun = checkpoint.segment_size > 0;
                 let next_number = checkpoint.segment + u32::from(is_begun);
-                let heads = Heads::read(config, checkpoint, next_number, read);
+                let heads = Heads::read(config, checkpoint, origin, next_number, read);
                 let heads =
                     heads.map_err(|HeadForeign(number)| OpenError::Segment { group, number })?;
                 lost = heads.lost;
@@ -246,65 +258,45 @@ impl Shard {
                 SegmentMap::recovered(&heads.headers, size, sum, next_number)
             }
         };
-        let voters = self.cx.topology.logs[&group].founders.clone();
-        let bounds = self.cx.shape.bounds;
-        let tail_share = TAIL_KEEP_SHARD_COUNT / config.logs.len().max(1) as u64;
-        let raft_config = raft::Config {
-            group,
-            me: config.me,
-            voters,
-            seed: config.seed,
-            bounds: Bounds {
-                tail_keep_count: bounds.tail_keep_count.min(tail_share),
-                ..bounds
-            },
-        };
-        let GroupRecovered {
-            tail,
-            commit,
-            mut producers,
-            trims,
-            pieces,
-            hard,
-            doubt,
-            ..
-        } = found;
-        let raft = if doubt.is_any() {
-            let number = 2 * self.replicas.journal.life();
-            Raft::doubting(now, raft_config, hard, tail, commit, doubt, number)
-        } else {
-            Raft::new(now, raft_config, hard, tail, commit)
-        };
-        producers.limit(producer_count_max(config.logs.len().max(1)));
-        let mut group = Group::new(log, raft, producers, trims, segments);
-        group.stopped = self
-            .peers()
-            .is_marked_diverged(log.group)
-            .then_some(Stopped::Minority);
-        // The evidence of a gap at the end may be overwritten before the gap is filled.
-        group.lost.log = pieces.as_ref().is_some_and(Pieces::ends_in_hole);
-        group.gaps = pieces.and_then(|pieces| Gaps::new(now, pieces));
+        let slot = self.add_replica(group, log, found, segments);
         if bugs::is_on(Bug::CorruptHeaderDeletesSegments)
             && let Some(head) = lost.last()
         {
-            group.removal = Some(Removal::new(head.number + 1, Lsn(0)));
+            self.replicas.groups[slot].removal = Some(Removal::new(head.number + 1, Lsn(0)));
         }
-        let slot = self.replicas.add_group(group);
-        self.storage.add_group(slot);
-        self.requests.add_group(slot);
-        self.repair.add_group(slot);
+
         for head in lost {
             self.repair().on_head_lost(slot, head);
         }
         Ok(())
     }
+
+    /// Loads a replica that the topology has dropped. It keeps its blocks until its tombstone is durable.
+    fn open_for_deletion(&mut self, group: GroupId, found: GroupRecovered) {
+        let deleted = || Arc::new(Log::new("", self.cx.config.shard, vec![self.cx.config.me]));
+        let log = self
+            .cx
+            .topology
+            .logs
+            .get(&group)
+            .cloned()
+            .unwrap_or_else(deleted);
+        let next = found
+            .checkpoint
+            .as_ref()
+            .map_or(self.first_segment(group), |it| it.segment + 1);
+        let slot = self.add_replica(group, &log, found, SegmentMap::recovered(&[], 0, 0, next));
+        self.replicas.groups[slot].removal = None;
+        self.retire(slot);
+    }
 }
 
 /// The error for lost acknowledged data, if no other node could restore it.
-fn lost(config: &Config, shape: &Shape, recovered: &Recovered) -> Option<RecoveryError> {
+fn lost(topology: &Topology, shape: &Shape, recovered: &Recovered) -> Option<RecoveryError> {
     let mut groups = recovered.groups.values();
     let is_sure = !recovered.doubt.is_any() && groups.all(|group| !group.doubt.is_any());
-    if config.voters.len() > 1 || is_sure {
+    let is_accepted = |log: &Arc<Log>| log.is_forced && log.settled.epoch < log.epoch;
+    if topology.nodes.len() > 1 || is_sure || topology.logs.values().any(is_accepted) {
         return None;
     }
     let lost = recovered.findings.iter().find_map(|finding| match finding {
@@ -314,20 +306,6 @@ fn lost(config: &Config, shape: &Shape, recovered: &Recovered) -> Option<Recover
     let lost = lost.unwrap_or(recovered.journal.head());
     let (slot, position) = shape.ring.locate(lost);
     Some(RecoveryError::Damaged { slot, position })
-}
-
-/// A group that is not in the journal.
-fn nothing(doubt: Doubt) -> GroupRecovered {
-    GroupRecovered {
-        hard: HardState::default(),
-        doubt,
-        checkpoint: None,
-        tail: Tail::new(Base::default()),
-        commit: Index(0),
-        producers: Producers::new(ProducerTable::default(), Index(0)),
-        trims: Trims::default(),
-        pieces: None,
-    }
 }
 
 /// Reads the pins file. A missing file counts as empty: peers that knew the

@@ -5,6 +5,7 @@ use crate::limits::{
     CATCH_UP_SIZE, JOURNAL_WRITES_MAX, SECTOR_SIZE, SEGMENT_SIZE_MAX, SEGMENT_WRITE_SIZE,
     SEGMENT_WRITE_SIZE_MIN,
 };
+use crate::limits::{EXTENDED_PRODUCER_SIZE_MAX, LOG_PRODUCER_COUNT_MAX};
 use crate::log::ring::Ring;
 use crate::log::segment::SEGMENT_HEAD_SIZE_MAX;
 use crate::raft::Bounds;
@@ -56,6 +57,12 @@ impl Shape {
             arena_count: self.arena_count.max(log_count.div_ceil(ARENA_LOG_COUNT)),
             ..self
         }
+    }
+
+    /// The producers that a log of an upgraded cluster remembers. Its checkpoint must fit in a flush.
+    pub(super) fn producer_count_max(&self) -> usize {
+        LOG_PRODUCER_COUNT_MAX
+            .min((self.ring.run_size - 5 * SECTOR_SIZE) / EXTENDED_PRODUCER_SIZE_MAX)
     }
 
     /// For tests: in a short run the journal wraps, caches evict and segments are sealed.

@@ -10,6 +10,7 @@ use crate::frame::client::{GroupStatus, PeerStatus, ReplicaStatus, Status};
 use crate::frame::code::ReplicaState;
 use crate::id::Nanos;
 use crate::raft::{ProgressState, Role};
+use crate::topology::CATALOG;
 
 /// The status must fit in one frame, and a failed disk can raise an alarm for every log.
 const ALARM_COUNT_MAX: usize = 256;
@@ -85,7 +86,10 @@ impl Shard {
         self.peers().peer_alarms(&mut alarms);
         let mut alarms = alarms.into_iter().map(String::into_bytes).collect();
         limit_alarms(&mut alarms);
-        let slots = self.replicas.groups.slots().into_iter();
+        let groups = &self.replicas.groups;
+        let mut slots = groups.slots();
+        slots.retain(|slot| groups[*slot].id != CATALOG);
+        slots.sort_unstable_by_key(|slot| groups[*slot].id);
         Status {
             request,
             node: self.cx.config.me.0,
@@ -95,8 +99,11 @@ impl Shard {
             peers,
             alarms,
             storage: self.cx.config.storage.clone().into_bytes(),
-            groups: self.replicas.groups.iter().map(group_status).collect(),
-            progress: slots.flat_map(|slot| self.progress(slot)).collect(),
+            groups: slots
+                .iter()
+                .map(|slot| group_status(&groups[*slot]))
+                .collect(),
+            progress: slots.iter().flat_map(|slot| self.progress(*slot)).collect(),
             stages: self.cx.stages.summary(),
             timeout_reason: self.peers.liveness.reason().code(),
             ..self.repair.counters()
@@ -108,41 +115,40 @@ impl Shard {
         let group = &self.replicas.groups[slot];
         let is_leader = group.raft.is_leader();
         let last = group.tail().last_index();
-        self.cx
-            .config
-            .voters
-            .iter()
-            .filter(move |voter| is_leader && group.raft.voters().contains(&voter.id))
-            .map(move |voter| {
-                let (durable, state) = if voter.id == self.cx.config.me {
-                    (group.raft.durable(), ReplicaState::Leader)
+        let mut members = group.raft.configuration().members().to_vec();
+        members.retain(|_| is_leader);
+        let founders = &self.cx.config.voters;
+        members.sort_by_key(|node| founders.iter().take_while(|it| it.id != *node).count());
+        members.into_iter().map(move |node| {
+            let (durable, state) = if node == self.cx.config.me {
+                (group.raft.durable(), ReplicaState::Leader)
+            } else {
+                let progress = group
+                    .raft
+                    .progress(node)
+                    .expect("a leader follows every member");
+                let state = if !self.peers.liveness.is_heard(self.cx.now, node) {
+                    ReplicaState::Absent
+                } else if self.repair.agreement(slot).differs(node) {
+                    ReplicaState::Diverged
+                } else if matches!(
+                    progress.state(),
+                    ProgressState::CatchUp { .. } | ProgressState::Referred { .. }
+                ) {
+                    ReplicaState::CatchUp
                 } else {
-                    let progress = group
-                        .raft
-                        .progress(voter.id)
-                        .expect("a leader follows every voter");
-                    let state = if !self.peers.liveness.is_heard(self.cx.now, voter.id) {
-                        ReplicaState::Absent
-                    } else if self.repair.agreement(slot).differs(voter.id) {
-                        ReplicaState::Diverged
-                    } else if matches!(
-                        progress.state(),
-                        ProgressState::CatchUp { .. } | ProgressState::Referred { .. }
-                    ) {
-                        ReplicaState::CatchUp
-                    } else {
-                        ReplicaState::Follower
-                    };
-                    (progress.matched(), state)
+                    ReplicaState::Follower
                 };
-                ReplicaStatus {
-                    node: voter.id.0,
-                    durable: durable.0,
-                    lag_bytes: group.tail().size_between(durable, last),
-                    group: group.id.0,
-                    state: state.code(),
-                }
-            })
+                (progress.matched(), state)
+            };
+            ReplicaStatus {
+                node: node.0,
+                durable: durable.0,
+                lag_bytes: group.tail().size_between(durable, last),
+                group: group.id.0,
+                state: state.code(),
+            }
+        })
     }
 }
 

@@ -11,9 +11,11 @@ impl Shard {
     #[doc(hidden)]
     pub fn set_topology(&mut self, now: Nanos, topology: Arc<Topology>, effects: &mut Effects) {
         self.enter(now, effects, |shard| {
-            shard.reports.push(Report::Applied(topology.revision));
             let old = std::mem::replace(&mut shard.cx.topology, topology);
             shard.peers().follow_topology(&old);
+            if shard.is_open() {
+                shard.reconcile();
+            }
             shard.cx.deadline = now;
         });
     }
@@ -32,7 +34,10 @@ impl Shard {
         groups
             .map(|group| ReplicaSummary {
                 group: group.id,
-                size: group.segments.size(),
+                size: group.segments.size()
+                    + group
+                        .tail()
+                        .size_between(group.segmented, group.raft.last()),
                 commit: group.raft.commit(),
                 is_leader: group.raft.is_leader(),
                 is_healthy: !group.is_stopped() && !group.raft.doubt().is_any(),

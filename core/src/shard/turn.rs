@@ -49,6 +49,7 @@ impl Shard {
         self.route_events();
         self.peers().retune();
         self.replicas().close_block();
+        self.advance_lifecycle();
         self.wake_due();
         self.advance_groups();
         self.advance_shutdown();
@@ -64,9 +65,15 @@ impl Shard {
     fn advance_groups(&mut self) {
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
+            if self.replicas.groups[slot].is_retired() {
+                continue;
+            }
             self.replication().maybe_tick(slot);
             self.route_events();
             self.replicas().maybe_put_no_op(slot);
+            if self.replicas.groups[slot].has_member_work() {
+                self.replicas().advance_members(slot);
+            }
             self.storage().update_loss_flags(slot);
             self.requests().wake_waiting(slot);
             borrow!(self, Storage).advance_segments(slot, &self.repair);

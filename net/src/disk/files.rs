@@ -9,6 +9,7 @@ use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SEGMENT_OPEN_MAX};
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::shard::{SegmentWriteId, Shortage, Source};
+use ringwood_core::topology::Topology;
 
 use crate::disk::{self, Calibration, Directory, DiskError, SegmentWrite, StoredTogether};
 use crate::event_loop::worker::Worker;
@@ -41,6 +42,8 @@ pub(crate) struct Files {
     /// Queued deletions: for each group, the first segment to keep.
     to_remove: BTreeMap<GroupId, u32>,
     is_removing: bool,
+    /// Groups whose directories go too, after their segments.
+    deleted: BTreeSet<GroupId>,
     /// When to retry after a failed deletion.
     removal_at: Option<Nanos>,
     /// For each group, the number below which segments are deleted or queued for deletion.
@@ -145,6 +148,7 @@ impl Files {
             remover: remover.map_err(StartError::Thread)?,
             to_remove: BTreeMap::new(),
             is_removing: false,
+            deleted: BTreeSet::new(),
             removal_at: None,
             removed_below: BTreeMap::new(),
             journal,
@@ -189,6 +193,8 @@ impl Files {
         if let Some(file) = self.opened(group, number) {
             return Ok(Some(file));
         }
+        // A new replica needs the directory.
+        self.deleted.remove(&group);
         match self.open_segment(group, number) {
             Ok(file) => {
                 self.cache(group, number, &file);
@@ -267,6 +273,23 @@ impl Files {
         self.remove_next();
     }
 
+    /// Like `remove_segments`, for a replica that was deleted.
+    pub(crate) fn remove_replica(&mut self, group: GroupId, below: u32) {
+        self.deleted.insert(group);
+        self.remove_segments(group, below);
+        self.removed_below.remove(&group);
+    }
+
+    /// Queues the files of deleted logs that an earlier process left behind.
+    pub(crate) fn remove_deleted_logs(&mut self, topology: &Topology) -> Result<(), DiskError> {
+        for group in self.directory.groups()? {
+            if topology.is_upgraded && topology.is_deleted(group) {
+                self.remove_replica(group, u32::MAX);
+            }
+        }
+        Ok(())
+    }
+
     /// Handles a finished deletion, and starts the next when it is due.
     pub(crate) fn on_removed(&mut self, now: Nanos) -> Result<(), DiskError> {
         if let Some(((group, below), removed)) = self.remover.take() {
@@ -278,7 +301,12 @@ impl Files {
                     *to_remove = below.max(*to_remove);
                     self.removal_at = Some(now.after(REMOVAL_RETRY_DELAY));
                 }
-                removed => removed?,
+                Err(error) => return Err(error),
+                // On this thread, so that it cannot race with the creation of a segment.
+                Ok(()) if !self.to_remove.contains_key(&group) && self.deleted.remove(&group) => {
+                    self.directory.remove_if_empty(group)
+                }
+                Ok(()) => {}
             }
             self.remove_next();
         }
@@ -543,6 +571,7 @@ mod tests {
             remover: remover.expect("a thread"),
             to_remove: BTreeMap::new(),
             is_removing: false,
+            deleted: BTreeSet::new(),
             removal_at: None,
             removed_below: BTreeMap::new(),
             journal: Vec::new(),

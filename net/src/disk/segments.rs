@@ -44,6 +44,12 @@ impl Directory {
         Ok(())
     }
 
+    /// Deletes a log's directory if it is empty. An error is ignored: the directory may be in use
+    /// again, or be a mount point, and an empty one does no harm.
+    pub(super) fn remove_if_empty(&self, group: GroupId) {
+        let _ = rustix::fs::unlinkat(&self.fd, log_name(group), AtFlags::REMOVEDIR);
+    }
+
     /// The path of a segment, which may not exist.
     #[must_use]
     pub fn segment_path(&self, group: GroupId, number: u32) -> PathBuf {

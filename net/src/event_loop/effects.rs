@@ -158,6 +158,9 @@ impl EventLoop {
                 step: RebuildStep::Replace { write, keeps_old },
             }),
             Effect::Notice(text) => self.notices.report(text),
+            Effect::SegmentRemove { group, below } if !self.shard.has_replica(group) => {
+                self.files.remove_replica(group, below)
+            }
             Effect::SegmentRemove { group, below } => self.files.remove_segments(group, below),
             Effect::Load {
                 load,

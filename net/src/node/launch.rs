@@ -138,6 +138,7 @@ impl Plan {
             return Err(error.into());
         }
         let mut shard = shard?;
+        files.remove_deleted_logs(&topology)?;
         if !self.balances_leaders {
             shard.disable_balancing();
         }

@@ -39,6 +39,7 @@ pub(crate) enum ItemKind {
     Checkpoint = 3,
     LostRanges = 4,
     Summary = 5,
+    Tombstone = 6,
 }
 
 /// Why an item from the disk or a peer is invalid.
@@ -101,6 +102,7 @@ impl ItemHeader {
             3 => ItemKind::Checkpoint,
             4 => ItemKind::LostRanges,
             5 => ItemKind::Summary,
+            6 => ItemKind::Tombstone,
             _ => return Err(ItemError::Kind),
         };
         if bytes[VERSION_AT] != ITEM_VERSION {

@@ -65,7 +65,7 @@ pub enum BlockKind {
     Records = 0,
     /// A new leader's first block, which commits earlier entries (thesis 5.4.2 and 6.4).
     NoOp = 1,
-    /// The group's members; its payload is opaque here and holds no records.
+    /// Sets the group's members or fencing token. It holds no records.
     Configuration = 2,
     /// Advances the log's start to the offset in its single append.
     Trim = 3,
@@ -336,15 +336,19 @@ impl AppendHeader {
 #[must_use]
 pub fn trim_append(before: Offset) -> (AppendHeader, [u8; TRIM_SIZE]) {
     let payload = before.0.to_le_bytes();
-    let header = AppendHeader {
-        payload_sum: crc32c(&payload),
-        payload_size: TRIM_SIZE as u32,
+    (opaque_append(&payload), payload)
+}
+
+/// The header of an append without records.
+pub(crate) fn opaque_append(payload: &[u8]) -> AppendHeader {
+    AppendHeader {
+        payload_sum: crc32c(payload),
+        payload_size: payload.len() as u32,
         producer: ProducerId(0),
         sequence: Sequence(0),
         epoch: Epoch(0),
         record_count: 0,
-    };
-    (header, payload)
+    }
 }
 
 /// Bytes an append with a payload of `payload_size` takes in a block.

@@ -55,6 +55,10 @@ impl Arenas {
         }
     }
 
+    pub(crate) fn raise_count(&mut self, count_max: usize) {
+        self.count_max = self.count_max.max(count_max);
+    }
+
     /// Ensures that the current buffer, which must be empty, has `room` bytes free. Returns false
     /// if slices must be dropped first.
     pub fn make_room(&mut self, room: usize) -> bool {

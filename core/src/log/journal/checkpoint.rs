@@ -21,6 +21,7 @@ use bytes::{BufMut, BytesMut};
 
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Index, Offset, Term};
+use crate::limits::LOG_STATE_SIZE_MAX;
 use crate::limits::{
     GROUP_COUNT_MAX, JOURNAL_FILE_SIZE, PRODUCER_COUNT_MAX, PRODUCER_SHARD_COUNT_MAX,
     PRODUCER_WINDOW, RUN_SIZE_MAX, SECTOR_SIZE,
@@ -37,7 +38,7 @@ const CHECKPOINT_HEADER_SIZE: usize = ITEM_HEADER_SIZE + 64;
 /// Bytes of a producer with a full window.
 const PRODUCER_SIZE_MAX: usize = PRODUCER_SIZE + PRODUCER_WINDOW * WINDOW_ENTRY_SIZE;
 
-/// Largest checkpoint: a full table of producers with full windows.
+/// Largest checkpoint in the original format: a full table of producers with full windows.
 pub(in crate::log) const CHECKPOINT_SIZE_MAX: usize =
     CHECKPOINT_HEADER_SIZE + PRODUCER_COUNT_MAX * PRODUCER_SIZE_MAX + ITEM_ALIGN;
 
@@ -48,6 +49,7 @@ const STATE_SIZE_MAX: usize = GROUP_COUNT_MAX
 
 // This state is rewritten at the start of every file and must leave a quarter of it free.
 const _: () = assert!(STATE_SIZE_MAX as u64 <= JOURNAL_FILE_SIZE / 4 * 3);
+const _: () = assert!(RUN_SIZE_MAX >= LOG_STATE_SIZE_MAX + 4 * SECTOR_SIZE);
 const _: () = assert!(RUN_SIZE_MAX >= 4 * CHECKPOINT_SIZE_MAX + 4 * SECTOR_SIZE);
 
 /// All blocks of a group up to `index` are in synced segments.
@@ -94,9 +96,10 @@ impl Checkpoint {
     /// The item's bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let unpadded = CHECKPOINT_HEADER_SIZE + self.producers.encoded_size();
+        let (table, count) = self.producers.encode(self.index, self.term);
+        let unpadded = CHECKPOINT_HEADER_SIZE + table.len();
         let size = round_up(unpadded, ITEM_ALIGN);
-        assert!(size <= CHECKPOINT_SIZE_MAX, "the table is bounded");
+        assert!(size <= LOG_STATE_SIZE_MAX, "the table is bounded");
         let mut out = BytesMut::with_capacity(size);
         out.put_bytes(0, ITEM_HEADER_SIZE);
         let header = ItemHeader {
@@ -113,13 +116,12 @@ impl Checkpoint {
         out.put_u64_le(self.segment_size);
         out.put_u32_le(self.block_sum);
         out.put_u32_le(self.segment);
-        out.put_u32_le(self.producers.len() as u32);
+        out.put_u32_le(count);
         out.put_u32_le(self.blocks_sum);
         out.put_u64_le(self.start.0);
         out.put_u32_le(self.first_segment);
         out.put_u32_le(0);
-        self.producers.encode(self.index, self.term, &mut out);
-        assert_eq!(out.len(), unpadded, "encoded_size is exact");
+        out.put_slice(&table);
         pad(&mut out, ITEM_ALIGN);
         let sum = crc32c(&out);
         ItemHeader { sum, ..header }.write(&mut out);
@@ -139,7 +141,7 @@ impl Checkpoint {
             return Err(ItemError::Detail);
         }
         let size = header.size as usize;
-        if !(CHECKPOINT_HEADER_SIZE..=CHECKPOINT_SIZE_MAX).contains(&size) {
+        if !(CHECKPOINT_HEADER_SIZE..=LOG_STATE_SIZE_MAX).contains(&size) {
             return Err(ItemError::Size);
         }
         let bytes = check_sum(bytes, &header)?;

@@ -15,6 +15,7 @@
 
 use std::fmt;
 
+use super::Tombstone;
 use super::checkpoint::Checkpoint;
 use super::summary::Summary;
 use crate::frame::sum::{Sum, crc32c};
@@ -237,6 +238,7 @@ pub(in crate::log) enum Item<'a> {
     LostRanges(Vec<LostRange>),
     /// Summary of the previous flush.
     Summary(Summary),
+    Tombstone(GroupId, Tombstone),
 }
 
 /// A fully validated flush, except for the backup copy of its votes.
@@ -308,6 +310,10 @@ pub(in crate::log) fn check_item(bytes: &[u8]) -> Result<(Item<'_>, usize), Flus
         ItemKind::LostRanges => {
             Item::LostRanges(lost_ranges::check(bytes).map_err(FlushError::Item)?)
         }
+        ItemKind::Tombstone => Item::Tombstone(
+            header.group,
+            Tombstone::check(&header, bytes).map_err(FlushError::Item)?,
+        ),
         ItemKind::Summary => Item::Summary(Summary::check(bytes).map_err(FlushError::Item)?),
     };
     assert!(size <= bytes.len(), "a checked item lies within its bytes");

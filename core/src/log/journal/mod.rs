@@ -22,6 +22,7 @@ pub mod ring;
 mod runs;
 mod space;
 pub(super) mod summary;
+mod tombstone;
 pub(super) mod votes;
 mod writes;
 
@@ -53,6 +54,7 @@ pub use crate::log::recovery::recovered::JournalRecovered;
 use crate::log::recovery::recovered::{EncodedCheckpoint, GroupState};
 use crate::log::{Doubt, Entry, HardState, Place};
 pub use space::Pressure;
+pub(crate) use tombstone::Tombstone;
 
 /// Hard states guaranteed to fit after [`Journal::open_lsn`]. A Raft step writes one, rarely two.
 const VOTE_ROOM: usize = 8;
@@ -262,7 +264,7 @@ impl Journal {
         };
         self.make_block_room(size, BlockOrigin::First)?;
         let in_reserve =
-            no_op && !bugs::is_on(Bug::NoOpNotRetried) || start.kind == BlockKind::Trim;
+            start.kind != BlockKind::Records && !(no_op && bugs::is_on(Bug::NoOpNotRetried));
         if !self.has_room(if in_reserve {
             SpaceClass::Votes
         } else {
@@ -340,7 +342,7 @@ impl Journal {
     pub fn copy_block(&mut self, block: &Block<'_>) -> Option<Entry> {
         assert!(self.block.is_none(), "the open block is finished first");
         self.make_block_room(block.bytes().len(), BlockOrigin::First)?;
-        let in_reserve = matches!(block.header().kind, BlockKind::NoOp | BlockKind::Trim);
+        let in_reserve = block.header().kind != BlockKind::Records;
         if !self.has_room(if in_reserve {
             SpaceClass::Votes
         } else {
@@ -511,12 +513,16 @@ impl Journal {
         for (group, state) in groups.range(from..) {
             let checkpoint = state.checkpoint.as_ref();
             let size = checkpoint.map_or(0, |checkpoint| checkpoint.item.len());
+            let size = size + state.tombstone.map_or(0, |_| tombstone::TOMBSTONE_SIZE);
             if !self.fits(size, 1) {
                 let empty = self.open.as_ref().is_some_and(|run| run.item_count == 0);
                 let opening = !self.opening_sealed;
                 assert!(!empty || opening, "a whole run takes any group's state");
                 rest = Some(*group);
                 break;
+            }
+            if let Some(tombstone) = &state.tombstone {
+                self.repeat_tombstone(*group, tombstone);
             }
             if state.voter != VoterState::default() {
                 self.put_vote(*group, &state.voter);
@@ -570,6 +576,10 @@ impl Journal {
     #[must_use]
     pub fn memory(&self) -> &[Region] {
         self.arenas.regions()
+    }
+
+    pub(crate) fn raise_arena_count(&mut self, count: usize) {
+        self.arenas.raise_count(count);
     }
 
     /// The journal's geometry.

@@ -3,7 +3,10 @@
 use super::Journal;
 use super::ring::{SpaceClass, Strain};
 use super::summary::SUMMARY_SIZE_MAX;
+use super::tombstone::TOMBSTONE_SIZE;
+use crate::id::GroupId;
 use crate::id::Lsn;
+use crate::limits::EXTENDED_PRODUCER_SIZE_MAX;
 use crate::log::block::item::HARD_STATE_SIZE;
 
 /// The journal's free space.
@@ -39,10 +42,24 @@ impl Journal {
     /// Journal space needed to rewrite the state of all groups.
     fn state_size(&self) -> u64 {
         // Each vote is stored twice.
-        let size = self.groups.len() * 2 * HARD_STATE_SIZE + self.checkpoints_size;
+        let size =
+            self.groups.len() * (2 * HARD_STATE_SIZE + TOMBSTONE_SIZE) + self.checkpoints_size;
         // Runs end where the next item would not fit.
         let runs = (size + size / 32).div_ceil(self.ring.run_size - SUMMARY_SIZE_MAX);
         (runs * self.ring.run_size) as u64
+    }
+
+    /// The producers that a group's next checkpoint may hold. Every file starts with all checkpoints,
+    /// so they share three eighths of a file. The minimum for all groups takes less than that again.
+    pub(crate) fn producer_allowance(&self, group: GroupId) -> usize {
+        const MINIMUM: usize = 12;
+        let own = self
+            .groups
+            .get(&group)
+            .and_then(|state| state.checkpoint.as_ref());
+        let others = self.checkpoints_size - own.map_or(0, |it| it.item.len());
+        let free = (self.ring.file_size as usize / 8 * 3).saturating_sub(others);
+        (free / EXTENDED_PRODUCER_SIZE_MAX).max(MINIMUM)
     }
 
     /// Whether the ring has room for something of this kind. Blocks count as if they filled their

@@ -76,7 +76,7 @@ impl Summary {
                 Item::Checkpoint(known) => {
                     summary.note_known(known.group, known.index, known.block_sum);
                 }
-                Item::LostRanges(_) => summary.mark_incomplete(),
+                Item::LostRanges(_) | Item::Tombstone(..) => summary.mark_incomplete(),
                 Item::Summary(_) => {}
             }
         }

@@ -7,12 +7,15 @@ use bytes::Bytes;
 
 use super::window::Window;
 use super::{FlushPiece, ItemPiece, ItemSeen, Piece, Read, What};
+use crate::id::{Index, Offset, Term};
 use crate::limits::SECTOR_SIZE;
 use crate::log::block::fields::all_zero;
 use crate::log::block::item::{ITEM_ALIGN, ITEM_HEADER_SIZE, ItemHeader};
+use crate::log::checkpoint::Checkpoint;
 use crate::log::journal::flush::{FLUSH_HEADER_SIZE, Flush, FlushHeader, Item, check_item};
 use crate::log::journal::ring::Ring;
 use crate::log::journal::votes::has_valid_copy;
+use crate::log::producers::ProducerTable;
 
 /// Iterator over the pieces of a journal file.
 pub struct JournalPieces<'r> {
@@ -168,6 +171,20 @@ fn seen(item: &Item<'_>) -> ItemSeen {
             doubt: voter.doubt,
         },
         Item::Checkpoint(checkpoint) => ItemSeen::Checkpoint(checkpoint.clone()),
+        Item::Tombstone(group, tombstone) => ItemSeen::Checkpoint(Checkpoint {
+            group: *group,
+            index: Index(0),
+            term: Term(0),
+            block_sum: 0,
+            next_offset: Offset(0),
+            segment: tombstone.next_segment,
+            segment_size: 0,
+            blocks_sum: 0,
+            start: Offset(0),
+            first_segment: tombstone.next_segment,
+            restores: true,
+            producers: ProducerTable::default(),
+        }),
         Item::LostRanges(ranges) => {
             ItemSeen::Scars(ranges.iter().map(|range| range.from).collect())
         }

@@ -100,7 +100,7 @@ pub enum ItemSeen {
         /// Possible-loss flags.
         doubt: Doubt,
     },
-    /// A checkpoint.
+    /// A checkpoint. A deleted replica's tombstone appears as one that restores index 0.
     Checkpoint(Checkpoint),
     /// The start of each lost range that an earlier recovery handled.
     Scars(Vec<Lsn>),

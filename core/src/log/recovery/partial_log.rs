@@ -17,6 +17,7 @@ use crate::log::Place;
 use crate::log::block::Block;
 use crate::log::journal::checkpoint::Checkpoint;
 use crate::log::journal::summary::End;
+use crate::log::state::log_state::Change;
 use crate::log::state::producer_table::{LoggedAppend, ProducerTable};
 use crate::log::state::producers::Producers;
 use crate::log::state::tail::{Base, Entry, Tail};
@@ -41,6 +42,7 @@ struct StoredBlock {
     notes: Vec<LoggedAppend>,
     /// The log's new start, if the block is a trim.
     trim: Option<Offset>,
+    change: Option<Change>,
 }
 
 impl StoredBlock {
@@ -71,6 +73,7 @@ impl StoredBlock {
             commit: header.commit,
             notes: appends.map(note).collect(),
             trim: block.trim(),
+            change: Change::of(block),
         }
     }
 }
@@ -374,6 +377,9 @@ impl Pieces {
                 .filter(|_| !bugs::is_on(Bug::ProducersNotReplayed))
             {
                 producers.push(*note);
+            }
+            if let Some(change) = &stored.change {
+                producers.note_change(*index, change.clone());
             }
             if let Some(offset) = stored.trim {
                 trims.note(*index, offset);

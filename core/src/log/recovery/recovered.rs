@@ -6,6 +6,7 @@ use super::lost_ranges::LostRange;
 use crate::id::{GroupId, Index, Lsn};
 use crate::log::Doubt;
 use crate::log::block::item::VoterState;
+use crate::log::journal::Tombstone;
 use crate::log::journal::checkpoint::Checkpoint;
 use crate::log::journal::ring::Ring;
 use crate::log::journal::summary::Summary;
@@ -22,6 +23,7 @@ pub(in crate::log) struct GroupState {
     pub(in crate::log) checkpoint: Option<EncodedCheckpoint>,
     /// Index of the latest durable checkpoint, which limits what may be released.
     pub(in crate::log) checkpoint_durable: Index,
+    pub(in crate::log) tombstone: Option<Tombstone>,
 }
 
 /// A group's latest checkpoint, encoded for rewriting.
@@ -36,14 +38,18 @@ pub(in crate::log) struct EncodedCheckpoint {
 impl EncodedCheckpoint {
     /// Clears `restores`, which would discard the blocks written since the original.
     pub(in crate::log) fn of(checkpoint: &Checkpoint) -> Self {
-        let repeated = Checkpoint {
-            restores: false,
-            ..checkpoint.clone()
+        let item = match checkpoint.restores {
+            true => Checkpoint {
+                restores: false,
+                ..checkpoint.clone()
+            }
+            .encode(),
+            false => checkpoint.encode(),
         };
         Self {
             index: checkpoint.index,
             block_sum: checkpoint.block_sum,
-            item: repeated.encode(),
+            item,
         }
     }
 }
@@ -98,6 +104,20 @@ impl JournalRecovered {
     pub fn doubt(&mut self, group: GroupId, doubt: Doubt) {
         self.groups.entry(group).or_default().voter.doubt = doubt;
         self.complete = false;
+    }
+
+    /// Whether the journal has any state for the group.
+    pub(crate) fn has_group(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
+    }
+
+    /// The number of the first segment that the group's replica writes. Earlier segments belong to a
+    /// deleted replica.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_segment(&self, group: GroupId) -> u32 {
+        let tombstone = self.groups.get(&group).and_then(|state| state.tombstone);
+        tombstone.map_or(0, |it| it.next_segment)
     }
 
     /// End of the last accepted flush. Writing resumes here or in the next file.

@@ -4,6 +4,7 @@
 //! - A checkpoint drops the blocks up to its index, or all blocks if it `restores`.
 //! - A block above a hole is kept. The missing blocks may be from a reclaimed file and covered by a
 //!   later checkpoint or relocated copies.
+//! - A tombstone drops all blocks and the checkpoint.
 //! - A relocated copy replaces its original and truncates nothing.
 //!
 //! # Losses
@@ -24,6 +25,7 @@ use super::salvage::{Salvage, Salvaged};
 use crate::bugs::{self, Bug};
 use crate::id::{GroupId, Index, Lsn};
 use crate::log::block::item::VoterState;
+use crate::log::journal::Tombstone;
 use crate::log::journal::checkpoint::Checkpoint;
 use crate::log::journal::flush::{FlushHeader, Item};
 use crate::log::journal::summary::Summary;
@@ -94,6 +96,9 @@ struct GroupReplay {
     checkpoint: Option<Checkpoint>,
     pieces: Pieces,
     proven: Proven,
+    tombstone: Option<Tombstone>,
+    /// A deleted replica's items could not be told from its successor's, and both were dropped.
+    is_mixed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +109,8 @@ pub(crate) struct Replay {
     lost_opening: u64,
     /// Data was lost, so inconsistent items are not an error.
     has_gap: bool,
+    /// The first flush with an item.
+    first: Option<Lsn>,
 }
 
 impl Replay {
@@ -115,6 +122,7 @@ impl Replay {
         item: &Item<'_>,
     ) -> Result<(), Contradiction> {
         let loss_count = self.losses.len();
+        let first = *self.first.get_or_insert(flush.lsn);
         let (id, index, fits) = match item {
             Item::LostRanges(_) if flush.life == self.lost_opening => return Ok(()),
             Item::LostRanges(lost_ranges) => {
@@ -125,6 +133,22 @@ impl Replay {
             }
             // Handled before the other items.
             Item::Summary(_) => return Ok(()),
+            Item::Tombstone(id, tombstone) if tombstone.is_final() => {
+                self.groups.remove(id);
+                return Ok(());
+            }
+            Item::Tombstone(id, tombstone) => {
+                let group = self.groups.entry(*id).or_default();
+                let is_new = group.tombstone.replace(*tombstone) != Some(*tombstone);
+                if is_new && first <= tombstone.lsn {
+                    (group.pieces, group.checkpoint) = (Pieces::default(), None);
+                    group.holes_truncated = false;
+                    // This is a repetition, so the original is lost.
+                    group.is_mixed = flush.lsn != tombstone.lsn;
+                    group.proven.blocks = loss_count;
+                }
+                return Ok(());
+            }
             Item::Block(block) => {
                 let header = block.header();
                 let group = self.groups.entry(header.group).or_default();
@@ -315,6 +339,7 @@ impl Replay {
         for (id, group) in self.groups {
             // The gap that explains a hole may already be overwritten.
             let is_explained = self.has_gap || group.voter.doubt.lacks_blocks();
+            let tombstone = group.tombstone;
             let group = group.finish(&self.losses);
             let group = group.map_err(|index| (id, index))?;
             if let Some(pieces) = &group.pieces
@@ -322,8 +347,10 @@ impl Replay {
             {
                 return Err((id, pieces.holes()[0].first));
             }
-            states.insert(id, group.state());
-            recovered.insert(id, group);
+            states.insert(id, group.state(tombstone));
+            if tombstone.is_none() || group.tail.last_index() > Index(0) || group.pieces.is_some() {
+                recovered.insert(id, group);
+            }
         }
         Ok(Replayed {
             groups: recovered,
@@ -386,7 +413,7 @@ impl GroupReplay {
         // repair.
         let is_cut = stored.holes && is_whole || ends_in_hole && !self.pieces.ends_in_hole();
         let doubt = Doubt {
-            log: stored.log || new.log || is_cut || self.holes_truncated,
+            log: stored.log || new.log || is_cut || self.is_mixed || self.holes_truncated,
             vote: stored.vote || new.vote,
             holes: !is_whole,
         };
@@ -411,7 +438,7 @@ impl GroupReplay {
 }
 
 impl GroupRecovered {
-    fn state(&self) -> GroupState {
+    fn state(&self, tombstone: Option<Tombstone>) -> GroupState {
         let checkpoint = self.checkpoint.as_ref();
         let ends_in_hole = self.pieces.as_ref().is_some_and(Pieces::ends_in_hole);
         GroupState {
@@ -422,6 +449,7 @@ impl GroupRecovered {
                 ends_in_hole,
             },
             checkpoint: checkpoint.map(EncodedCheckpoint::of),
+            tombstone,
             checkpoint_durable: checkpoint.map_or(Index(0), |checkpoint| checkpoint.index),
         }
     }

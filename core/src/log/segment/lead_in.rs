@@ -54,8 +54,7 @@ impl LeadIn {
         let (state, bytes) = if omit_state || !producers.is_as_of(before.index, before.term) {
             (StatePlace::NONE, BytesMut::new())
         } else {
-            let voters = self.voters;
-            SegmentState { voters, producers }.encode(before.index, before.term)
+            SegmentState::new(&self.voters, producers).encode(before.index, before.term)
         };
         let header = SegmentHeader {
             first_index: before.index.next(),

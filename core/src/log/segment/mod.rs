@@ -32,6 +32,7 @@ use bytes::{BufMut, BytesMut};
 
 use crate::frame::sum::{Sum, crc32c};
 use crate::id::{ClusterId, GroupId, Index, NodeId, Offset, Term, UnixSeconds};
+use crate::limits::LOG_STATE_SIZE_MAX;
 use crate::limits::{PRODUCER_COUNT_MAX, PRODUCER_WINDOW, SECTOR_SIZE, VOTER_COUNT_MAX};
 use crate::log::block::fields::{all_zero, pad, put_u32, put_u64, round_up, u32_at, u64_at};
 use crate::log::state::producer_table::{PRODUCER_SIZE, ProducerTable, WINDOW_ENTRY_SIZE};
@@ -39,7 +40,7 @@ use crate::log::state::producer_table::{PRODUCER_SIZE, ProducerTable, WINDOW_ENT
 /// Bytes of a segment's first sector.
 pub const SEGMENT_HEADER_SIZE: usize = SECTOR_SIZE;
 
-/// Bytes in front of a segment's first block, at most: a full table of producers, twice.
+/// The largest head in the original format: a full table of producers, twice.
 pub const SEGMENT_HEAD_SIZE_MAX: usize = 2
     * (SEGMENT_HEADER_SIZE
         + round_up(
@@ -49,7 +50,10 @@ pub const SEGMENT_HEAD_SIZE_MAX: usize = 2
         ));
 
 /// Length of a file prefix that always contains both copies of the header.
-pub const SEGMENT_HEADER_SEARCH_SIZE: usize = SEGMENT_HEAD_SIZE_MAX / 2 + SEGMENT_HEADER_SIZE;
+pub const SEGMENT_HEADER_SEARCH_SIZE: usize = EXTENDED_HEAD_SIZE_MAX / 2 + SEGMENT_HEADER_SIZE;
+/// The largest head with an extended producer table.
+const EXTENDED_HEAD_SIZE_MAX: usize =
+    2 * (SEGMENT_HEADER_SIZE + round_up(LOG_STATE_SIZE_MAX, SECTOR_SIZE));
 
 const VOTER_SIZE: usize = 8;
 
@@ -182,22 +186,31 @@ impl StatePlace {
 }
 
 impl SegmentState {
+    /// The state of a log whose voters are `founders` unless `producers` holds later members.
+    pub(crate) fn new(founders: &[NodeId], producers: ProducerTable) -> Self {
+        let members = producers.state.members.as_ref();
+        let voters = members
+            .map_or(founders, |it| it.configuration.voters())
+            .to_vec();
+        Self { voters, producers }
+    }
+
     /// Encodes the state as of (`index`, `term`), with its description for the header.
     #[must_use]
     pub fn encode(&self, index: Index, term: Term) -> (StatePlace, BytesMut) {
-        let size = self.voters.len() * VOTER_SIZE + self.producers.encoded_size();
+        let (table, producer_count) = self.producers.encode(index, term);
+        let size = self.voters.len() * VOTER_SIZE + table.len();
         let mut bytes = BytesMut::with_capacity(round_up(size, SECTOR_SIZE));
         self.voters
             .iter()
             .for_each(|voter| bytes.put_u64_le(voter.0));
-        self.producers.encode(index, term, &mut bytes);
-        assert_eq!(bytes.len(), size, "encoded_size is exact");
+        bytes.put_slice(&table);
         pad(&mut bytes, SECTOR_SIZE);
         let place = StatePlace {
             head_size: 2 * (SEGMENT_HEADER_SIZE + bytes.len()) as u32,
             sum: crc32c(&bytes),
             voter_count: self.voters.len() as u32,
-            producer_count: self.producers.len() as u32,
+            producer_count,
         };
         assert!(place.is_in_range(), "the table is bounded");
         (place, bytes)
@@ -260,7 +273,7 @@ impl SegmentState {
 impl StatePlace {
     fn is_in_range(&self) -> bool {
         let size = self.head_size as usize;
-        (2 * SEGMENT_HEADER_SIZE..=SEGMENT_HEAD_SIZE_MAX).contains(&size)
+        (2 * SEGMENT_HEADER_SIZE..=EXTENDED_HEAD_SIZE_MAX).contains(&size)
             && size.is_multiple_of(2 * SECTOR_SIZE)
             && self.voter_count as usize <= VOTER_COUNT_MAX
             && self.producer_count as usize <= PRODUCER_COUNT_MAX

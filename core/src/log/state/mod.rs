@@ -4,3 +4,7 @@ pub(super) mod producer_table;
 pub mod producers;
 pub mod tail;
 pub mod trims;
+
+pub(crate) mod configuration;
+mod extended;
+pub(crate) mod log_state;

@@ -6,9 +6,12 @@ use std::num::NonZeroU32;
 
 use bytes::{BufMut, BytesMut};
 
+use super::extended;
+use super::log_state::{Change, LogState};
 use crate::bugs::{self, Bug};
 use crate::id::{Epoch, Index, Offset, ProducerId, Sequence, Term};
 use crate::limits::{APPEND_RECORD_COUNT_MAX, PRODUCER_COUNT_MAX, PRODUCER_WINDOW};
+use crate::limits::{GROUP_COUNT_MAX, LOG_PRODUCER_COUNT_MAX, producer_count_max};
 use crate::log::block::AppendHeader;
 use crate::log::block::fields::{u32_at, u64_at};
 use crate::log::block::item::ItemError;
@@ -62,19 +65,19 @@ pub enum ProducerRefusal {
 
 /// One append in a producer's deduplication window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct WindowEntry {
-    sequence: Sequence,
-    record_count: u32,
-    index: Index,
-    term: Term,
-    first_offset: Offset,
-    payload_sum: CachedSum,
+pub(super) struct WindowEntry {
+    pub(super) sequence: Sequence,
+    pub(super) record_count: u32,
+    pub(super) index: Index,
+    pub(super) term: Term,
+    pub(super) first_offset: Offset,
+    pub(super) payload_sum: CachedSum,
 }
 
-/// An append's payload checksum, if known. Checkpoints do not store it, so it is ignored when
+/// An append's payload checksum, if known. The original encoding omits it, so it is ignored when
 /// tables are compared.
 #[derive(Clone, Copy, Debug, Default, Eq)]
-struct CachedSum(Option<NonZeroU32>);
+pub(super) struct CachedSum(pub(super) Option<NonZeroU32>);
 
 impl PartialEq for CachedSum {
     fn eq(&self, _: &Self) -> bool {
@@ -84,12 +87,11 @@ impl PartialEq for CachedSum {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::log) struct Producer {
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     /// Sequence after the last record.
     pub(in crate::log) next: Sequence,
     /// The latest appends, oldest first. Contiguous, ends at `next`, and is never empty.
-    window: [WindowEntry; PRODUCER_WINDOW],
-    count: usize,
+    pub(super) window: Vec<WindowEntry>,
 }
 
 impl Producer {
@@ -97,21 +99,18 @@ impl Producer {
         let mut producer = Self {
             epoch,
             next: entry.sequence,
-            window: Default::default(),
-            count: 0,
+            window: Vec::with_capacity(1),
         };
         producer.push(entry);
         producer
     }
 
-    fn push(&mut self, entry: WindowEntry) {
+    pub(super) fn push(&mut self, entry: WindowEntry) {
         assert_eq!(entry.sequence, self.next, "a window has no gaps");
-        if self.count == PRODUCER_WINDOW {
-            self.window.rotate_left(1);
-            self.count -= 1;
+        if self.window.len() == PRODUCER_WINDOW {
+            self.window.remove(0);
         }
-        self.window[self.count] = entry;
-        self.count += 1;
+        self.window.push(entry);
         // Saturate, because a block from a peer can hold any value with a valid checksum.
         self.next = Sequence(
             entry
@@ -122,13 +121,13 @@ impl Producer {
     }
 
     fn window(&self) -> &[WindowEntry] {
-        &self.window[..self.count]
+        &self.window
     }
 
     /// Offset of the newest append, used for eviction. Offsets are unique, so all replicas evict
     /// the same producer.
     fn newest(&self) -> Offset {
-        self.window[self.count - 1].first_offset
+        self.window[self.window.len() - 1].first_offset
     }
 
     fn judge(&self, epoch: Epoch, sequence: Sequence, record_count: u32) -> Verdict {
@@ -191,7 +190,11 @@ pub(in crate::log) fn check_first(sequence: Sequence, refusal: ProducerRefusal) 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerTable {
     pub(in crate::log) producers: BTreeMap<ProducerId, Producer>,
-    count_max: usize,
+    pub(super) count_max: usize,
+    /// Every append of an evicted producer starts below this. `None` in the original format, whose
+    /// capacity is fixed.
+    pub(super) evicted_below: Option<Offset>,
+    pub(crate) state: LogState,
 }
 
 impl Default for ProducerTable {
@@ -199,6 +202,8 @@ impl Default for ProducerTable {
         Self {
             producers: BTreeMap::new(),
             count_max: PRODUCER_COUNT_MAX,
+            evicted_below: None,
+            state: LogState::default(),
         }
     }
 }
@@ -214,9 +219,7 @@ impl ProducerTable {
     pub fn limit(&mut self, count_max: usize) {
         assert!((1..=PRODUCER_COUNT_MAX).contains(&count_max));
         self.count_max = count_max;
-        while self.producers.len() > count_max {
-            self.evict_oldest();
-        }
+        self.keep_newest(count_max);
     }
 
     /// Number of producers.
@@ -245,7 +248,13 @@ impl ProducerTable {
             Some(known) => *known = Producer::new(epoch, entry),
             None => {
                 if self.producers.len() == self.count_max {
-                    self.evict_oldest();
+                    // Eviction scans the table, so a large one evicts many at once.
+                    let count = if self.count_max > 2 * PRODUCER_COUNT_MAX {
+                        self.count_max / 16
+                    } else {
+                        1
+                    };
+                    self.keep_newest(self.count_max - count);
                 }
                 self.producers.insert(producer, Producer::new(epoch, entry));
             }
@@ -256,13 +265,52 @@ impl ProducerTable {
         );
     }
 
-    fn evict_oldest(&mut self) {
-        let oldest = self
+    /// Switches to the extended format, with this capacity.
+    pub(crate) fn extend(&mut self, count_max: usize) {
+        if !self.is_extended() {
+            // The original format does not record its capacity, so assume the smallest.
+            let may_be_full = self.len() >= producer_count_max(GROUP_COUNT_MAX);
+            let oldest = self.producers.values().map(Producer::newest).min();
+            self.evicted_below = Some(oldest.filter(|_| may_be_full).unwrap_or_default());
+        }
+        self.count_max = count_max.min(LOG_PRODUCER_COUNT_MAX);
+        self.keep_newest(self.count_max);
+    }
+
+    pub(crate) fn is_extended(&self) -> bool {
+        self.evicted_below.is_some()
+    }
+
+    pub(super) fn change(&mut self, change: &Change) {
+        self.extend(self.count_max);
+        self.state.apply(change);
+    }
+
+    /// Evicts all but the `count` producers that appended last.
+    pub(crate) fn keep_newest(&mut self, count: usize) {
+        let Some(last) = self.len().checked_sub(count + 1) else {
+            return;
+        };
+        let mut ages: Vec<_> = self
             .producers
             .iter()
-            .min_by_key(|(_, producer)| producer.newest());
-        let oldest = *oldest.expect("a full table").0;
-        self.producers.remove(&oldest);
+            .map(|(id, it)| (it.newest(), *id))
+            .collect();
+        let (newest, _) = *ages.select_nth_unstable(last).1;
+        for (_, id) in &ages[..=last] {
+            self.producers.remove(id);
+        }
+        if let Some(below) = &mut self.evicted_below {
+            below.0 = below.0.max(newest.0.saturating_add(1));
+        }
+    }
+
+    /// The number of producers with an append at or after `offset`.
+    pub(crate) fn count_since(&self, offset: Offset) -> usize {
+        self.producers
+            .values()
+            .filter(|producer| producer.newest() >= offset)
+            .count()
     }
 
     pub(in crate::log) fn judge(
@@ -299,30 +347,39 @@ impl ProducerTable {
     /// Whether an evicted producer may have an append at or above `offset_min`. Evicted producers
     /// are older than all remaining ones, and the table stays full after its first eviction.
     fn may_have_evicted(&self, offset_min: Offset) -> bool {
+        if let Some(below) = self.evicted_below {
+            return offset_min < below;
+        }
         let oldest = self.producers.values().map(Producer::newest).min();
         self.producers.len() == self.count_max && oldest.is_some_and(|newest| offset_min < newest)
-    }
-
-    /// Bytes of the table in a checkpoint.
-    pub(in crate::log) fn encoded_size(&self) -> usize {
-        let appends: usize = self.producers.values().map(|producer| producer.count).sum();
-        self.producers.len() * PRODUCER_SIZE + appends * WINDOW_ENTRY_SIZE
     }
 
     /// Whether no append is newer than (`index`, `term`).
     pub(in crate::log) fn is_as_of(&self, index: Index, term: Term) -> bool {
         let mut entry = self.producers.values().flat_map(Producer::window);
         entry.all(|entry| entry.index <= index && entry.term <= term)
+            && self
+                .state
+                .members
+                .iter()
+                .all(|it| it.index <= index && it.term <= term)
     }
 
     /// Encodes indexes and terms as distances back from (`index`, `term`). Saturating at 32 bits is
     /// safe because anything that old is committed.
-    pub(in crate::log) fn encode(&self, index: Index, term: Term, out: &mut BytesMut) {
+    /// Also returns the producer count for the enclosing header.
+    pub(crate) fn encode(&self, index: Index, term: Term) -> (BytesMut, u32) {
+        let mut out = BytesMut::new();
+        // The empty log has one encoding, so that a lost first head can be recreated.
+        if self.is_extended() && index > Index(0) {
+            extended::encode(self, &mut out);
+            return (out, 0);
+        }
         for (id, producer) in &self.producers {
             out.put_u64_le(id.0);
             out.put_u64_le(producer.next.0);
             out.put_u32_le(producer.epoch.0);
-            out.put_u32_le(producer.count as u32);
+            out.put_u32_le(producer.window.len() as u32);
             for entry in producer.window() {
                 assert!(
                     entry.index <= index && entry.term <= term,
@@ -334,6 +391,7 @@ impl ProducerTable {
                 out.put_u32_le(back(term.0, entry.term.0));
             }
         }
+        (out, self.len() as u32)
     }
 
     /// Decodes `count` producers as of (`index`, `term`). Also returns the bytes consumed.
@@ -343,6 +401,10 @@ impl ProducerTable {
         index: Index,
         term: Term,
     ) -> Result<(Self, usize), ItemError> {
+        if let (0, Some((&extended::VERSION, mut rest))) = (count, bytes.split_first()) {
+            let table = extended::decode(&mut rest, index, term).ok_or(ItemError::Contradiction)?;
+            return Ok((table, bytes.len() - rest.len()));
+        }
         if count > PRODUCER_COUNT_MAX {
             return Err(ItemError::Contradiction);
         }
@@ -365,8 +427,7 @@ impl ProducerTable {
             let mut producer = Producer {
                 epoch: Epoch(u32_at(head, 16)),
                 next: Sequence(u64_at(head, 8)),
-                window: Default::default(),
-                count: window_count,
+                window: vec![WindowEntry::default(); window_count],
             };
             decode_window(window, &mut producer, index, term)?;
             let ascending = table

@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 
+use super::log_state::{Change, LogState, Members};
 use super::producer_table::LoggedAppend;
 pub use super::producer_table::{ProducerRefusal, ProducerTable, Verdict};
 use crate::id::{Epoch, Index, Offset, ProducerId, Sequence, Term};
@@ -28,6 +29,8 @@ pub struct Producers {
     base_index: Index,
     /// Appends above `base_index`, in log order. Bounded by the journal's size.
     overlay: VecDeque<LoggedAppend>,
+    /// Changes of the log state above `base_index`, in log order.
+    changes: VecDeque<(Index, Change)>,
     /// `base` with all of `overlay` applied.
     latest: ProducerTable,
     /// Known committed: never truncated. At least `base_index`.
@@ -43,6 +46,7 @@ impl Producers {
             base: table,
             base_index: index,
             overlay: VecDeque::new(),
+            changes: VecDeque::new(),
             committed: index,
         }
     }
@@ -57,6 +61,47 @@ impl Producers {
     pub fn limit(&mut self, count_max: usize) {
         self.base.limit(count_max);
         self.apply_overlay();
+    }
+
+    /// Switches to the extended format, with this capacity.
+    pub(crate) fn extend(&mut self, count_max: usize) {
+        if !self.base.is_extended() || self.count_max() != count_max {
+            self.base.extend(count_max);
+            self.apply_overlay();
+        }
+    }
+
+    /// The table at the end of the log.
+    pub(crate) fn latest(&self) -> &ProducerTable {
+        &self.latest
+    }
+
+    /// The log state at the end of the log, committed or not.
+    pub(crate) fn state(&self) -> &LogState {
+        &self.latest.state
+    }
+
+    /// The members at the base, unless they are the founders, and all later ones.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Members> {
+        let later = self.changes.iter().filter_map(|(_, change)| match change {
+            Change::Members(members) => Some(&**members),
+            _ => None,
+        });
+        self.base.state.members.as_deref().into_iter().chain(later)
+    }
+
+    /// Evicts all but `count` producers. Replicas may do this at different times, because an extended
+    /// table records what it has evicted.
+    pub(crate) fn keep_newest(&mut self, count: usize) {
+        assert!(self.base.is_extended(), "the eviction must be recorded");
+        self.base.keep_newest(count);
+        self.latest.keep_newest(count);
+    }
+
+    /// Records the change that the block at `index` makes.
+    pub(crate) fn note_change(&mut self, index: Index, change: Change) {
+        self.latest.change(&change);
+        self.changes.push_back((index, change));
     }
 
     /// Deduplicates an append. No earlier attempt of it is stored below `offset_min`.
@@ -85,6 +130,9 @@ impl Producers {
 
     /// Records every append of a block.
     pub fn note_block(&mut self, block: &Block<'_>) {
+        if let Some(change) = Change::of(block) {
+            self.note_change(block.header().index, change);
+        }
         for append in block.appends() {
             // A trim has no producer.
             if append.header.record_count > 0 {
@@ -121,18 +169,17 @@ impl Producers {
             "committed blocks are never truncated"
         );
         let count = self.overlay.partition_point(|note| note.index() < index);
-        if count == self.overlay.len() {
+        let change_count = self.changes.partition_point(|(at, _)| *at < index);
+        if count == self.overlay.len() && change_count == self.changes.len() {
             return;
         }
+        self.changes.truncate(change_count);
         self.overlay.truncate(count);
         self.apply_overlay();
     }
 
     fn apply_overlay(&mut self) {
-        self.latest.clone_from(&self.base);
-        for note in &self.overlay {
-            self.latest.apply(note);
-        }
+        self.latest = self.table_at(Index(u64::MAX));
     }
 
     /// Advances the commit index.
@@ -145,6 +192,9 @@ impl Producers {
     pub fn table_at(&self, index: Index) -> ProducerTable {
         assert!(index >= self.base_index, "the base has moved past it");
         let mut table = self.base.clone();
+        for (_, change) in self.changes.iter().take_while(|(at, _)| *at <= index) {
+            table.change(change);
+        }
         let notes = self.overlay.iter();
         for note in notes.take_while(|note| note.index() <= index) {
             table.apply(note);
@@ -161,6 +211,9 @@ impl Producers {
     /// Advances the base and the commit index to `index`. Earlier snapshots become unavailable.
     pub fn settle_through(&mut self, index: Index) {
         assert!(index >= self.base_index, "the base has moved past it");
+        while let Some((_, change)) = self.changes.pop_front_if(|(at, _)| *at <= index) {
+            self.base.change(&change);
+        }
         while self
             .overlay
             .front()

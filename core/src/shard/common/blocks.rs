@@ -10,8 +10,8 @@ use crate::id::{GroupId, Index, NodeId};
 use crate::log::Base;
 use crate::log::block::{BLOCK_HEADER_SIZE, Block, BlockHeader, blocks};
 use crate::log::segment::SegmentHeader;
-use crate::raft::Membership;
-use crate::shard::Config;
+
+use crate::topology::Topology;
 
 /// Identifies a block and, through the checksum chain, the whole log up to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,15 +161,19 @@ pub(crate) fn valid_blocks(buffers: &[Bytes]) -> impl Iterator<Item = Block<'_>>
 }
 
 /// Each peer's failure, as clauses to append to an alarm.
-pub(crate) fn describe_failures(config: &Config, failures: &[(NodeId, FetchFailure)]) -> String {
-    let clause =
-        |(node, failure): &(NodeId, FetchFailure)| format!("; {} {failure}", config.name_of(*node));
+pub(crate) fn describe_failures(
+    topology: &Topology,
+    failures: &[(NodeId, FetchFailure)],
+) -> String {
+    let clause = |(node, failure): &(NodeId, FetchFailure)| {
+        format!("; {} {failure}", topology.name_of(*node))
+    };
     failures.iter().map(clause).collect()
 }
 
-/// Whether every other member has failed for a reason that `is_final` accepts.
+/// Whether every source has failed for a reason that `is_final` accepts.
 pub(crate) fn have_all_failed(
-    members: Membership<'_>,
+    mut sources: impl Iterator<Item = NodeId>,
     failures: &[(NodeId, FetchFailure)],
     is_final: impl Fn(&FetchFailure) -> bool,
 ) -> bool {
@@ -178,5 +182,5 @@ pub(crate) fn have_all_failed(
             .iter()
             .any(|(node, why)| *node == peer && is_final(why))
     };
-    members.others().all(has_failed)
+    sources.all(has_failed)
 }

@@ -25,6 +25,8 @@ impl Slot {
 pub(crate) struct SlotMap<T> {
     entries: Vec<Option<(Slot, T)>>,
     len: usize,
+    /// All entries before this one are in use.
+    first_free: usize,
     generation: u32,
 }
 
@@ -33,6 +35,7 @@ impl<T> Default for SlotMap<T> {
         Self {
             entries: Vec::new(),
             len: 0,
+            first_free: 0,
             generation: 0,
         }
     }
@@ -41,10 +44,11 @@ impl<T> Default for SlotMap<T> {
 impl<T> SlotMap<T> {
     /// Stores a value under a new slot.
     pub(crate) fn allocate(&mut self, value: T) -> Slot {
-        let index = match self.len < self.entries.len() {
-            true => self.entries.iter().take_while(|it| it.is_some()).count(),
-            false => self.len,
-        };
+        let used = self.entries[self.first_free..]
+            .iter()
+            .take_while(|it| it.is_some());
+        let index = self.first_free + used.count();
+        self.first_free = index + 1;
         self.generation = self.generation.wrapping_add(1);
         let slot = Slot {
             index: index as u32,
@@ -69,6 +73,7 @@ impl<T> SlotMap<T> {
         let entry = self.entries.get_mut(slot.index as usize)?;
         let (_, value) = entry.take_if(|(key, _)| *key == slot)?;
         self.len -= 1;
+        self.first_free = self.first_free.min(slot.index as usize);
         Some(value)
     }
 

@@ -96,6 +96,16 @@ impl PeersState {
         self.handshake.is_upgraded(peer)
     }
 
+    /// Whether a client reads wire version 2.
+    pub(super) fn is_v2_client(&self, connection: ConnectionId) -> bool {
+        self.metadata.subscribers.contains(&connection)
+    }
+
+    /// Whether a peer's identity is durable here.
+    pub(super) fn is_pinned(&self, peer: NodeId) -> bool {
+        self.identities.is_pinned(peer)
+    }
+
     pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane) -> bool {
         self.handshake.downgrade(peer, lane)
     }

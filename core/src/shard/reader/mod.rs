@@ -55,6 +55,14 @@ impl ReaderState {
         !self.in_flight.is_empty()
     }
 
+    pub(super) fn is_reading_group(&self, slot: Slot) -> bool {
+        self.in_flight.values().any(|(of, _)| *of == slot) || self.ahead.is_serving(slot)
+    }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.ahead.remove_group(slot);
+    }
+
     /// Whether client reads must wait, so that peers and segment writes keep their share.
     pub(super) fn is_busy(&self) -> bool {
         self.in_flight.len() >= LOAD_COUNT_MAX

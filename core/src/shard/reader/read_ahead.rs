@@ -142,6 +142,16 @@ impl ReadAhead {
         self.streams.iter().any(|stream| stream.in_flight.is_some())
     }
 
+    pub(super) fn is_serving(&self, slot: Slot) -> bool {
+        self.streams
+            .iter()
+            .any(|stream| stream.slot == slot && !stream.is_free())
+    }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.streams.retain(|stream| stream.slot != slot);
+    }
+
     fn expire(&mut self, now: Nanos) {
         self.streams
             .retain(|stream| !stream.is_free() || now.since(stream.used_at) < IDLE_SPAN);

@@ -94,6 +94,10 @@ impl Agreement {
         (self.peers, self.poll) = (Vec::new(), None);
     }
 
+    pub(super) fn retain(&mut self, members: &[NodeId]) {
+        self.peers.retain(|peer| members.contains(&peer.node));
+    }
+
     pub(crate) fn is_due(&self) -> bool {
         self.is_due
     }
@@ -260,11 +264,14 @@ impl Repair<'_> {
     fn compare(&mut self, slot: Slot, report: ChecksumReport, own: u32) {
         let ChecksumReport { from, index, .. } = report;
         let group = &mut self.replicas.groups[slot];
+        let is_comparable = !group.is_retired() && group.raft.membership().is_other(from);
         if report.is_asked {
             let answer = announced(group.id, index, own);
             self.send_checksums(&[from], vec![answer]);
         }
-        let Some(sum) = report.sum else { return };
+        let Some(sum) = report.sum.filter(|_| is_comparable) else {
+            return;
+        };
         let agreement = &mut self.repair.agreements[slot];
         if let Some(poll) = agreement.poll.as_mut().filter(|poll| poll.index == index) {
             poll.note(from, sum);
@@ -464,7 +471,7 @@ impl Repair<'_> {
                 };
                 for (at, node) in nodes.iter().enumerate() {
                     let comma = if at > 0 { ", " } else { "" };
-                    let _ = write!(text, "{comma}{}", self.cx.config.name_of(*node));
+                    let _ = write!(text, "{comma}{}", self.cx.topology.name_of(*node));
                 }
             }
             None if self.replicas.groups[slot].is_stopped() => {

@@ -27,6 +27,7 @@ use crate::log::pieces::Pieces;
 use crate::shard::common::{
     Cursor, FetchFailure, Slot, are_linked, describe_failures, have_all_failed, valid_blocks,
 };
+use crate::shard::replicas::configuration_of;
 use crate::shard::replicas::{GapStage, Gaps, Group};
 use crate::shard::transfer::{Fetched, Requester, Snapshot};
 
@@ -37,7 +38,8 @@ impl Repair<'_> {
     pub(crate) fn advance_gaps(&mut self) {
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].gaps.is_none() {
+            if self.replicas.groups[slot].gaps.is_none() || self.replicas.groups[slot].is_retired()
+            {
                 continue;
             }
             // The blocks after a gap may be what fills the journal. A leader has all committed
@@ -142,8 +144,9 @@ impl Repair<'_> {
         (gaps.pieces, gaps.stage) = (pieces, GapStage::GivenUp(lsn));
         let group = &mut self.replicas.groups[slot];
         group.gaps = Some(gaps);
+        let members = configuration_of(&group.log, &group.producers, base.index);
         self.replicas().notify_raft(slot, |raft, out| {
-            raft.install_alone(base, lsn, out);
+            raft.install_with(None, base, members, lsn, out);
         });
         let group = &mut self.replicas.groups[slot];
         group.floor.reset(group.raft.tail(), lsn);
@@ -225,7 +228,8 @@ impl Repair<'_> {
         let now = self.cx.now;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].gaps.is_none() {
+            if self.replicas.groups[slot].gaps.is_none() || self.replicas.groups[slot].is_retired()
+            {
                 continue;
             }
             let is_put = |gaps: &mut Gaps| match gaps.stage {
@@ -251,7 +255,17 @@ impl Repair<'_> {
                 if is_truncated && !raft.overrule(end, out) {
                     return;
                 }
-                is_restored = raft.restored(prefix.tail, prefix.commit, next_gap.is_none(), out);
+                let members = prefix.producers.configurations_after(raft.last());
+                if !members.is_empty() {
+                    raft.enable_changes();
+                }
+                is_restored = raft.restored_with(
+                    prefix.tail,
+                    &members,
+                    prefix.commit,
+                    next_gap.is_none(),
+                    out,
+                );
             });
             if !is_restored {
                 // Their term may be lost, and not recovered yet.
@@ -286,11 +300,13 @@ impl Repair<'_> {
             FetchFailure::Trimmed => is_accepted,
             FetchFailure::Silent | FetchFailure::Busy | FetchFailure::Invalid => false,
         };
-        let members = self.replicas.groups[slot].raft.membership();
-        let may_be_committed =
-            members.is_quorum_with_me(|peer| failures.contains(&(peer, FetchFailure::Lost)));
-        let is_settled =
-            have_all_failed(members, failures, has_answered) && (!may_be_committed || is_accepted);
+        let (group, me) = (&self.replicas.groups[slot], self.cx.config.me);
+        let has_lost = |peer| failures.contains(&(peer, FetchFailure::Lost));
+        // If the members have ever changed, the gap may hide the quorum that applied.
+        let may_be_committed = group.raft.membership().is_quorum_with_me(has_lost)
+            || group.log.epoch > 0 && group.sources(me).any(has_lost);
+        let is_settled = have_all_failed(group.sources(me), failures, has_answered)
+            && (!may_be_committed || is_accepted);
         if !is_settled {
             return;
         }
@@ -341,12 +357,12 @@ impl Repair<'_> {
                     text,
                     ", blocks {first} to {last} are lost, from offset {offset} on"
                 );
-                text += &describe_failures(&self.cx.config, &gaps.failures);
+                text += &describe_failures(&self.cx.topology, &gaps.failures);
             }
             let doubters: Vec<&str> = group
                 .raft
                 .doubters()
-                .map(|node| self.cx.config.name_of(node))
+                .map(|node| self.cx.topology.name_of(node))
                 .collect();
             let is_unsure = |node| group.raft.doubters().any(|other| other == node);
             if group.raft.membership().is_quorum(is_unsure) {

@@ -59,6 +59,13 @@ impl CorruptRange {
 }
 
 impl Repairs {
+    /// Drops a group's repairs, and returns their number.
+    pub(super) fn remove_group(&mut self, slot: Slot) -> usize {
+        self.list
+            .extract_if(.., |repair| repair.slot == slot)
+            .count()
+    }
+
     pub(super) fn refused(&self, slot: Slot) -> impl Iterator<Item = BlockRange> {
         let refused = self.list.iter().filter(move |repair| {
             let is_open = !matches!(repair.stage, Stage::Put(_));
@@ -193,7 +200,7 @@ impl Repair<'_> {
                     last.next_offset()
                 );
             }
-            text + &describe_failures(&self.cx.config, &repair.failures)
+            text + &describe_failures(&self.cx.topology, &repair.failures)
         })
     }
 }

@@ -59,6 +59,22 @@ impl RepairState {
         self.agreements.insert(slot, Agreement::default());
     }
 
+    pub(super) fn is_rebuilding(&self, slot: Slot) -> bool {
+        self.rebuilds.is_running_for(slot)
+    }
+
+    /// `next` is the slot after it.
+    pub(super) fn remove_group(&mut self, slot: Slot, next: Option<Slot>) {
+        self.agreements.remove(slot);
+        self.scrub.remove_group(slot, next);
+        self.repaired_count +=
+            (self.repairs.remove_group(slot) + self.rebuilds.remove_group(slot)) as u64;
+    }
+
+    pub(super) fn on_members_changed(&mut self, slot: Slot, group: &Group) {
+        self.agreements[slot].retain(group.raft.configuration().members());
+    }
+
     pub(super) fn agreement(&self, slot: Slot) -> &Agreement {
         &self.agreements[slot]
     }

@@ -104,6 +104,18 @@ impl Scrub {
         self.pass.as_mut().expect("a pass runs")
     }
 
+    pub(super) fn remove_group(&mut self, removed: Slot, next: Option<Slot>) {
+        if let Some(pass) = &mut self.pass
+            && let Target::Head { slot, .. }
+            | Target::Blocks { slot, .. }
+            | Target::Footer { slot, .. }
+            | Target::Journal { slot, .. } = pass.place
+            && slot == removed
+        {
+            pass.place = Target::start_of(next);
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         (!self.is_reading).then_some(self.next_at)
     }

@@ -55,7 +55,9 @@ impl Replicas<'_> {
         self.replicas.outbox.lsn = lsn;
         let raft = &mut self.replicas.groups[slot].raft;
         let before = (raft.term(), raft.leader());
+        let members = raft.configuration_block();
         call(raft, &mut self.replicas.outbox);
+        let have_members_changed = raft.configuration_block() != members;
         if (raft.term(), raft.leader()) != before {
             let role = (raft.term(), raft.is_leader());
             if role.1 || before.1 == Some(self.cx.config.me) {
@@ -64,6 +66,11 @@ impl Replicas<'_> {
                     .insert(self.replicas.groups[slot].id, role);
             }
             self.end_epoch();
+        }
+        if have_members_changed {
+            self.replicas.groups.refresh_members(slot);
+            self.replicas.quiescence.on_members_changed(slot);
+            self.emit(slot, RaftEvent::MembersChanged);
         }
         self.replicas.groups[slot].is_dirty = true;
         let mut outputs = std::mem::take(&mut self.replicas.outbox.list);
@@ -103,8 +110,14 @@ impl Replicas<'_> {
                     After::Now => self.replicas.journal.durable(),
                 };
                 let durable = self.reportable_lsn(durable);
-                let group = self.replicas.groups[slot].id;
-                let frame = encode_message(&mut self.cx.encoder, group, message, durable);
+                let group = &self.replicas.groups[slot];
+                let frame = encode_message(
+                    &mut self.cx.encoder,
+                    group.id,
+                    &group.raft,
+                    message,
+                    durable,
+                );
                 let effect = Effect::Send {
                     to,
                     lane: Lane::Control,
@@ -191,7 +204,7 @@ impl Replicas<'_> {
         Some(lsn)
     }
 
-    fn emit(&mut self, slot: Slot, event: RaftEvent) {
+    pub(super) fn emit(&mut self, slot: Slot, event: RaftEvent) {
         self.replicas.events.push_back((slot, event));
     }
 

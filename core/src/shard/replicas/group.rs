@@ -8,12 +8,19 @@ use crate::log::producers::Producers;
 use crate::log::trims::Trims;
 use crate::log::{Doubt, Entry, Place, Tail};
 use crate::raft::{Progress, ProposeRefusal, Raft};
-use crate::shard::LogName;
+use crate::topology::Log;
+use std::sync::Arc;
 
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) id: GroupId,
     pub(crate) name: String,
+    /// The log's entry in the topology.
+    pub(crate) log: Arc<Log>,
+    /// The last epoch that this node has reported as settled.
+    pub(super) reported_epoch: u64,
+    /// The replica is deleted as soon as its I/O has finished.
+    pub(super) is_retired: bool,
     pub(crate) raft: Raft,
     pub(crate) producers: Producers,
     /// The synced segments.
@@ -51,7 +58,8 @@ pub(crate) struct Replicate {
 
 impl Group {
     pub(crate) fn new(
-        log: &LogName,
+        id: GroupId,
+        log: Arc<Log>,
         raft: Raft,
         producers: Producers,
         trims: Trims,
@@ -60,8 +68,11 @@ impl Group {
         let base = raft.tail().base();
         let floor = JournalFloor::recovered(raft.tail());
         Self {
-            id: log.group,
+            id,
             name: log.name.clone(),
+            log,
+            reported_epoch: 0,
+            is_retired: false,
             raft,
             producers,
             // A crash may have come between a checkpoint and the deletion that it allowed.
@@ -136,9 +147,9 @@ impl Group {
     }
 
     /// A gap was filled, and the producers and trims were replayed over it.
-    pub(crate) fn on_restored(&mut self, mut producers: Producers, trims: Trims) {
-        producers.limit(self.producers.count_max());
-        (self.producers, self.trims) = (producers, trims);
+    pub(crate) fn on_restored(&mut self, producers: Producers, trims: Trims) {
+        self.set_producers(producers);
+        self.trims = trims;
         let commit = self.raft.commit();
         self.producers.commit_through(commit);
         self.trims.commit_through(commit);
@@ -152,7 +163,30 @@ impl Group {
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
-        self.stopped.is_some()
+        self.stopped.is_some() || self.is_retired
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired
+    }
+
+    /// The other nodes that may have this log's blocks. An unsure replica's own configuration could
+    /// be out of date.
+    pub(crate) fn sources(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
+        self.log
+            .holders
+            .iter()
+            .copied()
+            .filter(move |node| *node != me)
+    }
+
+    /// Installs replayed or received producers, with the capacity and format of the current ones.
+    pub(crate) fn set_producers(&mut self, mut producers: Producers) {
+        match self.producers.latest().is_extended() {
+            true => producers.extend(self.producers.count_max()),
+            false => producers.limit(self.producers.count_max()),
+        }
+        self.producers = producers;
     }
 
     /// The checksum of a block, if it is in memory.
@@ -182,6 +216,7 @@ impl Group {
     /// The most up-to-date eligible peer, if this node leads.
     pub(crate) fn successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let peers = self.raft.membership().others();
+        let peers = peers.filter(|peer| self.raft.voters().contains(peer));
         let eligible = peers.filter(|peer| self.raft.is_leader() && is_eligible(*peer));
         eligible.max_by_key(|peer| self.raft.progress(*peer).map(Progress::matched))
     }
@@ -197,6 +232,8 @@ impl Group {
             && self.replicates.is_empty()
             && !self.raft.awaits_disk()
             && !needs_no_op
+            && !self.is_retired
+            && !self.has_member_work()
             && self.gaps.is_none()
             && self.removal.is_none()
             && !self.lost.is_any()

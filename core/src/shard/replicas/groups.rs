@@ -5,10 +5,13 @@
 //! the space of its blocks. A component that changes its own state for a group must wake the group.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::{AddAssign, SubAssign};
+use std::sync::Arc;
 
 use super::group::Group;
 use crate::id::{GroupId, Lsn, Nanos, NodeId};
+use crate::raft::Configuration;
 use crate::raft::{Membership, Raft, Timeouts};
 use crate::shard::common::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};
 
@@ -70,6 +73,8 @@ impl Tuning {
 struct Scheduled {
     group: Group,
     sleep: Option<Sleep>,
+    /// Its entry in `Groups::distinct`.
+    members: Option<Arc<(NodeId, Configuration)>>,
     /// The quiescence version in which no peer needed a heartbeat for the group; 0 while awake.
     quiescent_in: u64,
 }
@@ -78,8 +83,8 @@ struct Scheduled {
 pub(crate) struct Groups {
     list: SlotMap<Scheduled>,
     by_id: BTreeMap<GroupId, Slot>,
-    /// One group for each distinct membership.
-    distinct: Vec<Slot>,
+    /// Each configuration in use, with the id of this node.
+    distinct: BTreeSet<Arc<(NodeId, Configuration)>>,
     awake: SlotSet,
     /// Sleeping groups by deadline.
     deadlines: SlotQueue,
@@ -94,17 +99,55 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(super) fn insert(&mut self, group: Group) -> Slot {
-        let differs = |other: &Slot| self[*other].raft.voters() != group.raft.voters();
-        let (id, is_distinct) = (group.id, self.distinct.iter().all(differs));
+        let id = group.id;
         let slot = self.list.allocate(Scheduled {
             group,
             sleep: None,
+            members: None,
             quiescent_in: 0,
         });
         assert!(self.by_id.insert(id, slot).is_none(), "duplicate group");
-        self.distinct.extend(is_distinct.then_some(slot));
+        self.refresh_members(slot);
+        self.apply_tuning(slot);
+        self.list[slot].group.raft.passed_over(self.durable);
         self.awake.insert(slot);
         slot
+    }
+
+    /// Hides a group from `find`, `iter` and `slots`. It stays awake until it is removed.
+    pub(super) fn retire(&mut self, slot: Slot) {
+        self[slot].is_retired = true;
+        self.by_id.remove(&self.list[slot].group.id);
+    }
+
+    pub(super) fn remove(&mut self, slot: Slot) {
+        self.release_members(slot);
+        self.awake.remove(slot);
+        self.list.remove(slot);
+    }
+
+    /// Call it when a group's configuration has changed.
+    pub(super) fn refresh_members(&mut self, slot: Slot) {
+        self.release_members(slot);
+        let raft = &self[slot].raft;
+        let members = Arc::new((raft.me(), raft.configuration().clone()));
+        let members = self.distinct.get(&members).cloned().unwrap_or(members);
+        self.distinct.insert(Arc::clone(&members));
+        self.list[slot].members = Some(members);
+    }
+
+    fn release_members(&mut self, slot: Slot) {
+        if let Some(members) = self.list[slot].members.take()
+            && Arc::strong_count(&members) == 2
+        {
+            self.distinct.remove(&members);
+        }
+    }
+
+    fn live(&self) -> impl Iterator<Item = (Slot, &Scheduled)> + Clone {
+        self.list
+            .iter()
+            .filter(|(_, entry)| !entry.group.is_retired)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -116,11 +159,11 @@ impl Groups {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Group> + Clone {
-        self.list.iter().map(|(_, entry)| &entry.group)
+        self.live().map(|(_, entry)| &entry.group)
     }
 
     pub(crate) fn slots(&self) -> Vec<Slot> {
-        self.list.iter().map(|(slot, _)| slot).collect()
+        self.live().map(|(slot, _)| slot).collect()
     }
 
     /// The next slot after `previous`, or the first one.
@@ -130,8 +173,7 @@ impl Groups {
 
     /// Each distinct membership once.
     pub(crate) fn memberships(&self) -> impl Iterator<Item = Membership<'_>> {
-        let slots = self.distinct.iter();
-        slots.map(|slot| self[*slot].raft.membership())
+        self.distinct.iter().map(|it| it.1.membership(it.0))
     }
 
     /// Borrows a group without waking it, for changes that create no work.

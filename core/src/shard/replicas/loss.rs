@@ -2,6 +2,7 @@
 
 use super::{Replicas, ReplicasState};
 use crate::id::{Lsn, NodeId};
+use crate::log::Doubt;
 use crate::shard::Effect;
 
 impl Replicas<'_> {
@@ -11,7 +12,7 @@ impl Replicas<'_> {
         if std::mem::replace(&mut self.replicas.has_lost, true) {
             return;
         }
-        let name = self.cx.config.name_of(reporter);
+        let name = self.cx.topology.name_of(reporter);
         self.cx.notice(format!(
             "the journal lacks writes that were reported durable to {name}: the disk \
              lost them, or the directory was restored from a snapshot. All replicas are \
@@ -23,6 +24,14 @@ impl Replicas<'_> {
             self.notify_raft(slot, |raft, out| {
                 raft.fall_into_doubt(now, number, out);
             });
+        }
+        // A deleted replica's vote counts for its successor.
+        for group in self.replicas.journal.groups().collect::<Vec<_>>() {
+            let doubt = Doubt {
+                vote: true,
+                ..self.replicas.journal.doubt(group)
+            };
+            self.replicas.journal.set_doubt(group, doubt);
         }
         // Promises made before the loss was known must not be sent.
         let is_sent = |effect: &Effect| matches!(effect, Effect::Send { .. });

@@ -4,13 +4,16 @@
 //! messages until it is durable, truncation, the leader's no-op and committing producer state.
 //! Raft's other outputs become [`RaftEvent`]s.
 
+use deletion::Deletion;
 mod consensus;
+mod deletion;
 mod extent;
 mod floor;
 mod gaps;
 mod group;
 mod groups;
 mod loss;
+mod members;
 mod propose;
 mod quiescence;
 mod segment_map;
@@ -20,6 +23,7 @@ pub(super) use extent::Extent;
 pub(super) use gaps::{GapStage, Gaps};
 pub(super) use group::{Group, Removal, Replicate, Stopped};
 pub(super) use groups::{Sizes, Sleep, Tuning};
+pub(super) use members::configuration_of;
 pub(super) use quiescence::Quiescence;
 pub(super) use segment_map::{Point, SegmentFile, SegmentMap};
 pub(super) use wire::decode_message;
@@ -31,6 +35,7 @@ use super::common::{Context, Slot};
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::log::journal::Journal;
 use crate::raft::{Loss, Outbox};
+use crate::topology::Settled;
 use groups::Groups;
 
 /// After this long without a write, background reads no longer yield to the journal.
@@ -50,6 +55,9 @@ pub(super) enum RaftEvent {
         leader: Option<NodeId>,
     },
     Truncated,
+    MembersChanged,
+    /// This node leads, and has committed the voters that the topology asks for.
+    Settled(Settled),
     /// `term` is this replica's term at the time of the commit.
     Committed {
         index: Index,
@@ -78,6 +86,8 @@ pub(super) struct ReplicasState {
     pub(super) is_reclaim_due: bool,
     /// Changes of leadership that the caller has not taken: the term, and whether this node leads.
     pub(super) leadership: BTreeMap<GroupId, (Term, bool)>,
+    /// Tombstones that are not durable yet, oldest first.
+    deletions: VecDeque<Deletion>,
     outbox: Outbox,
     /// Effects that wait for the flush at their LSN to be durable, oldest first.
     held: Vec<(Lsn, Effect)>,
@@ -103,6 +113,7 @@ impl ReplicasState {
             leadership: BTreeMap::new(),
             outbox: Outbox::default(),
             held: Vec::new(),
+            deletions: VecDeque::new(),
             open_block: None,
             written_at: now,
             has_lost: false,

@@ -2,8 +2,11 @@
 
 use super::Replicas;
 use crate::bugs::{self, Bug};
+use crate::log::Entry;
 use crate::log::block::BlockKind;
+use crate::log::block::opaque_append;
 use crate::log::builder::BlockStart;
+use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
 
 impl Replicas<'_> {
@@ -45,6 +48,24 @@ impl Replicas<'_> {
         if entry.record_count > 0 {
             self.cx.stages.on_made(slot, index, entry.place.lsn);
         }
+    }
+
+    /// Journals a configuration block, which the caller passes to Raft; `None` if the journal is full.
+    pub(crate) fn put_change(&mut self, slot: Slot, change: Change) -> Option<Entry> {
+        let payload = change.payload();
+        self.open_block(slot, BlockKind::Configuration, payload.len())?;
+        self.replicas.open_block = None;
+        let journal = &mut self.replicas.journal;
+        let pushed = journal.push_opaque(&opaque_append(&payload), [&payload[..]].into_iter());
+        pushed.expect("the payload matches its header");
+        let entry = journal.finish_block().expect("the block has an append");
+        self.replicas.sizes.uncommitted += u64::from(entry.size);
+        let group = &mut self.replicas.groups[slot];
+        group
+            .producers
+            .note_change(group.raft.last().next(), change);
+        group.floor.on_put(entry.place.lsn);
+        Some(entry)
     }
 
     /// A new leader's first block (thesis 3.6.2): older terms' blocks are committed through it.

@@ -1,10 +1,14 @@
 //! Converts Raft's messages to and from frames.
 
+use crate::frame::message::Body;
 use crate::frame::message::Message;
 use crate::frame::peer::{AppendEntriesAck, StateReport, TimeoutNow, VoteReply, VoteRequest};
+use crate::frame::v2::{self, GroupMembers, MemberReport};
+use crate::id::NodeId;
 use crate::id::{GroupId, Index, Lsn, Term};
 use crate::log::Doubt;
 use crate::raft;
+use crate::raft::{BlockId, Configuration, ConfigurationEntry, ConfigurationReport, Raft};
 use crate::shard::Outgoing;
 use crate::shard::common::Encoder;
 
@@ -12,6 +16,7 @@ use crate::shard::common::Encoder;
 pub(super) fn encode_message(
     encoder: &mut Encoder,
     group: GroupId,
+    raft: &Raft,
     message: raft::Message,
     durable: Lsn,
 ) -> Outgoing {
@@ -63,17 +68,21 @@ pub(super) fn encode_message(
             group,
             term: term.0,
         }),
-        raft::Message::StateReport(report) => encoder.frame(&StateReport {
-            number: report.number,
-            term: report.term.0,
-            last_index: report.last_index.0,
-            last_term: report.last_term.0,
-            commit: report.commit.0,
-            group,
-            doubt: report.doubt.code(),
-            is_leader: u8::from(report.is_leader),
-            is_reply: u8::from(report.is_reply),
-        }),
+        raft::Message::StateReport(report) => encode_report(
+            encoder,
+            raft,
+            StateReport {
+                number: report.number,
+                term: report.term.0,
+                last_index: report.last_index.0,
+                last_term: report.last_term.0,
+                commit: report.commit.0,
+                group,
+                doubt: report.doubt.code(),
+                is_leader: u8::from(report.is_leader),
+                is_reply: u8::from(report.is_reply),
+            },
+        ),
     }
 }
 
@@ -117,19 +126,70 @@ pub(crate) fn decode_message(message: &Message<'_>) -> Option<(GroupId, raft::Me
         ),
         Message::StateReport(body) => (
             body.group,
-            raft::Message::StateReport(raft::Report {
-                number: body.number.to_native(),
-                term: Term(body.term.to_native()),
-                last_index: Index(body.last_index.to_native()),
-                last_term: Term(body.last_term.to_native()),
-                commit: Index(body.commit.to_native()),
-                // Unknown flags are read as the worst case.
-                doubt: Doubt::from_code(body.doubt).unwrap_or(Doubt::ALL),
-                is_leader: body.is_leader == 1,
-                is_reply: body.is_reply == 1,
-            }),
+            raft::Message::StateReport(decode_report(&StateReport::owned(body).ok()?)),
         ),
         _ => return None,
     };
     Some((GroupId(group.to_native()), message))
+}
+
+fn encode_report(encoder: &mut Encoder, raft: &Raft, report: StateReport) -> Outgoing {
+    if raft.has_fixed_voters() {
+        return encoder.frame(&report);
+    }
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    let members = |entry: ConfigurationEntry| GroupMembers {
+        index: entry.block.index.0,
+        term: entry.block.term.0,
+        voters: ids(entry.configuration.voters()),
+        outgoing: ids(entry.configuration.outgoing()),
+        learners: entry.configuration.learners().map(|node| node.0).collect(),
+    };
+    let ConfigurationReport { committed, latest } = raft.configuration_report();
+    encoder.frame_v2(&v2::Message::MemberReport(MemberReport {
+        report,
+        committed: members(committed),
+        latest: members(latest),
+    }))
+}
+
+fn decode_report(body: &StateReport) -> raft::Report {
+    raft::Report {
+        number: body.number,
+        term: Term(body.term),
+        last_index: Index(body.last_index),
+        last_term: Term(body.last_term),
+        commit: Index(body.commit),
+        // Unknown flags are read as the worst case.
+        doubt: Doubt::from_code(body.doubt).unwrap_or(Doubt::ALL),
+        is_leader: body.is_leader == 1,
+        is_reply: body.is_reply == 1,
+    }
+}
+
+/// `None` if a configuration is invalid.
+pub(super) fn decode_member_report(
+    body: &MemberReport,
+) -> Option<(raft::Report, ConfigurationReport)> {
+    let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+    let entry = |it: &GroupMembers| {
+        let configuration = Configuration::new(
+            &nodes(&it.voters),
+            &nodes(&it.outgoing),
+            &nodes(&it.learners),
+        )
+        .ok()?;
+        Some(ConfigurationEntry {
+            block: BlockId {
+                index: Index(it.index),
+                term: Term(it.term),
+            },
+            configuration,
+        })
+    };
+    let (committed, latest) = (entry(&body.committed)?, entry(&body.latest)?);
+    Some((
+        decode_report(&body.report),
+        ConfigurationReport { committed, latest },
+    ))
 }

@@ -64,7 +64,7 @@ impl Replication<'_> {
         // without storing a replacement. It must see those, because commits are what frees space.
         let in_reserve = checked
             .first()
-            .is_some_and(|block| matches!(block.header().kind, BlockKind::NoOp | BlockKind::Trim));
+            .is_some_and(|block| block.header().kind != BlockKind::Records);
         let ahead = self.replication.space_queue.ahead_of(now, slot);
         let count = if in_reserve || self.replicas.journal.takes_copies(ahead) {
             checked.len()
@@ -136,7 +136,14 @@ impl Replication<'_> {
         self.repair().abandon_gaps(slot);
         self.replicas.groups[slot].floor.on_put(first.place.lsn);
         self.cx.stages.on_copied(first.place.lsn);
-        let apply_to = |raft: &mut Raft, out: &mut Outbox| raft.appended(now, &entries, out);
+        let group = &mut self.replicas.groups[slot];
+        let members = group.producers.configurations_after(group.raft.last());
+        if !members.is_empty() {
+            // The topology here may not show the upgrade yet.
+            group.raft.enable_changes();
+        }
+        let apply_to =
+            |raft: &mut Raft, out: &mut Outbox| raft.appended_with(now, &entries, &members, out);
         if bugs::is_on(Bug::CopiedBlocksNotReported) {
             self.replicas().with_raft(slot, apply_to);
         } else {

@@ -54,6 +54,13 @@ impl ReplicationState {
         }
     }
 
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.space_queue.on_served(slot);
+        self.takeovers.remove_group(slot);
+        self.pulls.remove_group(slot);
+        self.referrals.remove_group(slot);
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         self.pulls.deadline()
     }
@@ -102,7 +109,7 @@ impl Replication<'_> {
             for peer in group.raft.membership().others() {
                 let progress = group.raft.progress(peer);
                 if progress.is_some_and(Progress::has_broken_promise) {
-                    let (log, name) = (&group.name, self.cx.config.name_of(peer));
+                    let (log, name) = (&group.name, self.cx.topology.name_of(peer));
                     alarms.push(format!(
                         "log {log}: {name} has lost blocks that it acknowledged; check its disk"
                     ));

@@ -56,6 +56,10 @@ pub(super) struct Pulls {
 }
 
 impl Pulls {
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.list.retain(|pull| pull.slot != slot);
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let due = self.list.iter().filter_map(|pull| match pull.stage {
             Stage::Asked { due, .. } => Some(due),
@@ -87,7 +91,9 @@ impl Replication<'_> {
         }
         let (first, last) = (Index(body.first.to_native()), Index(body.last.to_native()));
         let source = NodeId(body.source.to_native());
-        let is_other = source != from && raft.membership().is_other(source);
+        // A replica that is catching up may not know the current members.
+        let may_be_member = raft.membership().is_other(source) || !raft.has_fixed_voters();
+        let is_other = source != from && source != raft.me() && may_be_member;
         if first == Index(0) || last < first || !is_other {
             self.cx.peer_fault_count += 1;
             return;

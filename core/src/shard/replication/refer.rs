@@ -38,6 +38,10 @@ pub(super) struct Referrals {
 }
 
 impl Referrals {
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.list.retain(|referred| referred.slot != slot);
+    }
+
     /// A peer has reconnected. A referral may have been lost, which is not the source's fault.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.list.retain(|referred| referred.peer != peer);

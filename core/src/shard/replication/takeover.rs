@@ -24,6 +24,10 @@ impl Takeovers {
         }
         self.pending.push((before, slot));
     }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.pending.retain(|(_, of)| *of != slot);
+    }
 }
 
 impl Replication<'_> {

@@ -10,7 +10,7 @@ use crate::frame::Frame;
 use crate::frame::client::{AppendReply, ArchivedAppend};
 use crate::frame::code::{Durability, NotCommittedReason, Outcome};
 use crate::id::{
-    ConnectionId, Epoch, GroupId, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
+    ConnectionId, Epoch, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
 };
 use crate::log::block::{AppendHeader, BlockError, BlockKind};
 use crate::log::producers::{ProducerRefusal, Verdict};
@@ -49,16 +49,15 @@ impl AppendRefusal {
 impl Requests<'_> {
     pub(crate) fn on_append(
         &mut self,
+        slot: Slot,
         connection: ConnectionId,
         body: &ArchivedAppend,
         frame: &Frame<'_>,
     ) {
         let request = RequestId(body.request.to_native());
-        if let Err(refusal) = self.append(connection, request, body, frame) {
+        if let Err(refusal) = self.append(slot, connection, request, body, frame) {
             // The term lets a client recognise a stale leader.
-            let group = GroupId(body.group.to_native());
-            let slot = self.replicas.groups.find(group);
-            let term = slot.map_or(0, |slot| self.replicas.groups[slot].raft.term().0);
+            let term = self.replicas.groups[slot].raft.term().0;
             let reply = AppendReply {
                 request: request.0,
                 offset: refusal.detail,
@@ -75,6 +74,7 @@ impl Requests<'_> {
 
     fn append(
         &mut self,
+        slot: Slot,
         connection: ConnectionId,
         request: RequestId,
         body: &ArchivedAppend,
@@ -88,10 +88,7 @@ impl Requests<'_> {
             epoch: Epoch(body.epoch.to_native()),
             record_count: body.record_count.to_native(),
         };
-        let group = GroupId(body.group.to_native());
-        let Some(slot) = self.replicas.groups.find(group) else {
-            return Err(AppendRefusal::of(NotCommittedReason::UnknownLog));
-        };
+
         match header.judge() {
             Ok(()) => {}
             Err(BlockError::PayloadSize) => {

@@ -7,14 +7,14 @@ use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::id::{ConnectionId, GroupId, Index, Nanos, Offset, RequestId};
+use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::shard::Effect;
 use crate::shard::common::Slot;
 use crate::shard::reader::{FetchRequest, Found, Job, Purpose, ReadResult, Want};
 
 impl Requests<'_> {
-    pub(crate) fn on_fetch(&mut self, connection: ConnectionId, body: &ArchivedFetch) {
+    pub(crate) fn on_fetch(&mut self, slot: Slot, connection: ConnectionId, body: &ArchivedFetch) {
         let now = self.cx.now;
         let wait = Nanos::from_micros(u64::from(body.wait_us.to_native()));
         let request = FetchRequest {
@@ -26,20 +26,17 @@ impl Requests<'_> {
             // An unknown mode gets the strongest guarantee.
             mode: ReadMode::from_code(body.mode).unwrap_or(ReadMode::Linearizable),
         };
-        let Some(slot) = self.replicas.groups.find(GroupId(body.group.to_native())) else {
-            self.reply_fetch(None, &request, FetchOutcome::UnknownLog);
-            return;
-        };
+
         if request.mode != ReadMode::Linearizable || bugs::is_on(Bug::ReadWithoutQuorum) {
             self.serve_fetch(slot, request);
             return;
         }
         if !self.replicas.groups[slot].raft.is_leader() {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::NotLeader);
+            self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
             return;
         }
         if self.requests.logs[slot].reading.len() >= READ_PENDING_MAX {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Busy);
+            self.reply_fetch(slot, &request, FetchOutcome::Busy);
             return;
         }
         // Ids are never reused, so an old confirmation cannot serve a new read.
@@ -64,7 +61,7 @@ impl Requests<'_> {
 
     pub(crate) fn on_read_failed(&mut self, slot: Slot, id: u64) {
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::NotLeader);
+            self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
         }
     }
 
@@ -73,21 +70,21 @@ impl Requests<'_> {
         let is_busy = self.is_read_budget_spent();
         let group = &mut self.replicas.groups[slot];
         if request.mode != ReadMode::AnyReplica && !group.raft.is_leader() {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::NotLeader);
+            self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
             return;
         }
         if group.is_stopped() {
             // This replica has diverged, so the client must ask another.
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Damaged);
+            self.reply_fetch(slot, &request, FetchOutcome::Damaged);
             return;
         }
         let end = group.end_offset();
         if request.from < group.trims.start() {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Trimmed);
+            self.reply_fetch(slot, &request, FetchOutcome::Trimmed);
         } else if request.from > end {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::BeyondEnd);
+            self.reply_fetch(slot, &request, FetchOutcome::BeyondEnd);
         } else if request.from < end && is_busy {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Busy);
+            self.reply_fetch(slot, &request, FetchOutcome::Busy);
         } else if request.from < end {
             let commit = group.raft.commit();
             let job = Job::new(
@@ -103,9 +100,9 @@ impl Requests<'_> {
                 self.on_fetch_read(slot, &request, result);
             }
         } else if request.deadline <= self.cx.now {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Ok);
+            self.reply_fetch(slot, &request, FetchOutcome::Ok);
         } else if self.requests.logs[slot].waiting.len() >= FETCH_WAITING_MAX {
-            self.reply_fetch(Some(slot), &request, FetchOutcome::Busy);
+            self.reply_fetch(slot, &request, FetchOutcome::Busy);
         } else {
             self.requests.logs[slot].waiting.push(request);
         }
@@ -152,13 +149,13 @@ impl Requests<'_> {
                 } else {
                     FetchOutcome::Damaged
                 };
-                self.reply_fetch(Some(slot), request, outcome);
+                self.reply_fetch(slot, request, outcome);
             }
         }
     }
 
     fn reply_blocks(&mut self, slot: Slot, request: &FetchRequest, found: Found) {
-        let reply = self.fetch_reply(Some(slot), request, FetchOutcome::Ok);
+        let reply = self.fetch_reply(slot, request, FetchOutcome::Ok);
         let size = found.size();
         self.requests.fetched_size += size;
         // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
@@ -171,7 +168,7 @@ impl Requests<'_> {
             InlineVec::from_iter([copy.freeze()])
         };
         let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
-        let busy = self.fetch_reply(Some(slot), request, FetchOutcome::Busy);
+        let busy = self.fetch_reply(slot, request, FetchOutcome::Busy);
         self.cx.effects.push(Effect::Reply {
             connection: request.connection,
             frame,
@@ -179,18 +176,13 @@ impl Requests<'_> {
         });
     }
 
-    fn reply_fetch(&mut self, slot: Option<Slot>, request: &FetchRequest, outcome: FetchOutcome) {
+    fn reply_fetch(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {
         let reply = self.fetch_reply(slot, request, outcome);
         self.cx.reply(request.connection, &reply);
     }
 
-    fn fetch_reply(
-        &self,
-        slot: Option<Slot>,
-        request: &FetchRequest,
-        outcome: FetchOutcome,
-    ) -> FetchReply {
-        let group = slot.map(|slot| &self.replicas.groups[slot]);
+    fn fetch_reply(&self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) -> FetchReply {
+        let group = &self.replicas.groups[slot];
         let retry_after_us = if outcome == FetchOutcome::Busy {
             RETRY_AFTER_US
         } else {
@@ -198,13 +190,10 @@ impl Requests<'_> {
         };
         FetchReply {
             request: request.request.0,
-            end_offset: group.map_or(0, |group| group.end_offset().0),
-            first_offset: group.map_or(0, |group| group.trims.start().0),
-            term: group.map_or(0, |group| group.raft.term().0),
-            leader: group
-                .and_then(|group| group.raft.leader())
-                .unwrap_or_default()
-                .0,
+            end_offset: group.end_offset().0,
+            first_offset: group.trims.start().0,
+            term: group.raft.term().0,
+            leader: group.raft.leader().unwrap_or_default().0,
             retry_after_us,
             outcome: outcome.code(),
         }

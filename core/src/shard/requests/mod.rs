@@ -2,12 +2,16 @@
 //!
 //! An append is acknowledged only by the leadership that accepted it, once its block is committed.
 
+mod absent;
 mod append;
+mod capacity;
 mod expiry;
 mod fetch;
 mod readmission;
 mod retries;
 mod trim;
+
+pub(super) use absent::RequestKind;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,6 +20,7 @@ use super::reader::{FetchRequest, Reader, ReaderState};
 use super::replicas::{Group, Replicas, ReplicasState};
 use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
+use crate::id::Offset;
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Term};
 use expiry::Expiry;
 use readmission::Readmissions;
@@ -38,6 +43,8 @@ struct Waiters {
     reading: BTreeMap<u64, FetchRequest>,
     trimming: Vec<TrimWait>,
     expiry: Expiry,
+    /// The end offset at the last eviction of idle producers.
+    swept_end: Offset,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +55,8 @@ pub(super) struct RequestsState {
     fetched_size: usize,
     /// When retention is next checked.
     retention_at: Nanos,
+    /// When idle producers are next evicted.
+    sweep_at: Nanos,
     /// Appends refused because the journal was full.
     refused_full_count: u64,
     /// The node is shutting down, and refuses appends and trims.
@@ -57,6 +66,10 @@ pub(super) struct RequestsState {
 impl RequestsState {
     pub(super) fn add_group(&mut self, slot: Slot) {
         self.logs.insert(slot, Waiters::default());
+    }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.logs.remove(slot);
     }
 
     pub(super) fn stop(&mut self) {

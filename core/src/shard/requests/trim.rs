@@ -4,11 +4,12 @@
 use super::Requests;
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
-use crate::id::{ConnectionId, GroupId, Index, Nanos, Offset, RequestId, UnixSeconds};
+use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId, UnixSeconds};
 use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
 use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
+use crate::topology::CATALOG;
 
 /// How often retention is checked.
 const RETENTION_PAUSE: Nanos = Nanos::from_millis(1_000);
@@ -31,13 +32,15 @@ impl TrimWait {
 }
 
 impl Requests<'_> {
-    pub(crate) fn on_trim(&mut self, connection: ConnectionId, body: &ArchivedTrimRequest) {
+    pub(crate) fn on_trim(
+        &mut self,
+        slot: Slot,
+        connection: ConnectionId,
+        body: &ArchivedTrimRequest,
+    ) {
         let request = RequestId(body.request.to_native());
         let before = Offset(body.before.to_native());
-        let Some(slot) = self.replicas.groups.find(GroupId(body.group.to_native())) else {
-            self.reply_trim(None, connection, request, TrimOutcome::UnknownLog);
-            return;
-        };
+
         let outcome = match self.trim(slot, before) {
             Ok(None) => TrimOutcome::Done,
             Ok(Some(index)) => {
@@ -50,7 +53,7 @@ impl Requests<'_> {
             }
             Err(outcome) => outcome,
         };
-        self.reply_trim(Some(slot), connection, request, outcome);
+        self.reply_trim(slot, connection, request, outcome);
     }
 
     /// Proposes a trim and returns its index; `None` if the log already starts there or later.
@@ -102,7 +105,7 @@ impl Requests<'_> {
         for wait in done {
             let (connection, request) = (wait.connection, wait.request);
             let done = TrimOutcome::Done;
-            self.reply_trim(Some(slot), connection, request, done);
+            self.reply_trim(slot, connection, request, done);
         }
     }
 
@@ -111,23 +114,23 @@ impl Requests<'_> {
         for wait in std::mem::take(&mut self.requests.logs[slot].trimming) {
             let (connection, request) = (wait.connection, wait.request);
             let outcome = TrimOutcome::NotLeader;
-            self.reply_trim(Some(slot), connection, request, outcome);
+            self.reply_trim(slot, connection, request, outcome);
         }
     }
 
     fn reply_trim(
         &mut self,
-        slot: Option<Slot>,
+        slot: Slot,
         connection: ConnectionId,
         request: RequestId,
         outcome: TrimOutcome,
     ) {
-        let group = slot.map(|slot| &self.replicas.groups[slot]);
-        let leader = group.and_then(|group| group.raft.leader());
+        let group = &self.replicas.groups[slot];
+        let leader = group.raft.leader();
         let reply = TrimReply {
             request: request.0,
-            first_offset: group.map_or(0, |group| group.trims.start().0),
-            end_offset: group.map_or(0, |group| group.end_offset().0),
+            first_offset: group.trims.start().0,
+            end_offset: group.end_offset().0,
             leader: leader.unwrap_or_default().0,
             outcome: outcome.code(),
         };
@@ -137,16 +140,25 @@ impl Requests<'_> {
     /// Applies retention, if the check is due.
     pub(crate) fn maybe_retain(&mut self) {
         let now = self.cx.now;
-        if self.cx.config.retention.is_empty() || now < self.requests.retention_at {
+        if now < self.requests.retention_at {
             return;
         }
         self.requests.retention_at = now.after(RETENTION_PAUSE);
+        if self.cx.topology.is_upgraded {
+            self.evict_producers();
+        }
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
-            let Some(retention) = self.cx.config.retention.get(&group.id) else {
+            let own = self
+                .cx
+                .config
+                .retention
+                .get(&group.id)
+                .filter(|_| group.id != CATALOG);
+            let Some(retention) = group.log.retention.or(own.copied()) else {
                 continue;
             };
-            let kept = group.segments.kept_from(retention, self.cx.date);
+            let kept = group.segments.kept_from(&retention, self.cx.date);
             let mut kept = kept.unwrap_or_default();
             if let Some(seconds) = retention.seconds {
                 let end = group.end_offset();

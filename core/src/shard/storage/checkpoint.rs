@@ -5,6 +5,8 @@ use super::writer::Stage;
 use super::{Storage, StorageEvent};
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn};
+use crate::limits::TAIL_KEEP_SHARD_COUNT;
+use crate::log::Journal;
 use crate::log::checkpoint::Checkpoint;
 use crate::log::producers::Producers;
 use crate::log::trims::Trims;
@@ -61,7 +63,7 @@ impl Storage<'_> {
         let base = group.tail().base_at(through);
         let base = base.expect("it waits for this checkpoint");
         let first_segment = group.segments.number_at(group.trims.start());
-        let checkpoint = Checkpoint {
+        let mut checkpoint = Checkpoint {
             group: group.id,
             index: base.index,
             term: base.term,
@@ -75,7 +77,7 @@ impl Storage<'_> {
             restores: false,
             producers: group.producers.table_at(through),
         };
-        let lsn = self.replicas.journal.put_checkpoint(&checkpoint)?;
+        let lsn = put_bounded(&mut self.replicas.journal, &mut checkpoint)?;
         group.producers.settle_through(through);
         let map = &mut group.segments;
         if map.first_number() < first_segment {
@@ -89,6 +91,7 @@ impl Storage<'_> {
 
     /// Releases the blocks that durable checkpoints cover.
     pub(crate) fn on_checkpoints_durable(&mut self, durable: Lsn) {
+        let share = TAIL_KEEP_SHARD_COUNT / self.replicas.groups.len().max(1) as u64;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             let group = &mut self.replicas.groups[slot];
@@ -96,6 +99,9 @@ impl Storage<'_> {
                 && lsn < durable
             {
                 self.storage.writers[slot].stage = Stage::Idle;
+                group
+                    .raft
+                    .set_tail_keep_count(self.cx.shape.bounds.tail_keep_count.min(share));
                 group.raft.released(through);
                 self.replicas.is_reclaim_due = true;
             }
@@ -111,14 +117,20 @@ impl Storage<'_> {
         mut checkpoint: Checkpoint,
     ) -> Option<Lsn> {
         self.replicas().close_block();
-        let count_max = self.replicas.groups[slot].producers.count_max();
-        checkpoint.producers.limit(count_max);
-        let lsn = self.replicas.journal.put_checkpoint(&checkpoint)?;
+        let current = self.replicas.groups[slot].producers.latest();
+        match current.is_extended() {
+            true => checkpoint.producers.extend(current.count_max()),
+            false => checkpoint.producers.limit(current.count_max()),
+        }
+        let lsn = put_bounded(&mut self.replicas.journal, &mut checkpoint)?;
         let (base, number) = (checkpoint.base(), checkpoint.first_segment);
         let group = &mut self.replicas.groups[slot];
         group.gaps = None;
         assert!(!group.is_stopped(), "a diverged replica takes no snapshot");
         self.storage.events.push_back((slot, StorageEvent::Reset));
+        if checkpoint.producers.state.members.is_some() {
+            group.raft.enable_changes();
+        }
         group.trims = Trims::new(checkpoint.start);
         group.producers = Producers::new(checkpoint.producers, base.index);
         group.segments = SegmentMap::recovered(&[], 0, 0, number);
@@ -148,4 +160,14 @@ impl Storage<'_> {
             }
         }
     }
+}
+
+/// Writes a checkpoint with as many producers as the journal allows.
+pub(super) fn put_bounded(journal: &mut Journal, checkpoint: &mut Checkpoint) -> Option<Lsn> {
+    if checkpoint.producers.is_extended() {
+        checkpoint
+            .producers
+            .keep_newest(journal.producer_allowance(checkpoint.group));
+    }
+    journal.put_checkpoint(checkpoint)
 }

@@ -5,6 +5,7 @@
 //! covers trimmed blocks that are only in the journal, which are then never written to a segment.
 
 use super::Storage;
+use super::checkpoint::put_bounded;
 use super::writer::Stage;
 use crate::log::Base;
 use crate::shard::common::Slot;
@@ -21,7 +22,7 @@ impl Storage<'_> {
         let partial = self.storage.writers[slot].stage.write();
         let number = partial.map_or(checkpoint.segment, |write| write.number + 1);
         (checkpoint.segment, checkpoint.first_segment) = (number, number);
-        let Some(lsn) = self.replicas.journal.put_checkpoint(&checkpoint) else {
+        let Some(lsn) = put_bounded(&mut self.replicas.journal, &mut checkpoint) else {
             return;
         };
         self.storage.queue.forget(slot);

@@ -4,7 +4,7 @@
 //!
 //! 1. the segment's own footer, found through the size in the next header;
 //! 2. the previous segment's footer, which lacks the log's state;
-//! 3. the empty log, for segment 0 of a log that was never trimmed.
+//! 3. the empty log, for the first segment of a log that was never trimmed.
 //!
 //! Otherwise the segment counts as empty. Its blocks are attributed to the previous segment, whose
 //! size is then unknown, or reported missing if it is the first.
@@ -56,15 +56,18 @@ pub(crate) struct HeadForeign(pub(crate) u32);
 struct HeadReader<'a, 'r> {
     config: &'a Config,
     group: GroupId,
-    is_untrimmed: bool,
+    /// The segment that starts with block 1, unless the log is trimmed.
+    origin: Option<u32>,
     read: &'a mut Read<'r>,
 }
 
 impl Heads {
-    /// Reads the headers from the checkpoint's first segment up to `next_number`.
+    /// Reads the headers from the checkpoint's first segment up to `next_number`. `origin` is the
+    /// first segment that this replica ever wrote.
     pub(crate) fn read(
         config: &Config,
         checkpoint: &Checkpoint,
+        origin: u32,
         next_number: u32,
         read: &mut Read<'_>,
     ) -> Result<Self, HeadForeign> {
@@ -72,7 +75,7 @@ impl Heads {
         let mut reader = HeadReader {
             config,
             group: checkpoint.group,
-            is_untrimmed: checkpoint.start == Offset(0),
+            origin: (checkpoint.start == Offset(0)).then_some(origin),
             read,
         };
         let (mut found, mut lost) = (Vec::new(), Vec::new());
@@ -218,7 +221,7 @@ impl HeadReader<'_, '_> {
 
     /// Derives a header from the end of the previous segment.
     fn following(&mut self, number: u32) -> Option<SegmentHeader> {
-        if number == 0 && self.is_untrimmed {
+        if Some(number) == self.origin {
             return Some(self.synthesize(number, &Base::default(), 0));
         }
         let footer = self.last_footer(number.checked_sub(1)?)?;

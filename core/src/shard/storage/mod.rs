@@ -86,6 +86,20 @@ impl StorageState {
         self.writers.insert(slot, Writer::default());
     }
 
+    /// `next` is the slot after it.
+    pub(super) fn remove_group(&mut self, slot: Slot, next: Option<Slot>) {
+        let writer = self.writers.remove(slot).expect("the group exists");
+        self.relocation.release(writer.relocated_size);
+        self.relocation.remove_group(slot, next);
+        self.queue.remove_group(slot);
+        self.reclaim.slot.take_if(|at| *at == slot);
+    }
+
+    pub(super) fn resize(&mut self, shape: &Shape) {
+        self.segment_memory
+            .raise_count(shape.segment_memory_count());
+    }
+
     pub(super) fn event_count(&self) -> usize {
         self.events.len()
     }

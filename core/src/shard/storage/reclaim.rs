@@ -15,7 +15,7 @@ pub(super) struct Reclaim {
     /// No file before this one is needed.
     file: u64,
     /// The log that last required it.
-    slot: Option<Slot>,
+    pub(super) slot: Option<Slot>,
 }
 
 impl Storage<'_> {
@@ -35,7 +35,7 @@ impl Storage<'_> {
             *self.replicas.journal.ring(),
             self.replicas.journal.durable(),
         );
-        let mut lowest = durable;
+        let mut lowest = self.replicas.deletion_floor().unwrap_or(durable);
         let mut next = self.storage.reclaim.slot;
         for _ in 0..self.replicas.groups.len() {
             let first = || self.replicas.groups.after(None);
@@ -46,7 +46,9 @@ impl Storage<'_> {
             let needed = group.oldest_required(covered, durable);
             if ring.file_of(needed) <= self.storage.reclaim.file {
                 self.storage.reclaim.slot = Some(slot);
-                return needed.min(ring.start_of(self.storage.reclaim.file));
+                return needed
+                    .min(lowest)
+                    .min(ring.start_of(self.storage.reclaim.file));
             }
             lowest = lowest.min(needed);
         }

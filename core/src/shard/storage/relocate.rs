@@ -72,6 +72,13 @@ impl Relocation {
     pub(super) fn release(&mut self, size: u64) {
         self.reserved_size -= size;
     }
+
+    pub(super) fn remove_group(&mut self, slot: Slot, next: Option<Slot>) {
+        self.moved.retain(|moved| moved.slot != slot);
+        if self.slot == Some(slot) {
+            (self.slot, self.next) = (next, Index(0));
+        }
+    }
 }
 
 impl Storage<'_> {

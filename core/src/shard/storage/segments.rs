@@ -12,6 +12,7 @@ use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn, Nanos};
 use crate::limits::SECTOR_SIZE;
+use crate::log::arena::Arenas;
 use crate::log::footer::{FooterBuilder, SEGMENT_FOOTER_SIZE};
 use crate::log::segment::{SEGMENT_HEAD_SIZE_MAX, SegmentHeader, SegmentState};
 use crate::shard::common::Slot;
@@ -216,7 +217,8 @@ impl Storage<'_> {
             .segment_memory
             .current()
             .put_slice(&footer.encode());
-        let footer = self.cut_write(slot, file.header.segment, file.size);
+        let buffer = self.storage.segment_memory.cut();
+        let footer = self.new_write(slot, file.header.segment, file.size, buffer);
         self.storage.writers[slot].stage = Stage::Sealing { footer, batch };
         self.write_segment(slot);
     }
@@ -232,6 +234,8 @@ impl Storage<'_> {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
         }
+        // A head with thousands of producers does not fit in the shared buffers.
+        let mut oversized = None;
         let (mut file, mut growing) = match grows {
             Some(file) => {
                 let growing = self.replicas.groups[slot].segments.growing().clone();
@@ -239,7 +243,15 @@ impl Storage<'_> {
             }
             None => {
                 let (header, state) = self.segment_head(slot);
-                let buffer = self.storage.segment_memory.current();
+                let head_size = header.state.head_size as usize;
+                if head_size > SEGMENT_HEAD_SIZE_MAX {
+                    let size = (head_size + batch.size).next_multiple_of(SECTOR_SIZE);
+                    oversized.insert(Arenas::new(size, 1)).make_room(size);
+                }
+                let buffer = oversized
+                    .as_mut()
+                    .unwrap_or(&mut self.storage.segment_memory)
+                    .current();
                 for _ in 0..2 {
                     buffer.put_slice(&header.encode());
                     buffer.put_slice(&state);
@@ -255,7 +267,10 @@ impl Storage<'_> {
             }
         };
         let number = file.header.segment;
-        let buffer: &mut BytesMut = self.storage.segment_memory.current();
+        let memory = oversized
+            .as_mut()
+            .unwrap_or(&mut self.storage.segment_memory);
+        let buffer = memory.current();
         let at = file.size;
         let mut place = at + buffer.len() as u64;
         for slice in &batch.slices {
@@ -278,7 +293,8 @@ impl Storage<'_> {
             prev_term = Some(entry.term);
             place += u64::from(entry.size);
         }
-        let write = self.cut_write(slot, number, at);
+        let buffer = memory.cut();
+        let write = self.new_write(slot, number, at, buffer);
         let id = write.id;
         let through = batch.through;
         let plan = Plan {
@@ -299,10 +315,7 @@ impl Storage<'_> {
         let config = &self.cx.config;
         let group = &mut self.replicas.groups[slot];
         let before = group.segmented;
-        let state = SegmentState {
-            voters: group.raft.voters().to_vec(),
-            producers: group.producers.snapshot_at(before),
-        };
+        let state = SegmentState::new(&group.log.founders, group.producers.snapshot_at(before));
         let base = group.tail().base_at(before);
         let base = base.expect("the tail starts here or earlier");
         let (place, bytes) = state.encode(before, base.term);
@@ -324,14 +337,14 @@ impl Storage<'_> {
     }
 
     /// Turns the filled buffer into a write.
-    fn cut_write(&mut self, slot: Slot, number: u32, place: u64) -> PendingWrite {
+    fn new_write(&mut self, slot: Slot, number: u32, place: u64, buffer: BytesMut) -> PendingWrite {
         let id = self.storage.next_write_id();
         self.storage.queue.note_write(id, slot);
         PendingWrite {
             id,
             number,
             position: place,
-            buffer: self.storage.segment_memory.cut().freeze(),
+            buffer: buffer.freeze(),
             retry_at: None,
         }
     }

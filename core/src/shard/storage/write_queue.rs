@@ -51,6 +51,11 @@ impl WriteQueue {
     pub(super) fn forget(&mut self, slot: Slot) {
         self.writes.retain(|_, writing| *writing != slot);
     }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.forget(slot);
+        self.line.retain(|queued| *queued != slot);
+    }
 }
 
 impl Storage<'_> {

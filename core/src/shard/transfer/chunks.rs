@@ -76,6 +76,12 @@ impl Chunks {
         }
     }
 
+    pub(super) fn remove_group(&mut self, removed: Slot) {
+        self.waiting
+            .retain(|(Chunk::Peer { slot, .. } | Chunk::Query { slot, .. })| *slot != removed);
+        self.sent.retain(|sent| sent.slot != removed);
+    }
+
     /// Reduces the debt by the elapsed time and the appended bytes.
     fn count(&mut self, now: Nanos, durable: Lsn, is_idle: bool) {
         let (before, lsn) = self.counted;

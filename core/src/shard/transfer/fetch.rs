@@ -111,8 +111,9 @@ impl Transfer<'_> {
     pub(crate) fn fetch(&mut self, slot: Slot, requester: Requester, range: BlockRange) {
         assert!(range.first <= range.last && range.last > Index(0));
         // Varies the first peer to spread the load.
-        let members = self.replicas.groups[slot].raft.membership();
-        let mut candidates: Vec<NodeId> = members.others().collect();
+        let mut candidates: Vec<NodeId> = self.replicas.groups[slot]
+            .sources(self.cx.config.me)
+            .collect();
         let turn = range.first.0 as usize % candidates.len().max(1);
         candidates.rotate_left(turn);
         self.transfer.fetches.waiting.push_back(BlockFetch {
@@ -130,6 +131,19 @@ impl Transfer<'_> {
             number: 0,
             due: self.cx.now,
         });
+        self.start_fetches();
+    }
+
+    /// Drops a group's fetches without an event.
+    pub(super) fn cancel_fetches(&mut self, slot: Slot) {
+        self.transfer
+            .fetches
+            .list
+            .retain(|fetch| fetch.slot != slot);
+        self.transfer
+            .fetches
+            .waiting
+            .retain(|fetch| fetch.slot != slot);
         self.start_fetches();
     }
 

@@ -93,4 +93,9 @@ pub(super) struct Transfer<'a> {
 
 impl Transfer<'_> {
     calls! { replicas: Replicas, reader: Reader, storage: Storage }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.transfer.chunks.remove_group(slot);
+        self.cancel_fetches(slot);
+    }
 }

@@ -18,6 +18,7 @@ use crate::log::segment::{SegmentHeader, SegmentState};
 use crate::shard::Config;
 use crate::shard::common::Slot;
 use crate::shard::reader::{HeadLoad, RawPurpose, Recipient};
+use crate::shard::replicas::configuration_of;
 
 /// A log's state just before its first stored block.
 #[derive(Clone, Debug)]
@@ -157,9 +158,12 @@ impl Transfer<'_> {
         };
         // If the journal is full, the leader retries.
         if let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) {
+            let group = &self.replicas.groups[slot];
+            let members = configuration_of(&group.log, &group.producers, base.index);
+
             self.replicas().notify_raft(slot, |raft, out| {
                 raft.let_go(out);
-                raft.install(from, base, lsn, out);
+                raft.install_with(Some(from), base, members, lsn, out);
             });
             let group = &mut self.replicas.groups[slot];
             group.floor.reset(group.raft.tail(), lsn);

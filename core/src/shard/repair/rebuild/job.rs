@@ -138,8 +138,9 @@ impl Repair<'_> {
             return;
         };
         let (slot, number) = (job.task.slot, job.task.number);
-        if self.replicas.groups[slot].segment_extent(number).is_none() {
-            // The segment was trimmed.
+        let group = &self.replicas.groups[slot];
+        if group.segment_extent(number).is_none() || group.is_retired() {
+            // The segment was trimmed, or the replica is being deleted.
             let job = self.repair.rebuilds.current.take().expect("checked above");
             self.repair.repaired_count += 1;
             self.discard(&job);
@@ -385,7 +386,7 @@ impl Repair<'_> {
     fn put_rebuilt_head(&mut self) {
         let job = self.repair.rebuilds.job_mut();
         let group = &self.replicas.groups[job.task.slot];
-        job.file.put_head(&job.head, group.raft.voters());
+        job.file.put_head(&job.head, &group.log.founders);
         self.drive_rebuild();
     }
 
@@ -532,8 +533,8 @@ impl Repair<'_> {
         let is_final =
             |failure: &FetchFailure| matches!(failure, FetchFailure::Absent | FetchFailure::Lost);
         let job = self.repair.rebuilds.job();
-        let members = self.replicas.groups[job.task.slot].raft.membership();
-        have_all_failed(members, &fetched.failures, is_final)
+        let sources = self.replicas.groups[job.task.slot].sources(self.cx.config.me);
+        have_all_failed(sources, &fetched.failures, is_final)
     }
 
     pub(super) fn continue_narrowing(&mut self) {

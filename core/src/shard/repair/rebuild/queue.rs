@@ -32,6 +32,19 @@ impl Rebuilds {
         self.current.as_mut().expect("a rebuild runs")
     }
 
+    pub(crate) fn is_running_for(&self, slot: Slot) -> bool {
+        self.current
+            .as_ref()
+            .is_some_and(|job| job.task.slot == slot)
+    }
+
+    /// Drops a group's queued rebuilds, and returns their number.
+    pub(crate) fn remove_group(&mut self, slot: Slot) -> usize {
+        let count = self.due.len();
+        self.due.retain(|task| task.slot != slot);
+        count - self.due.len()
+    }
+
     pub(crate) fn tasks(&self) -> impl Iterator<Item = &RebuildTask> {
         let current = self.current.iter().map(|job| &job.task);
         self.due.iter().chain(current)
@@ -119,7 +132,7 @@ impl Repair<'_> {
         let groups = &self.replicas.groups;
         let is_kept = |task: &RebuildTask| {
             let group = &groups[task.slot];
-            group.segment_extent(task.number).is_some()
+            group.segment_extent(task.number).is_some() && !group.is_retired()
         };
         let count = self.repair.rebuilds.due.len();
         self.repair.rebuilds.due.retain(is_kept);
@@ -274,6 +287,6 @@ impl Repair<'_> {
 
     pub(crate) fn rebuild_alarms(&self) -> impl Iterator<Item = String> + '_ {
         let tasks = self.repair.rebuilds.tasks();
-        tasks.filter_map(|task| task.alarm(&self.cx.config, &self.replicas.groups[task.slot]))
+        tasks.filter_map(|task| task.alarm(&self.cx.topology, &self.replicas.groups[task.slot]))
     }
 }

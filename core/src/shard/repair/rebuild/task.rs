@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use crate::id::{Index, Nanos, NodeId};
+use crate::shard::Shortage;
 use crate::shard::common::{Backoff, BlockRange, FetchFailure, Slot, describe_failures};
 use crate::shard::replicas::Group;
-use crate::shard::{Config, Shortage};
+use crate::topology::Topology;
 
 /// Each attempt reads the whole file.
 const RETRY_DELAY_MAX: Nanos = Nanos::from_millis(320_000);
@@ -54,7 +55,7 @@ impl RebuildTask {
     }
 
     /// `None` before the first failed attempt.
-    pub(super) fn alarm(&self, config: &Config, group: &Group) -> Option<String> {
+    pub(super) fn alarm(&self, topology: &Topology, group: &Group) -> Option<String> {
         let log = &group.name;
         let (number, byte) = (self.number, self.byte);
         let text = match self.refused.as_ref()? {
@@ -70,7 +71,7 @@ impl RebuildTask {
                 if let Some(offset) = group.segments.offset_behind(last) {
                     let _ = write!(text, "; readable records resume at offset {offset}");
                 }
-                text + &describe_failures(config, failures)
+                text + &describe_failures(topology, failures)
             }
             RebuildError::Short(shortage) => {
                 let why = match shortage {

@@ -1,0 +1,129 @@
+//! What a log's blocks determine besides its producers: members, fencing token and latest time.
+//!
+//! The released checkpoint and snapshot types cannot gain fields, so this state is stored inside
+//! their `ProducerTable`. `docs/FORMAT.md` has the layouts.
+
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+
+use super::configuration::Configuration;
+use crate::id::{Index, NodeId, Term};
+use crate::log::block::{Block, BlockKind};
+
+/// The first byte of a configuration block's payload.
+const TAG_MEMBERS: u8 = 1;
+const TAG_FENCE: u8 = 2;
+
+/// A log's state as of one index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogState {
+    /// `None` while the founders are the voters.
+    pub(crate) members: Option<Arc<Members>>,
+    /// The highest fencing token; 0 if there is none.
+    pub(crate) fence: u64,
+    /// The highest record timestamp, in seconds and rounded up; 0 if there is none.
+    pub(crate) time: u32,
+}
+
+/// The members that a configuration block has set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Members {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    /// The topology epoch that the leader was working toward.
+    pub(crate) epoch: u64,
+    pub(crate) configuration: Configuration,
+}
+
+/// One block's effect on the [`LogState`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Members(Arc<Members>),
+    Fence(u64),
+}
+
+impl LogState {
+    pub(super) fn apply(&mut self, change: &Change) {
+        match change {
+            Change::Members(members) => self.members = Some(Arc::clone(members)),
+            Change::Fence(token) => self.fence = self.fence.max(*token),
+        }
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.members.as_ref().map_or(0, |members| members.epoch)
+    }
+}
+
+impl Members {
+    /// Writes all but the block's index and term.
+    pub(super) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u64_le(self.epoch);
+        let learners: Vec<NodeId> = self.configuration.learners().collect();
+        for list in [
+            self.configuration.voters(),
+            self.configuration.outgoing(),
+            &learners,
+        ] {
+            out.put_u8(list.len() as u8);
+            list.iter().for_each(|node| out.put_u64_le(node.0));
+        }
+    }
+
+    pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Arc<Self>> {
+        let epoch = bytes.try_get_u64_le().ok()?;
+        let mut list = || -> Option<Vec<NodeId>> {
+            let count = bytes.try_get_u8().ok()?;
+            (0..count)
+                .map(|_| {
+                    bytes
+                        .try_get_u64_le()
+                        .ok()
+                        .filter(|id| *id != 0)
+                        .map(NodeId)
+                })
+                .collect()
+        };
+        let configuration = Configuration::new(&list()?, &list()?, &list()?).ok()?;
+        Some(Arc::new(Self {
+            index,
+            term,
+            epoch,
+            configuration,
+        }))
+    }
+}
+
+impl Change {
+    /// A configuration block with an invalid payload changes nothing, on any replica.
+    pub(crate) fn of(block: &Block<'_>) -> Option<Self> {
+        let header = block.header();
+        if header.kind != BlockKind::Configuration {
+            return None;
+        }
+        let mut bytes = block.appends().next()?.payload;
+        let change = match bytes.try_get_u8().ok()? {
+            TAG_MEMBERS => Self::Members(Members::decode(&mut bytes, header.index, header.term)?),
+            TAG_FENCE => Self::Fence(bytes.try_get_u64_le().ok()?),
+            _ => return None,
+        };
+        bytes.is_empty().then_some(change)
+    }
+
+    /// The payload of the configuration block.
+    pub(crate) fn payload(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Self::Members(members) => {
+                out.put_u8(TAG_MEMBERS);
+                members.encode(&mut out);
+            }
+            Self::Fence(token) => {
+                out.put_u8(TAG_FENCE);
+                out.put_u64_le(*token);
+            }
+        }
+        out
+    }
+}
