@@ -4,6 +4,9 @@
 //! | --- | --- |
 //! | append and read records | [`client::Client`], [`client::Outcome`], [`client::Tail`] |
 //! | create a node's data directory, once | [`init`] with a [`Layout`] |
+//! | add a node to a running cluster | [`join`], then [`client::admin`] |
+//! | create and delete logs | [`client::admin`] |
+//! | elect one of your processes | [`client::lease`] |
 //! | run one node | [`Node::builder`] |
 //! | learn which nodes are alive | [`Node::watch_members`] |
 //! | run a whole cluster in one process, for tests | [`Cluster`] |
@@ -40,6 +43,7 @@
 //! | --- | --- |
 //! | [`node`] | identity, startup, shard threads and shutdown |
 //! | `event_loop` | one shard's loop: completions in, effects out |
+//! | `control` | the node's copy of the catalog, and requests about it |
 //! | `transport` | connections to clients and peers |
 //! | [`gossip`] | the UDP socket and thread for membership |
 //! | [`disk`] | the data directory and its files |
@@ -47,6 +51,7 @@
 
 pub mod client;
 pub mod clock;
+mod control;
 pub mod disk;
 mod event_loop;
 pub mod gossip;
@@ -54,8 +59,9 @@ pub mod node;
 pub mod ring;
 mod transport;
 
+pub use control::leadership::{Leadership, LeadershipWatch};
 pub use node::cluster::{self, Cluster, ClusterOptions};
-pub use node::config::{self, Layout, VoterAddress, init, init_sharded};
+pub use node::config::{self, JoinError, Layout, VoterAddress, init, init_sharded, join};
 pub use node::failure::{self, NodeFailure, StartError};
 pub use node::memory::MemoryLock;
 pub use node::unpin::unpin;

@@ -72,6 +72,18 @@ pub struct Accepted {
     pub revision: u64,
 }
 
+impl Accepted {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(plan: Plan, operation: Option<u64>, revision: u64) -> Self {
+        Self {
+            plan,
+            operation,
+            revision,
+        }
+    }
+}
+
 /// Why a node could not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

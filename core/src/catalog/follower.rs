@@ -15,15 +15,18 @@ use crate::id::NodeId;
 /// Starts a part. Its snapshot's offset (u64), its number and the count of parts (u32 each) follow.
 const PART_TAG: u8 = b'S';
 const PART_SIZE: usize = 512 << 10;
+const CHECKSUM_LINE_SIZE: usize = 9;
 /// A snapshot is due after this many bytes of entries, or twice the size of the last one.
 const SNAPSHOT_DISTANCE_MIN: usize = 1 << 20;
+
+type Parts = BTreeMap<(u64, u32), Vec<u8>>;
 
 /// A catalog that follows the log.
 #[derive(Debug)]
 pub struct Follower {
     catalog: Catalog,
     /// While scanning: the first offset of the log, and the parts found so far by snapshot and number.
-    scan: Option<(u64, BTreeMap<(u64, u32), Vec<u8>>)>,
+    scan: Option<(u64, Parts)>,
     entry_bytes: usize,
     snapshot_bytes: usize,
 }
@@ -79,9 +82,14 @@ impl Catalog {
     /// Reads a snapshot; `None` if it is corrupt.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (head, json) = bytes.split_at_checked(9)?;
-        (head == format!("{:08x}\n", crc32c(json)).as_bytes())
-            .then(|| serde_json::from_slice(json).ok())?
+        Self::is_intact(bytes).then(|| serde_json::from_slice(&bytes[CHECKSUM_LINE_SIZE..]).ok())?
+    }
+
+    /// Whether a snapshot matches its checksum.
+    #[must_use]
+    pub fn is_intact(bytes: &[u8]) -> bool {
+        let parts = bytes.split_at_checked(CHECKSUM_LINE_SIZE);
+        parts.is_some_and(|(line, json)| line == format!("{:08x}\n", crc32c(json)).as_bytes())
     }
 
     /// The snapshot as records. Once they are committed, trim the log to [`offset`](Self::offset).

@@ -14,6 +14,9 @@ use crate::frame::client::Fetch;
 use crate::frame::code::ReadMode;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 
+/// Nodes that one probe may dial, so that a client does not connect to all of a large cluster.
+const PROBE_DIAL_COUNT_MAX: usize = 7;
+
 /// What a log needs of the client that it belongs to.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
@@ -136,7 +139,11 @@ impl Log {
         if count == 0 {
             cx.session.want_any(now, cx.effects);
         }
-        for place in (begin..begin + count).map(|place| place % count) {
+        let suggested = self.route.take_suggested();
+        let suggested =
+            suggested.and_then(|node| cx.session.nodes().iter().position(|it| it.id == node));
+        let next = (begin..begin + count.min(PROBE_DIAL_COUNT_MAX)).map(|place| place % count);
+        for place in suggested.into_iter().chain(next) {
             let node = cx.session.nodes()[place].id;
             match cx.session.open(node, shard) {
                 None => cx.session.want(now, node, shard, cx.effects),
@@ -156,10 +163,19 @@ impl Log {
                         mode: ReadMode::Committed.code(),
                     };
                     cx.post.send(connection, &body, cx.effects);
-                    self.route.on_probe_sent(now, place, connection);
+                    // A suggestion does not move the cursor, or two nodes could hide all others.
+                    let last = if Some(place) == suggested {
+                        (begin + count - 1) % count
+                    } else {
+                        place
+                    };
+                    self.route.on_probe_sent(now, last, connection);
                     return;
                 }
             }
+        }
+        if count > PROBE_DIAL_COUNT_MAX {
+            self.route.skip();
         }
     }
 

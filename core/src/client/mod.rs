@@ -124,14 +124,37 @@ impl Client {
         self.session.enable_v2();
     }
 
-    /// Handles a version 2 message. Only `Settings` concerns a client.
+    /// Handles a version 2 message.
     #[doc(hidden)]
     pub fn step_v2(&mut self, connection: ConnectionId, message: v2::Message) {
         match message {
             v2::Message::Settings(settings) => self.session.on_settings(connection, settings),
+            v2::Message::Changed(changed) => self
+                .session
+                .want_revision(changed.revision, Some(connection)),
             v2::Message::Addresses(addresses) => self.session.on_addresses(connection, addresses),
             _ => {}
         }
+    }
+
+    /// The catalog revision of [`cluster`](Self::cluster); 0 without a catalog.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.session.revision()
+    }
+
+    /// Asks nodes for their metadata until one has reached this revision.
+    #[doc(hidden)]
+    pub fn want_revision(&mut self, revision: u64) {
+        self.session.want_revision(revision, None);
+    }
+
+    /// All known addresses; connected ones first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        self.session.addresses()
     }
 
     /// The latest settings of each node that has sent any.
@@ -200,6 +223,7 @@ impl Client {
         if self.session.cluster().is_none() {
             self.session.want_any(now, effects);
         }
+        self.session.refresh(now, effects);
         while let Some(late) = self.session.take_late(now) {
             self.close(now, late, LinkFault::Silent, effects);
         }
@@ -536,6 +560,12 @@ impl Client {
                 let asks = &mut log.asks;
                 let advice = asks.on_fetch_reply(now, connection, token, body, payload, effects)?;
                 log.on_ask_advice(now, from, term, hint, advice);
+                // This node has no replica, and no connected one may have.
+                if let Some(holder) = hint.filter(|_| term == Term(0) && advice == AskAdvice::None)
+                {
+                    self.session
+                        .want(now, holder, self.session.shard_of(group), effects);
+                }
                 group
             }
             Some(_) => return None,

@@ -91,6 +91,8 @@ pub(super) struct Route {
     heard: Nanos,
     /// Which node the next probe goes to.
     cursor: usize,
+    /// A holder of the log, named by a node that has no replica.
+    suggested: Option<NodeId>,
     /// Connections with a probe under way, and since when: one that does not answer is not asked
     /// again for a while.
     probing: Vec<(ConnectionId, Nanos)>,
@@ -106,6 +108,7 @@ impl Route {
             doubted: false,
             heard: Nanos(0),
             cursor: 0,
+            suggested: None,
             probing: Vec::new(),
         }
     }
@@ -141,6 +144,7 @@ impl Route {
                     self.deny(from, term);
                 }
                 if let Some(hint) = hint.filter(|hint| *hint != from) {
+                    self.suggested = (term == Term(0)).then_some(hint);
                     self.maybe_adopt(now, hint, term);
                 }
                 if self.leader.is_none() {
@@ -248,6 +252,15 @@ impl Route {
             self.denied.clear();
         }
         Some(self.cursor)
+    }
+
+    pub(super) fn take_suggested(&mut self) -> Option<NodeId> {
+        self.suggested.take()
+    }
+
+    /// None of the next nodes could be asked.
+    pub(super) fn skip(&mut self) {
+        self.cursor += 1;
     }
 
     /// Node number `place` was asked on this connection.

@@ -6,6 +6,7 @@
 //! connection for each shard that it uses.
 
 mod greeting;
+mod metadata;
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use super::effects::{Effect, Effects};
 use super::post::Post;
 use super::retry::{Jitter, wait};
 use crate::frame::assembler::TagPolicy;
-use crate::frame::code::RefusedReason;
+
 use crate::frame::greeting::{Hello, Welcome};
 use crate::frame::header::{ClusterTag, VERSION};
 use crate::frame::v2::Addresses;
@@ -117,6 +118,7 @@ pub(super) struct Session {
     placement: Placement,
     /// The latest settings of each node that speaks wire version 2.
     settings: BTreeMap<NodeId, Settings>,
+    freshness: metadata::Freshness,
     next_connection: u64,
     jitter: Jitter,
 }
@@ -140,6 +142,7 @@ impl Session {
             version_max: VERSION,
             placement: Placement::SINGLE,
             settings: BTreeMap::new(),
+            freshness: metadata::Freshness::default(),
             next_connection: 1,
             jitter,
         }
@@ -446,11 +449,18 @@ impl Session {
     ) -> Result<bool, LinkFault> {
         let senseless = LinkFault::Senseless(Kind::Welcome);
         let at = self.by_connection(connection).ok_or(LinkFault::Stopped)?;
-        if !matches!(self.places[at].state, State::Opening { greeted: true, .. }) {
+        let settings = self.places[at].settings.take();
+        // A version 2 node repeats both frames in answer to a request for metadata.
+        let is_repeated = settings.is_some() && self.places[at].open().is_some();
+        if !is_repeated && !matches!(self.places[at].state, State::Opening { greeted: true, .. }) {
             return Err(LinkFault::Unexpected(Kind::Welcome));
         }
         let node = NodeId(welcome.node);
-        let cluster = read_welcome(welcome).ok_or(senseless)?;
+        let revision = settings.as_ref().map_or(0, |settings| settings.revision);
+        // A removed node is not in its own list, but still tells clients where the others are.
+        let is_listed =
+            |cluster: &Cluster| revision > 0 || cluster.nodes.iter().any(|it| it.id == node);
+        let cluster = read_welcome(welcome).filter(is_listed).ok_or(senseless)?;
         if let Some(known) = &self.cluster
             && known.id != cluster.id
         {
@@ -459,22 +469,11 @@ impl Session {
                 found: cluster.id,
             });
         }
-        // Requests name logs by group number, so on this node they would reach the wrong logs.
-        if let Some(known) = &self.cluster
-            && known
-                .logs
-                .iter()
-                .zip(&cluster.logs)
-                .any(|(known, told)| known != told)
-        {
-            return Err(LinkFault::Refused {
-                reason: Some(RefusedReason::WrongCluster),
-                detail: "its log list differs from that of the first node that answered".to_owned(),
-            });
-        }
+        self.check_history(&cluster, revision)?;
         self.identify(at, node, &cluster)?;
-        if let Some(settings) = self.places[at].settings.take() {
-            if self.cluster.is_none() {
+        let is_newer = revision > self.revision();
+        if let Some(settings) = settings {
+            if self.cluster.is_none() || is_newer {
                 let shards = cluster
                     .logs
                     .iter()
@@ -485,13 +484,16 @@ impl Session {
             }
             self.settings.insert(node, settings);
         }
-        let place = &mut self.places[at];
-        place.state = State::Open {
-            connection,
-            since: now,
-        };
-        let is_new = self.cluster.as_ref() != Some(&cluster);
+        if !is_repeated {
+            self.places[at].state = State::Open {
+                connection,
+                since: now,
+            };
+        }
+        let is_new =
+            is_newer || revision == self.revision() && self.cluster.as_ref() != Some(&cluster);
         if is_new {
+            self.freshness.revision = revision;
             self.learn(cluster);
         }
         Ok(is_new)
@@ -560,7 +562,7 @@ impl Session {
             State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
             State::Open { .. } => None,
         });
-        timers.min()
+        timers.chain(self.refresh_at()).min()
     }
 
     /// All connections, open or not.

@@ -222,6 +222,12 @@ impl Leases {
         })
     }
 
+    /// Whether no lease is held.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
     /// All leases, by name.
     #[must_use]
     pub fn list(&self) -> Vec<LeaseInfo> {

@@ -7,6 +7,7 @@ use ringwood_core::client::{ADDRESS_COUNT_MAX, Client as Core, Config, Identity}
 use ringwood_core::id::{Epoch, ProducerId};
 use tokio::sync::{Semaphore, oneshot};
 
+use super::calls::Calls;
 use super::dial::check_address;
 use super::driver::{Driver, unknown_cluster};
 use super::queue::Shared;
@@ -27,6 +28,7 @@ pub struct ClientBuilder {
     queue_bytes: usize,
     producer: Option<(u64, u16)>,
     stops_on_failure: bool,
+    reaches_catalog: bool,
 }
 
 impl Default for ClientBuilder {
@@ -38,6 +40,7 @@ impl Default for ClientBuilder {
             queue_bytes: 8 << 20,
             producer: None,
             stops_on_failure: false,
+            reaches_catalog: false,
         }
     }
 }
@@ -98,6 +101,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Makes the catalog log available under its reserved name.
+    pub(crate) fn with_catalog(mut self) -> Self {
+        self.reaches_catalog = true;
+        self
+    }
+
     fn identity(&self) -> Identity {
         let (id, epoch, epoch_max) = match self.producer {
             Some((id, life)) => {
@@ -148,7 +157,15 @@ impl ClientBuilder {
         if self.stops_on_failure {
             core.stop_on_failure();
         }
-        let shared = Shared::new(self.queue_bytes, self.stops_on_failure, unknown_cluster());
+        let shared = Shared::new(
+            self.queue_bytes,
+            self.stops_on_failure,
+            unknown_cluster(),
+            Calls::new(self.request_timeout),
+        );
+        if self.reaches_catalog {
+            shared.add_catalog();
+        }
         let shared = Arc::new(shared);
         let (ready, reached) = oneshot::channel();
         let client = Client::new(Arc::clone(&shared));

@@ -162,6 +162,10 @@ impl Driver {
                         timeout,
                     },
                 ),
+                Command::Refresh { revision } => {
+                    self.core.want_revision(revision);
+                    continue;
+                }
                 Command::Close { ended } => {
                     self.closing = true;
                     self.ended.extend(ended);
@@ -324,6 +328,10 @@ impl Driver {
     fn on_welcomed(&mut self) {
         if let Some(cluster) = self.core.cluster() {
             self.shared.on_cluster(cluster);
+            self.shared
+                .calls
+                .set_nodes(cluster.id, self.core.addresses());
+            self.shared.revision.send_replace(self.core.revision());
             if let Some(ready) = self.ready.take() {
                 let _ = ready.send(Ok(()));
             }
@@ -427,6 +435,10 @@ impl Drop for Driver {
             }
         }
         self.shared.end();
+        // The queue of a deleted log is known only here.
+        self.queues
+            .iter()
+            .for_each(|queue| super::queue::refuse_all(queue));
     }
 }
 

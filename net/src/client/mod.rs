@@ -18,10 +18,15 @@
 //! # }
 //! ```
 
+pub mod admin;
 mod builder;
+mod calls;
+pub(crate) mod channel;
+mod cluster_status;
 mod dial;
 mod driver;
 mod error;
+pub mod lease;
 mod link;
 mod pending;
 mod queue;
@@ -37,18 +42,22 @@ use bytes::Bytes;
 use ringwood_core::client::{self as protocol, FetchRequest, Wish};
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::oneshot;
 
 pub use builder::ClientBuilder;
+pub use calls::CatalogError;
+pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
 pub use pending::Pending;
+pub(crate) use queue::lock;
 pub use ringwood_core::client::{
     Cluster as ClusterInfo, LinkFault, LogInfo, NodeInfo, NodeReport, Outcome,
 };
 pub use ringwood_core::frame::client::Status;
-pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode};
+pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
 pub use tail::Tail;
 
 use queue::{Command, Shared};
@@ -111,6 +120,10 @@ impl Client {
         &self.handle.shared
     }
 
+    pub(crate) fn revision(&self) -> u64 {
+        *self.shared().revision.borrow()
+    }
+
     fn group(&self, log: &str) -> Option<GroupId> {
         self.shared().log(log).map(|queue| queue.group)
     }
@@ -154,20 +167,20 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<Fetched, FetchError>> + Send + use<> {
-        let asked = self.ask_for(log, from, size_max, wait, mode);
+        let asked = self.ask_for(self.group(log), from, size_max, wait, mode);
         async move { asked?.answer().await }
     }
 
     /// Starts a fetch.
     fn ask_for(
         &self,
-        log: &str,
+        group: Option<GroupId>,
         from: u64,
         size_max: u32,
         wait: Duration,
         mode: ReadMode,
     ) -> Result<Asked, FetchError> {
-        let group = self.group(log).ok_or(FetchError::UnknownLog)?;
+        let group = group.ok_or(FetchError::UnknownLog)?;
         let from = Offset(from);
         let request = FetchRequest {
             from,
@@ -237,7 +250,8 @@ impl Client {
     /// # Errors
     /// [`FetchError::UnknownLog`]; no request is sent.
     pub async fn accept_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
-        let group = self.group(log).ok_or(FetchError::UnknownLog)?;
+        let catalog = (log == CATALOG_NAME).then_some(CATALOG);
+        let group = catalog.or(self.group(log)).ok_or(FetchError::UnknownLog)?;
         Ok(self.survey(Wish::AcceptLoss(group)).await)
     }
 
@@ -303,6 +317,7 @@ impl Client {
     /// Closes the client and all its clones, and waits for outstanding requests. Appends are waited
     /// for even if their futures were dropped; other abandoned requests are not.
     pub async fn close(self) {
+        self.shared().keeper.releasing.closed().await;
         self.shared().close();
         let (ended, result) = oneshot::channel();
         self.shared().command(Command::Close { ended: Some(ended) });

@@ -4,7 +4,7 @@
 //! and not settled. A record costs a short lock and a copy into its batch; the driver is woken for
 //! the first of a batch only. Knows no connection and no protocol.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
@@ -17,8 +17,11 @@ use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::limits::RECORD_SIZE_MAX;
-use tokio::sync::{Semaphore, TryAcquireError, oneshot};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME};
+use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 
+use super::calls::Calls;
+use super::lease::Keeper;
 use super::pending::{Fate, Pending};
 use crate::clock;
 
@@ -26,7 +29,7 @@ use crate::clock;
 const RECORD_COST: usize = 64;
 
 /// Locks; a handle that panicked within a lock has left nothing half done that others rely on.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -57,6 +60,8 @@ struct Batches {
     list: VecDeque<Filling>,
     /// The driver knows that there are some.
     listed: bool,
+    /// A record was submitted.
+    is_used: bool,
     /// An oversized record was refused, and no later record may be stored.
     stopped_by: Option<RecordTooLarge>,
 }
@@ -102,6 +107,7 @@ impl LogQueue {
         let pending = Pending::waiting(Arc::clone(&last.fate), last.count);
         last.count += 1;
         last.cost += cost;
+        batches.is_used = true;
         let tell = !std::mem::replace(&mut batches.listed, true);
         Ok((pending, tell))
     }
@@ -146,6 +152,8 @@ pub(super) enum Command {
         timeout: Nanos,
         answer: oneshot::Sender<Vec<NodeReport>>,
     },
+    /// To fetch metadata of at least this revision.
+    Refresh { revision: u64 },
     /// To end once all that was handed over is settled; dropping `ended` tells.
     Close { ended: Option<oneshot::Sender<()>> },
 }
@@ -163,6 +171,10 @@ pub(super) struct Inbox {
 /// What the handles of a client share with its driver.
 #[derive(Debug)]
 pub(super) struct Shared {
+    pub(super) calls: Calls,
+    pub(super) keeper: Keeper,
+    /// The catalog revision of `cluster`.
+    pub(super) revision: watch::Sender<u64>,
     inbox: Mutex<Inbox>,
     logs: RwLock<BTreeMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
@@ -174,8 +186,16 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(queue_bytes: usize, stops_on_failure: bool, cluster: Cluster) -> Self {
+    pub(super) fn new(
+        queue_bytes: usize,
+        stops_on_failure: bool,
+        cluster: Cluster,
+        calls: Calls,
+    ) -> Self {
         Self {
+            calls,
+            keeper: Keeper::default(),
+            revision: watch::Sender::default(),
             inbox: Mutex::default(),
             logs: RwLock::default(),
             settings: Mutex::default(),
@@ -289,12 +309,26 @@ impl Shared {
         received
     }
 
-    /// A welcome told something new. Queues of logs that were known stay.
+    pub(super) fn add_catalog(&self) {
+        let mut logs = self.logs.write().unwrap_or_else(PoisonError::into_inner);
+        logs.insert(CATALOG_NAME.to_owned(), Arc::new(LogQueue::new(CATALOG)));
+    }
+
+    /// Updates the names. A client that promises a prefix stays with a deleted log, so that the rest
+    /// of its records is refused and does not go to a new log of that name.
     pub(super) fn on_cluster(&self, cluster: &Cluster) {
         let mut logs = self.logs.write().unwrap_or_else(PoisonError::into_inner);
+        let groups: BTreeSet<GroupId> = cluster
+            .logs
+            .iter()
+            .map(|log| log.group)
+            .chain([CATALOG])
+            .collect();
+        logs.retain(|_, queue| {
+            groups.contains(&queue.group) || self.stops_on_failure && lock(&queue.batches).is_used
+        });
         for log in &cluster.logs {
-            let known = logs.get(&log.name).is_some_and(|q| q.group == log.group);
-            if !known {
+            if !logs.contains_key(&log.name) {
                 logs.insert(log.name.clone(), Arc::new(LogQueue::new(log.group)));
             }
         }
@@ -331,7 +365,7 @@ impl Shared {
     }
 }
 
-fn refuse_all(queue: &LogQueue) {
+pub(super) fn refuse_all(queue: &LogQueue) {
     while let Some(batch) = queue.take() {
         let stopping = NotCommittedReason::Stopping;
         batch.fate.settle(Outcome::NotCommitted(stopping));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringwood_core::client::BlockMark;
 use ringwood_core::frame::code::ReadMode;
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 
 use super::{Asked, Client, FetchError, Fetched, Record};
@@ -25,6 +26,8 @@ const RETRY: Duration = Duration::from_millis(10);
 pub struct Tail {
     client: Client,
     log: String,
+    /// Fixed once known: a log that is deleted and created again is another log.
+    group: Option<GroupId>,
     /// Offset of the next record to be fetched.
     from: u64,
     /// The highest committed end offset reported so far.
@@ -62,6 +65,7 @@ struct Batch {
 impl Tail {
     pub(super) fn new(client: Client, log: String, from: u64) -> Self {
         Self {
+            group: client.group(&log),
             client,
             log,
             from,
@@ -206,7 +210,7 @@ impl Tail {
         Ok(())
     }
 
-    fn ask(&self) -> Result<Asked, FetchError> {
+    fn ask(&mut self) -> Result<Asked, FetchError> {
         use ReadMode::{Committed, Linearizable};
         let (from, size_max, wait, mode) = match self.step {
             Step::Start => (self.from, FETCH_SIZE_MAX, Duration::ZERO, Committed),
@@ -214,6 +218,7 @@ impl Tail {
             Step::Anchor | Step::Verify(_) => (self.from - 1, 1, Duration::ZERO, Linearizable),
             Step::ConfirmEnd => (u64::MAX, 0, Duration::ZERO, Linearizable),
         };
-        self.client.ask_for(&self.log, from, size_max, wait, mode)
+        self.group = self.group.or_else(|| self.client.group(&self.log));
+        self.client.ask_for(self.group, from, size_max, wait, mode)
     }
 }

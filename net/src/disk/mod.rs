@@ -20,7 +20,7 @@ mod error;
 mod file_system;
 pub(super) mod files;
 mod lock;
-mod owner;
+pub(crate) mod owner;
 pub(super) mod read_retry;
 mod segments;
 pub(super) mod split_read;

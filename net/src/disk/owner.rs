@@ -10,11 +10,11 @@ use crate::node::config::IDENTITY_FILE;
 /// The account that receives files created by root. Empty if this process is not root, or root owns
 /// the node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Owner(Option<(Uid, Gid)>);
+pub(crate) struct Owner(Option<(Uid, Gid)>);
 
 impl Owner {
     /// The owner of the node's files. The directory itself may be a mount point that belongs to root.
-    pub(super) fn of(directory: &OwnedFd) -> Self {
+    pub(crate) fn of(directory: &OwnedFd) -> Self {
         let stat = |name: &str| rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
         let file = stat(&journal_name(0)).or_else(|_| stat(IDENTITY_FILE)).ok();
         let file = file.filter(|file| file.st_uid != 0 && rustix::process::geteuid().is_root());
@@ -22,7 +22,7 @@ impl Owner {
     }
 
     /// Hands over a newly created file or directory.
-    pub(super) fn assign(self, file: impl AsFd) -> rustix::io::Result<()> {
+    pub(crate) fn assign(self, file: impl AsFd) -> rustix::io::Result<()> {
         let Some((user, group)) = self.0 else {
             return Ok(());
         };

@@ -1,12 +1,12 @@
 //! A node's identity file, written by [`init`] and validated at every start. It is stored twice,
 //! because the other files are unusable without it.
 
-use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use ringwood_core::catalog::Catalog;
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{ClusterId, GroupId, Incarnation, NodeId};
 use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, SHARD_COUNT_MAX, VOTER_COUNT_MAX};
@@ -16,19 +16,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::check_address;
 use crate::clock;
+use crate::disk::owner::Owner;
 
+pub(crate) mod catalog_file;
+mod join;
 mod restore;
 mod shards;
+mod stored;
 
+#[doc(hidden)]
+pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE};
+pub use join::{JoinError, join};
 pub use restore::restore;
 #[doc(hidden)]
 pub use shards::shard_directory;
+#[doc(hidden)]
+pub use stored::read_topology;
+pub(crate) use stored::{Addresses, Founding, raise_format};
 
 /// Name of the identity file.
 pub const IDENTITY_FILE: &str = "node.toml";
 
 /// Name of its backup copy.
 pub const IDENTITY_COPY_FILE: &str = "node.toml.copy";
+
+const HEADING: &str = "# Who this node is. Written once by `ringwood init`; addresses may be edited while the\n\
+                       # node is stopped, nothing else may.\n";
 
 /// The cluster description for [`init`]. Only `node` differs between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +201,17 @@ impl IdentityFile {
         parts.extend(&self.logs);
         parts.extend(self.voters.iter().map(|voter| &voter.name));
         let parts: Vec<&str> = parts.into_iter().map(String::as_str).collect();
-        format!("{:016x}", digest(&parts, 4))
+        // The salt covers the format, so that a flipped bit cannot claim or hide a catalog.
+        format!(
+            "{:016x}",
+            digest(&parts, 4 + u8::from(self.format >= shards::FORMAT_CATALOG))
+        )
+    }
+
+    fn into_text(mut self) -> String {
+        self.sum = self.digest();
+        let body = toml::to_string(&self).expect("plain strings have a TOML form");
+        format!("{HEADING}{body}")
     }
 }
 
@@ -217,13 +240,18 @@ impl Layout {
     /// # Errors
     /// The first invalid name, count or address.
     pub fn check(&self) -> Result<(), ConfigError> {
+        self.check_nodes()?;
+        check_names("log", self.logs.iter(), GROUP_COUNT_MAX)
+    }
+
+    fn check_nodes(&self) -> Result<(), ConfigError> {
         check_name("cluster", &self.cluster)?;
         check_names(
             "voter",
             self.voters.iter().map(|voter| &voter.name),
             VOTER_COUNT_MAX,
         )?;
-        check_names("log", self.logs.iter(), GROUP_COUNT_MAX)?;
+
         for voter in &self.voters {
             let port = voter
                 .address
@@ -356,6 +384,17 @@ pub fn init(dir: &Path, layout: &Layout) -> Result<(), ConfigError> {
 /// # Errors
 /// As for [`init`], and `Count` unless there are 1 to [`SHARD_COUNT_MAX`] shards.
 pub fn init_sharded(dir: &Path, layout: &Layout, shard_count: usize) -> Result<(), ConfigError> {
+    init_founder(dir, layout, shard_count, true)
+}
+
+/// Like [`init_sharded`]. Without a catalog, the directory is like one of release 0.1.0.
+#[doc(hidden)]
+pub fn init_founder(
+    dir: &Path,
+    layout: &Layout,
+    shard_count: usize,
+    has_catalog: bool,
+) -> Result<(), ConfigError> {
     layout.check_new()?;
     let placement = Placement::even(shard_count, layout.logs.len()).ok_or(ConfigError::Count {
         what: "shards",
@@ -363,18 +402,13 @@ pub fn init_sharded(dir: &Path, layout: &Layout, shard_count: usize) -> Result<(
         count_max: SHARD_COUNT_MAX,
     })?;
     let (format, logs) = shards::encode(&layout.logs, &placement);
-    let io = |error| ConfigError::Io {
-        path: dir.to_owned(),
-        error,
-    };
-    create_dir_durably(dir).map_err(io)?;
-    if !is_unused(dir).map_err(io)? {
-        return Err(ConfigError::NotEmpty {
-            path: dir.to_owned(),
-        });
-    }
-    let mut file = IdentityFile {
-        format,
+    create_empty(dir)?;
+    let file = IdentityFile {
+        format: if has_catalog {
+            shards::FORMAT_CATALOG
+        } else {
+            format
+        },
         cluster: layout.cluster.clone(),
         cluster_id: format!("{:032x}", layout.cluster_id().0),
         node: layout.node.clone(),
@@ -384,14 +418,19 @@ pub fn init_sharded(dir: &Path, layout: &Layout, shard_count: usize) -> Result<(
         logs,
         voters: layout.voters.clone(),
     };
-    file.sum = file.digest();
-    let mut text = String::from(
-        "# Who this node is. Written once by `ringwood init`; addresses may be edited while the\n\
-         # node is stopped, nothing else may.\n",
-    );
-    let body = toml::to_string(&file).expect("plain strings have a TOML form");
-    write!(text, "{body}").expect("writing to memory does not fail");
-    write_both(dir, text.as_bytes()).map_err(io)
+    let text = file.into_text();
+    let mut catalog = Identity::check(dir, text.clone().into_bytes())?.initial_catalog();
+    catalog.enable();
+    write_new(dir, &text, has_catalog.then_some(&catalog))
+}
+
+fn create_empty(dir: &Path) -> Result<(), ConfigError> {
+    let path = dir.to_owned();
+    match create_dir_durably(dir).and_then(|()| is_unused(dir)) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(ConfigError::NotEmpty { path }),
+        Err(error) => Err(ConfigError::Io { path, error }),
+    }
 }
 
 /// Whether a directory is empty, or the root of a fresh file system. Files in `lost+found` may be
@@ -410,20 +449,35 @@ pub fn is_unused(dir: &Path) -> std::io::Result<bool> {
     Ok(true)
 }
 
-/// Writes both identity files or neither. With one left, a node could start after a failed `init`.
-fn write_both(dir: &Path, text: &[u8]) -> std::io::Result<()> {
-    let names = [IDENTITY_COPY_FILE, IDENTITY_FILE];
-    for (at, name) in names.into_iter().enumerate() {
-        if let Err(error) = write_durably(dir, name, text) {
-            for name in &names[..=at] {
+/// Writes all files of a new directory or none, so that a node cannot start after a failed `init`.
+fn write_new(dir: &Path, identity: &str, catalog: Option<&Catalog>) -> Result<(), ConfigError> {
+    let catalog = catalog.map(Catalog::encode);
+    let mut files: Vec<(&str, &[u8])> = catalog
+        .iter()
+        .flat_map(|bytes| CATALOG_FILES.map(|name| (name, &bytes[..])))
+        .collect();
+    files.extend([IDENTITY_COPY_FILE, IDENTITY_FILE].map(|name| (name, identity.as_bytes())));
+    for (at, (name, bytes)) in files.iter().enumerate() {
+        if let Err(error) = write_durably(dir, name, bytes) {
+            for (name, _) in files[..=at].iter().rev() {
                 // Best effort: the original error is the one to report.
                 let _ = fs::remove_file(dir.join(name));
             }
             let _ = File::open(dir).and_then(|dir| dir.sync_all());
-            return Err(error);
+            return Err(ConfigError::Io {
+                path: dir.to_owned(),
+                error,
+            });
         }
     }
     Ok(())
+}
+
+/// Gives a file that root has just created to the owner of the node's other files.
+fn keep_owner(dir: &Path, file: &File) {
+    if let Ok(dir) = File::open(dir) {
+        let _ = Owner::of(&dir.into()).assign(file);
+    }
 }
 
 /// Creates a directory and its missing parents, and syncs their directory entries.
@@ -455,6 +509,7 @@ fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
         .write(true)
         .create_new(true)
         .open(&temporary)?;
+    keep_owner(dir, &file);
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let named = written.and_then(|()| fs::rename(&temporary, dir.join(name)));
     if named.is_err() {
@@ -466,7 +521,8 @@ fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 impl Identity {
-    /// Reads a directory's identity, falling back to the copy or a merge of both files.
+    /// Reads a directory's identity, falling back to the copy or a merge of both files. The voters and
+    /// logs are the nodes and logs in its copy of the catalog, if that is readable.
     ///
     /// # Errors
     /// The error for `node.toml`, if the fallback also fails.
@@ -477,9 +533,10 @@ impl Identity {
     /// Like [`read`](Self::read), with the placement of the logs.
     #[doc(hidden)]
     pub fn read_placed(dir: &Path) -> Result<(Self, Placement), ConfigError> {
-        Self::load(dir, IDENTITY_FILE).or_else(|error| match restore::recover_text(dir) {
-            Some(text) => Self::check(&dir.join(IDENTITY_COPY_FILE), text),
-            None => Err(error),
+        let founding = Founding::read(dir)?;
+        Ok(match founding.catalog(dir) {
+            Ok(catalog) => founding.current(&founding.addresses().apply(&catalog)),
+            Err(_) => (founding.identity, founding.placement),
         })
     }
 
@@ -488,10 +545,10 @@ impl Identity {
     /// # Errors
     /// If it is missing, unreadable or invalid.
     pub fn read_file(dir: &Path, name: &str) -> Result<Self, ConfigError> {
-        Self::load(dir, name).map(|(identity, _)| identity)
+        Self::load(dir, name).map(|founding| founding.identity)
     }
 
-    fn load(dir: &Path, name: &str) -> Result<(Self, Placement), ConfigError> {
+    fn load(dir: &Path, name: &str) -> Result<Founding, ConfigError> {
         let path = dir.join(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -506,7 +563,7 @@ impl Identity {
     }
 
     /// Parses and validates an identity file. `path` is used in errors.
-    fn check(path: &Path, bytes: Vec<u8>) -> Result<(Self, Placement), ConfigError> {
+    fn check(path: &Path, bytes: Vec<u8>) -> Result<Founding, ConfigError> {
         let damaged = |why: String| ConfigError::Damaged {
             path: path.to_owned(),
             why,
@@ -533,14 +590,19 @@ impl Identity {
             voters: file.voters,
             logs,
         };
-        layout.check()?;
-        // Ids are derived, so a name edited by hand shows here.
-        if file.cluster_id != format!("{:032x}", layout.cluster_id().0) {
+        let has_joined = format >= shards::FORMAT_CATALOG && layout.logs.is_empty();
+        if has_joined {
+            layout.check_nodes()?;
+        } else {
+            layout.check()?;
+        }
+        // A founder's ids are derived, so a name edited by hand shows here.
+        if !has_joined && file.cluster_id != format!("{:032x}", layout.cluster_id().0) {
             return Err(damaged(
                 "cluster_id does not match the cluster and voter names".into(),
             ));
         }
-        if file.node_id != format!("{:016x}", layout.node_id(&layout.node).0) {
+        if !has_joined && file.node_id != format!("{:016x}", layout.node_id(&layout.node).0) {
             return Err(damaged("node_id does not match the node name".into()));
         }
         if file.sum != sum {
@@ -551,8 +613,18 @@ impl Identity {
                 "incarnation is not a 64-bit number in hexadecimal".into(),
             ));
         };
+        let (Ok(cluster), Ok(node)) = (
+            u128::from_str_radix(&file.cluster_id, 16),
+            u64::from_str_radix(&file.node_id, 16),
+        ) else {
+            return Err(damaged("an id is not a number in hexadecimal".into()));
+        };
         let voters = layout.voters.iter().map(|voter| Voter {
-            id: layout.node_id(&voter.name),
+            id: if has_joined {
+                NodeId(node)
+            } else {
+                layout.node_id(&voter.name)
+            },
             name: voter.name.clone(),
             address: voter.address.clone(),
         });
@@ -561,15 +633,19 @@ impl Identity {
             name: name.clone(),
         });
         let identity = Self {
-            cluster: layout.cluster_id(),
-            node: layout.node_id(&layout.node),
+            cluster: ClusterId(cluster),
+            node: NodeId(node),
             incarnation: Incarnation(incarnation),
             voters: voters.collect(),
             logs: logs.collect(),
             cluster_name: layout.cluster,
             node_name: layout.node,
         };
-        Ok((identity, placement))
+        Ok(Founding {
+            identity,
+            placement,
+            format,
+        })
     }
 
     /// This node's address in the voter list.

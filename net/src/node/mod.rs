@@ -10,6 +10,8 @@ pub mod failure;
 mod launch;
 pub(super) mod memory;
 pub(super) mod notices;
+#[doc(hidden)]
+pub mod recover;
 pub(crate) mod shards;
 mod threads;
 pub(super) mod unpin;
@@ -22,6 +24,7 @@ use std::sync::Arc;
 use crossbeam::channel::Receiver;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::gossip::is_label;
+use ringwood_core::id::NodeId;
 use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
 use ringwood_core::topology::Topology;
@@ -31,10 +34,13 @@ use self::config::{ConfigError, Identity, VoterAddress};
 use self::failure::{NodeFailure, StartError};
 use self::memory::MemoryLock;
 use self::notices::Notices;
+use crate::control::leadership::LeadershipWatch;
+use crate::control::{ControlThread, Setup};
 use crate::disk::{Access, Directory};
 use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
+use crate::node::config::{Founding, catalog_file};
 use crate::ring::{IoError, RingOptions, Socket};
 use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 #[doc(hidden)]
@@ -74,6 +80,7 @@ pub struct Node {
     memory: Option<MemoryLock>,
     notices: Receiver<String>,
     board: Arc<Board>,
+    control: ControlThread,
     /// Dropped before `threads`, so that the others see a leave and not a failure.
     gossip: Service,
     threads: Threads,
@@ -151,6 +158,19 @@ impl Node {
         MemberWatch::new(self.board.clone())
     }
 
+    /// Subscribes to the logs that this node starts and stops leading.
+    #[must_use]
+    pub fn watch_leadership(&self) -> LeadershipWatch {
+        self.control.shared.leaderships.watch()
+    }
+
+    /// If the node stopped because the cluster was recovered without it: the explanation. Its failure
+    /// is then [`NodeFailure::Vanished`].
+    #[must_use]
+    pub fn exclusion(&self) -> Option<&str> {
+        self.control.shared.exclusion.get().map(String::as_str)
+    }
+
     /// Its number of shards. Each is one thread.
     #[must_use]
     pub fn shard_count(&self) -> usize {
@@ -169,6 +189,7 @@ impl Node {
     /// # Errors
     /// An earlier fatal error, or [`NodeFailure::Stuck`] on timeout.
     pub fn stop(mut self) -> Result<(), NodeFailure> {
+        drop(self.control);
         drop(self.gossip);
         self.threads.stop()
     }
@@ -291,7 +312,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the rack or zone that gossip reports: up to 64 ASCII characters, without spaces.
+    /// Sets the rack or zone, over which replicas are spread: up to 64 ASCII characters, without spaces.
     #[must_use]
     pub fn rack(mut self, rack: impl Into<String>) -> Self {
         self.rack = rack.into();
@@ -312,8 +333,21 @@ impl NodeBuilder {
     /// If startup fails. The logs are then unchanged.
     pub fn start(self) -> Result<Node, StartError> {
         raise_descriptor_limit();
-        let (mut identity, placement) = Identity::read_placed(&self.dir)?;
-        let shard_count = usize::from(placement.shard_count());
+        let founding = Founding::read(&self.dir)?;
+        // Lock first, so that a second process changes nothing.
+        let directory = Directory::open(&self.dir, self.access)?;
+        catalog_file::check_not_excluded(&self.dir)?;
+        let catalog = founding.catalog(&self.dir)?;
+        let mut addresses = founding.addresses();
+        addresses.flags = resolve_names(
+            &founding.identity,
+            catalog.topology(),
+            self.voters.as_deref().unwrap_or_default(),
+        )?;
+        let relayed = resolve_names(&founding.identity, catalog.topology(), &self.dialled)?;
+        let topology = Arc::new(addresses.apply(&catalog));
+        let (identity, _) = founding.current(&topology);
+        let shard_count = usize::from(topology.shard_count);
         self.check(shard_count)
             .map_err(|why| ConfigError::unusable(&self.dir, why))?;
         let read_key = |path| key::read(path).map_err(|why| ConfigError::unusable(path, why));
@@ -329,17 +363,13 @@ impl NodeBuilder {
                 expected,
             });
         }
-        for voter in self.voters.iter().flatten() {
-            set_address(&mut identity, voter)?;
-        }
-        let mut dialled = identity.clone();
-        for voter in &self.dialled {
-            set_address(&mut dialled, voter)?;
-        }
-        let retention = retention_of(&identity, self.retention)?;
-        // Lock first, so that a second process changes nothing.
-        let directory = Directory::open(&self.dir, self.access)?;
+        let retention = retention_of(&identity, &founding.identity, self.retention)?;
         let restored = config::restore(&self.dir)?;
+        if catalog.is_enabled() {
+            // Repairs a damaged copy, and completes a write or an upgrade that a crash interrupted.
+            catalog_file::write(&self.dir, &catalog)?;
+            config::raise_format(&self.dir)?;
+        }
         let listener = match self.listener {
             Some(listener) => listener,
             None => listen(self.listen, &identity)?,
@@ -355,14 +385,8 @@ impl NodeBuilder {
         let (notices, notices_received) = Notices::new();
         restored.into_iter().for_each(|text| notices.report(text));
 
-        let is_relayed = |name| self.dialled.iter().any(|it| &it.name == name);
-        let relayed = dialled.voters.iter().filter(|it| is_relayed(&it.name));
         let board = Board::new(ClusterTag::of(identity.cluster));
-        let topology = Arc::new(Topology::fixed(
-            &identity.voters,
-            &identity.logs,
-            &placement,
-        ));
+        let has_joined = founding.identity.logs.is_empty();
         let plan = launch::Plan {
             config: Config {
                 cluster: identity.cluster,
@@ -371,9 +395,13 @@ impl NodeBuilder {
                 incarnation: identity.incarnation,
                 start: 0,
                 shard: ShardId(0),
-                voters: identity.voters.clone(),
+                voters: if has_joined {
+                    Vec::new()
+                } else {
+                    founding.identity.voters
+                },
                 retention,
-                logs: identity.logs.clone(),
+                logs: founding.identity.logs,
                 seed: 0,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 storage: match memory {
@@ -381,29 +409,48 @@ impl NodeBuilder {
                     Some(memory) => format!("{calibration}; {memory}"),
                 },
             },
-            founding: placement,
+            founding: founding.placement,
             shape: self.shape,
             balances_leaders: self.balances_leaders,
             root: directory,
             calibration: calibration.clone(),
             ring: self.ring,
             cpus,
-            relayed: relayed.map(|it| (it.id, it.address.clone())).collect(),
+            relayed,
             board: board.clone(),
             budget: Budget::new(self.client_memory, shard_count),
             notices: notices.clone(),
         };
-        let (threads, _) = Threads::start(&identity.node_name, plan, &topology, listener)?;
+        let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
+        let rack = if self.rack.is_empty() {
+            catalog.rack_of(identity.node).to_owned()
+        } else {
+            self.rack
+        };
+        let setup = Setup {
+            dir: self.dir,
+            identity: Identity {
+                logs: Vec::new(),
+                ..identity.clone()
+            },
+            addresses,
+            listening: address,
+            rack: rack.clone(),
+            shards: threads.shards.clone(),
+            notices: notices.clone(),
+        };
+        let control = ControlThread::start(setup, catalog, events).map_err(StartError::Thread)?;
         let gossip = Service::start(service::Plan {
             identity: identity.clone(),
             address,
-            rack: self.rack,
+            rack,
             key,
             board: board.clone(),
             notices,
             shards_stopping: threads.stopping.clone(),
         });
         Ok(Node {
+            control,
             threads,
             gossip,
             board,
@@ -449,33 +496,54 @@ impl NodeBuilder {
     }
 }
 
-/// Overrides a voter's address.
-fn set_address(identity: &mut Identity, moved: &VoterAddress) -> Result<(), StartError> {
-    moved.check()?;
-    let mut voters = identity.voters.iter_mut();
-    if let Some(voter) = voters.find(|voter| voter.name == moved.name) {
-        voter.address.clone_from(&moved.address);
-        return Ok(());
-    }
-    let names: Vec<&str> = identity
-        .voters
-        .iter()
-        .map(|voter| voter.name.as_str())
-        .collect();
-    Err(StartError::UnknownVoter {
-        name: moved.name.clone(),
-        cluster: identity.cluster_name.clone(),
-        voters: names.join(", "),
-    })
+/// Resolves the names in address overrides. A founder's name stays valid after its removal, so that
+/// an unchanged command line still starts the node.
+fn resolve_names(
+    founding: &Identity,
+    topology: &Topology,
+    overrides: &[VoterAddress],
+) -> Result<BTreeMap<NodeId, String>, StartError> {
+    let founders = founding.voters.iter().map(|it| (it.id, it.name.as_str()));
+    let known = founders.chain(
+        topology
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, node.name.as_str())),
+    );
+    let resolve = |moved: &VoterAddress| {
+        moved.check()?;
+        let found = known.clone().find(|(_, name)| *name == moved.name);
+        found
+            .map(|(id, _)| (id, moved.address.clone()))
+            .ok_or_else(|| {
+                let mut names: Vec<&str> = topology
+                    .nodes
+                    .values()
+                    .map(|node| node.name.as_str())
+                    .collect();
+                names.sort_unstable();
+                StartError::UnknownVoter {
+                    name: moved.name.clone(),
+                    cluster: founding.cluster_name.clone(),
+                    voters: names.join(", "),
+                }
+            })
+    };
+    overrides.iter().map(resolve).collect()
 }
 
-/// Resolves the log names in the retention settings.
+/// Resolves the log names in the retention settings. A founding log may have been deleted since.
 fn retention_of(
     identity: &Identity,
+    founding: &Identity,
     retention: BTreeMap<String, Retention>,
 ) -> Result<BTreeMap<GroupId, Retention>, StartError> {
     let group_of = |(name, retention): (String, Retention)| {
-        let log = identity.logs.iter().find(|log| log.name == name);
+        let log = identity
+            .logs
+            .iter()
+            .chain(&founding.logs)
+            .find(|log| log.name == name);
         match log {
             Some(log) => Ok((log.group, retention)),
             None => Err(StartError::UnknownLog {

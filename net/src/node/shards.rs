@@ -177,15 +177,14 @@ impl Shards {
             .unwrap_or_default()
     }
 
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.0
-            .upgrade()
-            .is_none_or(|running| running.stopping.load(Ordering::Acquire))
+    /// Keeps the directory locked while the result lives. `None` if the node has stopped.
+    pub(crate) fn hold(&self) -> Option<impl Sized + use<>> {
+        self.0.upgrade()
     }
 }
 
 /// Aborts the process when its thread panics: the shard's state can no longer be trusted.
-struct AbortOnPanic;
+pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {

@@ -7,7 +7,7 @@ use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::pins::{PINS_FILE_SIZE_MAX, PinsFile};
 use ringwood_core::shard::{OpenError, directory_tag, shard_tag};
 
-use super::config::{Identity, shard_directory};
+use super::config::{Founding, Identity, shard_directory};
 use super::failure::StartError;
 use super::launch::created_count;
 use crate::disk::{self, Access, Directory, DiskError};
@@ -18,7 +18,7 @@ use crate::disk::{self, Access, Directory, DiskError};
 /// # Errors
 /// If the node is running, the voter is unknown, or the pins file is unusable. Retrying is safe.
 pub fn unpin(dir: &Path, name: &str) -> Result<bool, StartError> {
-    let (identity, placement) = Identity::read_placed(dir)?;
+    let (identity, placement) = (Identity::read(dir)?, Founding::read(dir)?.placement);
     let Some(voter) = identity.voters.iter().find(|voter| voter.name == name) else {
         let names: Vec<&str> = identity.voters.iter().map(|at| at.name.as_str()).collect();
         return Err(StartError::UnknownVoter {

@@ -44,8 +44,6 @@ impl Planner<'_> {
                 replaces.push(*id);
             } else if other.address == address && (is_joining || !is_down) {
                 return Err(address_in_use(address, &other.name));
-            } else if other.name == name || other.address == address {
-                self.step(format!("ringwood member replace {} {name}", other.name));
             }
         }
         self.plan.summary = format!("register {name} at {address}");

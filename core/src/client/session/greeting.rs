@@ -129,9 +129,7 @@ pub(super) fn read_welcome(welcome: Welcome) -> Option<Cluster> {
             name: String::from_utf8(log.name).ok()?,
         });
     }
-    if !nodes.iter().any(|node| node.id == NodeId(welcome.node)) {
-        return None;
-    }
+
     Some(Cluster {
         id,
         name: String::from_utf8(welcome.cluster_name).ok()?,

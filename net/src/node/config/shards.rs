@@ -1,6 +1,6 @@
 //! How a data directory records its shards.
 //!
-//! Shard 0 keeps its files at the root and shard N in `shard-N/`. A node with one shard writes
+//! Shard 0 keeps its files at the root and shard N in `shard-N/`. Without a catalog, one shard means
 //! format 1. With more it writes format 2, in which `logs` also holds the placement:
 //! `["shards=2", "orders@0", "payments@1"]`. Format 2 adds no key, because release 0.1.0 reports an
 //! unknown key as damage before it looks at the format number.
@@ -9,7 +9,10 @@ use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::placement::Placement;
 
 /// The newest format that this release reads.
-pub(super) const FORMAT_MAX: u32 = 2;
+pub(super) const FORMAT_MAX: u32 = FORMAT_CATALOG;
+
+/// The directory has a catalog. `logs` is as in format 1 or 2, or empty if the node joined later.
+pub(super) const FORMAT_CATALOG: u32 = 3;
 
 /// The subdirectory of a shard; `None` for shard 0.
 #[must_use]
@@ -31,10 +34,14 @@ pub(super) fn encode(names: &[String], placement: &Placement) -> (u32, Vec<Strin
 
 /// The log names and their placement; `None` if `entries` is not valid in that format.
 pub(super) fn decode(format: u32, entries: Vec<String>) -> Option<(Vec<String>, Placement)> {
-    if format == 1 {
+    if format == 1
+        || format == FORMAT_CATALOG && !entries.first().is_some_and(|it| it.contains('='))
+    {
         return Some((entries, Placement::SINGLE));
     }
-    let (count, logs) = entries.split_first().filter(|_| format == 2)?;
+    let (count, logs) = entries
+        .split_first()
+        .filter(|_| (2..=FORMAT_MAX).contains(&format))?;
     let (mut names, mut shards) = (Vec::new(), Vec::new());
     for (entry, group) in logs.iter().zip(1..) {
         let (name, shard) = entry.split_once('@')?;

@@ -1,0 +1,165 @@
+//! Creating and deleting logs, and changing the members of a running cluster.
+//!
+//! ```no_run
+//! # async fn run(client: ringwood_net::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use ringwood_net::client::admin::{Change, LogOptions};
+//!
+//! client.create_logs(["orders"], LogOptions::default().replicas(3)).await?;
+//!
+//! let change = Change::ReplaceMember { old: "node-1".into(), new: "node-4".into() };
+//! println!("{} bytes to copy", client.plan(&change).await?.bytes);
+//! if let Some(id) = client.apply(&change).await?.operation {
+//!     client.wait_for_operation(id).await?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+use std::time::Duration;
+
+#[doc(inline)]
+pub use ringwood_core::catalog::call::Accepted;
+use ringwood_core::catalog::call::Request;
+#[doc(inline)]
+pub use ringwood_core::catalog::{
+    Change, Check, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
+    Overview, Plan, Refusal, Tolerance,
+};
+use serde::de::DeserializeOwned;
+
+use super::queue::Command;
+use super::{CatalogError, Client};
+use crate::clock;
+
+/// A node answers a query within this time, even if it has to wait for others that are down.
+const QUERY_TIME: Duration = Duration::from_secs(3);
+/// The same for a change, which surveys the nodes, commits, and waits until they have applied it.
+const CHANGE_TIME: Duration = Duration::from_secs(8);
+
+impl Client {
+    pub(crate) async fn query<T: DeserializeOwned + Send + 'static>(
+        &self,
+        request: Request,
+    ) -> Result<T, CatalogError> {
+        self.shared().calls.call(request, QUERY_TIME).await
+    }
+
+    /// The members, logs and operations. Without a catalog quorum, this returns what one node knows
+    /// and sets [`Overview::problem`].
+    pub async fn overview(&self) -> Result<Overview, CatalogError> {
+        self.query(Request::Overview).await
+    }
+
+    /// Waits until this client knows every log and node that existed when the call began. It
+    /// otherwise learns of other clients' changes a moment after they commit.
+    pub async fn refresh(&self) -> Result<(), CatalogError> {
+        self.await_revision(self.query(Request::Revision).await?)
+            .await
+    }
+
+    #[doc(hidden)]
+    pub async fn await_revision(&self, revision: u64) -> Result<(), CatalogError> {
+        let mut known = self.shared().revision.subscribe();
+        self.shared().command(Command::Refresh { revision });
+        let reached = tokio::time::timeout(
+            self.shared().calls.timeout,
+            known.wait_for(|it| *it >= revision),
+        );
+        reached
+            .await
+            .map(drop)
+            .map_err(|_| CatalogError::Unreachable("timed out".into()))
+    }
+
+    /// Creates all of these logs, or none. They can be used at once.
+    pub async fn create_logs(
+        &self,
+        names: impl IntoIterator<Item: Into<String>>,
+        options: LogOptions,
+    ) -> Result<(), CatalogError> {
+        let change = Change::CreateLogs(names.into_iter().map(Into::into).collect(), options);
+        self.apply(&change).await.map(drop)
+    }
+
+    /// Deletes logs and their records. Appends in flight end as `UnknownLog`, also if the name is
+    /// created again.
+    pub async fn delete_logs(
+        &self,
+        names: impl IntoIterator<Item: Into<String>>,
+    ) -> Result<(), CatalogError> {
+        let change = Change::DeleteLogs(names.into_iter().map(Into::into).collect());
+        self.apply(&change).await.map(drop)
+    }
+
+    /// Checks a change and describes it, without making it.
+    pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
+        self.query(Request::Plan(Some(change.clone()))).await
+    }
+
+    /// A plan with only the failures that the cluster tolerates now.
+    #[doc(hidden)]
+    pub async fn empty_plan(&self) -> Result<Plan, CatalogError> {
+        self.query(Request::Plan(None)).await
+    }
+
+    /// Checks and commits a change. If it moves replicas, the cluster continues by itself.
+    pub async fn apply(&self, change: &Change) -> Result<Accepted, CatalogError> {
+        self.submit(change, None).await
+    }
+
+    /// Like [`apply`](Self::apply), but refused if the cluster has changed since `plan` was made.
+    pub async fn apply_planned(
+        &self,
+        change: &Change,
+        plan: &Plan,
+    ) -> Result<Accepted, CatalogError> {
+        self.submit(change, Some(plan.version)).await
+    }
+
+    async fn submit(
+        &self,
+        change: &Change,
+        if_version: Option<u64>,
+    ) -> Result<Accepted, CatalogError> {
+        let request = Request::Apply {
+            id: clock::random_u64(),
+            change: change.clone(),
+            if_version,
+        };
+        let accepted: Accepted = self.shared().calls.call(request, CHANGE_TIME).await?;
+        // The change has committed, whether or not this client has caught up.
+        let _ = self.await_revision(accepted.revision).await;
+        Ok(accepted)
+    }
+
+    /// The progress of an operation. Waits a fraction of a second for it to end.
+    pub async fn operation(&self, id: u64) -> Result<Operation, CatalogError> {
+        self.query(Request::Operation(id)).await
+    }
+
+    /// Waits, also through outages, until an operation is done or cancelled.
+    pub async fn wait_for_operation(&self, id: u64) -> Result<Operation, CatalogError> {
+        loop {
+            match self.operation(id).await {
+                Ok(operation) if operation.state != OperationState::Running => {
+                    return Ok(operation);
+                }
+                Err(error @ CatalogError::Refused(_)) => return Err(error),
+                _ => {}
+            }
+        }
+    }
+
+    /// Succeeds if every log on the node has a live and up-to-date majority without it.
+    pub async fn safe_to_stop(&self, node: &str) -> Result<(), CatalogError> {
+        self.shared()
+            .calls
+            .call(Request::SafeToStop(node.to_owned()), CHANGE_TIME)
+            .await
+    }
+
+    /// Tells all nodes to even out the logs that they lead, including those transferred by hand.
+    pub async fn balance_leaders(&self) -> Result<(), CatalogError> {
+        self.query(Request::BalanceLeaders).await
+    }
+}

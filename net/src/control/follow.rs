@@ -1,0 +1,193 @@
+//! Keeps this node's copy of the catalog up to date.
+
+use std::time::Duration;
+
+use ringwood_core::catalog::call::{Local, Request};
+use ringwood_core::catalog::{Applied, Catalog, FollowError, era_of};
+use ringwood_core::id::NodeId;
+use ringwood_core::topology::CATALOG_NAME;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Control, RETRY_PAUSE, TIMEOUT};
+use crate::client::channel::Channel;
+use crate::client::{FetchError, Record};
+use crate::node::config::catalog_file;
+use crate::{NodeFailure, clock};
+
+/// How often a node compares with others while it cannot read the log.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same while it can. This finds a recovery that happened on the other side of a partition.
+const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(30);
+const COMPARED_COUNT: usize = 4;
+
+impl Control {
+    pub(super) async fn follow(&self) {
+        loop {
+            self.until(|| self.stuck.get().is_none()).await;
+            tokio::select! {
+                () = self.moved.notified() => {}
+                result = self.read_log() => match result {
+                    Ok(()) => sleep(RETRY_PAUSE).await,
+                    Err(error) => self.on_follow_error(error).await,
+                },
+            }
+        }
+    }
+
+    /// Applies records until reading must start again from the follower's position.
+    async fn read_log(&self) -> Result<(), FollowError> {
+        let client = self.client().await;
+        if self.catalog().is_detached() {
+            let Ok(end) = client.end_offset(CATALOG_NAME).await else {
+                return Ok(());
+            };
+            self.follower.borrow_mut().attach(end);
+            self.notify();
+        }
+        self.follower.borrow_mut().on_trimmed(0);
+        let mut tail = client.tail(CATALOG_NAME, self.follower.borrow().position());
+        loop {
+            let batch = tail.try_next_batch().await;
+            // After a recovery, the records belong to another history until a snapshot is installed.
+            let is_same_era = era_of(client.revision()) == self.catalog().era();
+            self.is_following.set(is_same_era && batch.is_ok());
+            match batch {
+                _ if !is_same_era => return Ok(()),
+                Ok(records) if records.is_empty() => {}
+                Ok(records) => {
+                    let is_in_order = self.apply(&records);
+                    self.notify();
+                    if !is_in_order? {
+                        return Ok(());
+                    }
+                }
+                Err(FetchError::Trimmed { first_offset }) => {
+                    self.follower.borrow_mut().on_trimmed(first_offset);
+                    tail = client.tail(CATALOG_NAME, first_offset);
+                }
+                Err(FetchError::BeyondEnd { .. } | FetchError::Rewound { .. }) => {
+                    return Err(FollowError::Rewound);
+                }
+                Err(_) => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns false if a snapshot has moved the position.
+    fn apply(&self, records: &[Record]) -> Result<bool, FollowError> {
+        for record in records {
+            match self
+                .follower
+                .borrow_mut()
+                .apply(self.me(), record.offset, &record.bytes)?
+            {
+                Applied::Nothing => {}
+                Applied::Snapshot => return Ok(false),
+                Applied::Entry(id, result) => {
+                    for waiter in self.waiters.borrow_mut().remove(&id).unwrap_or_default() {
+                        let _ = waiter.send(result.clone());
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    async fn on_follow_error(&self, error: FollowError) {
+        self.is_following.set(false);
+        if self.stuck.replace(Some(error)) != Some(error) {
+            self.setup.notices.report(error.to_string());
+        }
+        if matches!(
+            error,
+            FollowError::ShutOut | FollowError::RecoveredFromOlder
+        ) {
+            let _ = self.shared.exclusion.set(error.to_string());
+            // Without the marker, the next start finds out in the same way.
+            let _ = self
+                .on_disk(move |dir, _| {
+                    catalog_file::exclude(dir, &error.to_string()).map_err(|it| it.to_string())
+                })
+                .await;
+            self.setup.shards.fail(NodeFailure::Vanished);
+        }
+    }
+
+    /// Exchanges revisions with a few nodes. A node that missed a change of the catalog's voters may
+    /// be needed for its quorum, and so must be able to catch up without a leader.
+    pub(super) async fn compare(&self) {
+        let mut cursor = NodeId(clock::random_u64());
+        loop {
+            let topology = self.published();
+            let nodes = topology
+                .nodes
+                .range(cursor..)
+                .chain(topology.nodes.range(..cursor));
+            let nodes: Vec<NodeId> = nodes
+                .map(|(id, _)| *id)
+                .filter(|id| *id != self.me())
+                .take(COMPARED_COUNT)
+                .collect();
+            cursor = NodeId(nodes.last().map_or(0, |last| last.0.wrapping_add(1)));
+            for (address, revision) in self
+                .ask_all::<Option<u64>>(nodes, self.comparison())
+                .await
+                .into_values()
+                .flatten()
+            {
+                self.pull_if_behind(revision.unwrap_or(0), &address).await;
+            }
+            let started = Instant::now();
+            sleep(COMPARE_INTERVAL).await;
+            while self.is_following.get() && started.elapsed() < COMPARE_INTERVAL_IDLE {
+                sleep(COMPARE_INTERVAL).await;
+            }
+        }
+    }
+
+    pub(super) fn comparison(&self) -> Local {
+        let address = self
+            .published()
+            .nodes
+            .get(&self.me())
+            .map_or_else(|| self.own_address(), |it| it.address.clone());
+        Local::Compare {
+            revision: self.revision(),
+            address,
+        }
+    }
+
+    pub(super) async fn pull_if_behind(&self, revision: u64, address: &str) {
+        let is_new_era = era_of(revision) > self.catalog().era();
+        if !is_new_era
+            && (revision <= self.revision()
+                || self.is_following.get()
+                || self.stuck.get().is_some())
+        {
+            return;
+        }
+        let Ok(_pulling) = self.pulling.try_lock() else {
+            return;
+        };
+        let fetch = async {
+            let channel = Channel::open(address, self.setup.identity.cluster).await?;
+            channel
+                .call::<Catalog>(&Request::Local(Local::Snapshot))
+                .await
+        };
+        let Ok(Ok(Ok(catalog))) = timeout(5 * TIMEOUT, fetch).await else {
+            return;
+        };
+        let installed = self.follower.borrow_mut().install(self.me(), catalog);
+        match installed {
+            Ok(true) => {
+                self.stuck.set(None);
+                self.moved.notify_waiters();
+                self.notify();
+            }
+            // The handshakes report which of the two nodes is the odd one.
+            Ok(false) | Err(FollowError::OtherFounding) => {}
+            Err(error) => self.on_follow_error(error).await,
+        }
+    }
+}

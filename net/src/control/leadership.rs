@@ -1,0 +1,105 @@
+//! Tells embedders which logs their node leads.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use ringwood_core::id::{GroupId, Term};
+use tokio::sync::watch;
+
+use crate::client::lock;
+
+/// A node has started or stopped leading a log.
+///
+/// This is a hint for placing work: a node that is cut off learns late that it was replaced. Use a
+/// fencing token for exclusive writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leadership {
+    /// The log's name.
+    pub log: String,
+    /// The term in which the node leads or led.
+    pub term: u64,
+    /// Whether it leads now.
+    pub is_leader: bool,
+}
+
+type Led = BTreeMap<GroupId, (String, Term)>;
+
+/// The logs that this node leads. `None` once it has stopped.
+#[derive(Debug)]
+pub(crate) struct Leaderships(Mutex<Option<watch::Sender<Led>>>);
+
+/// A subscription from [`Node::watch_leadership`](crate::Node::watch_leadership). A slow subscriber
+/// never delays the node. It may skip terms, but not the latest state.
+#[derive(Debug)]
+pub struct LeadershipWatch {
+    current: watch::Receiver<Led>,
+    reported: Led,
+}
+
+impl Default for Leaderships {
+    fn default() -> Self {
+        Self(Mutex::new(Some(watch::Sender::default())))
+    }
+}
+
+impl Leaderships {
+    /// A deleted log has no name.
+    pub(super) fn publish(
+        &self,
+        group: GroupId,
+        name: Option<String>,
+        term: Term,
+        is_leader: bool,
+    ) {
+        if let Some(sender) = &*lock(&self.0) {
+            sender.send_modify(|led| {
+                led.remove(&group);
+                led.extend(name.filter(|_| is_leader).map(|name| (group, (name, term))));
+            });
+        }
+    }
+
+    pub(super) fn close(&self) {
+        if let Some(sender) = lock(&self.0).take() {
+            sender.send_modify(Led::clear);
+        }
+    }
+
+    pub(crate) fn watch(&self) -> LeadershipWatch {
+        LeadershipWatch {
+            current: lock(&self.0).clone().unwrap_or_default().subscribe(),
+            reported: Led::new(),
+        }
+    }
+}
+
+impl LeadershipWatch {
+    /// Waits for changes since the previous call; losses come first. The first call reports all logs
+    /// that the node leads. Returns `None` once the node has stopped and every loss is reported.
+    /// Cancel safe, and works on any executor.
+    pub async fn changes(&mut self) -> Option<Vec<Leadership>> {
+        let current = self
+            .current
+            .wait_for(|led| *led != self.reported)
+            .await
+            .ok()?
+            .clone();
+        let before = std::mem::replace(&mut self.reported, current);
+        let mut changes = Vec::new();
+        for (these, others, is_leader) in [
+            (&before, &self.reported, false),
+            (&self.reported, &before, true),
+        ] {
+            let changed = these
+                .iter()
+                .filter(|(group, led)| others.get(group) != Some(led));
+            changes.extend(changed.map(|(_, (log, term))| Leadership {
+                log: log.clone(),
+                term: term.0,
+                is_leader,
+            }));
+        }
+        Some(changes)
+    }
+}

@@ -1,0 +1,307 @@
+//! The control thread: this node's copy of the catalog, and the requests about it.
+//!
+//! It reads and writes the catalog log as an ordinary client, so the shards know nothing of its
+//! contents. They keep serving while this thread waits for a quorum.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `follow` | applies the log, and compares with other nodes when there is no leader |
+//! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
+//! | `propose` | commits an entry and waits for its result |
+//! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
+//! | `requests`, `survey` | answers clients, and asks other nodes how they are |
+
+mod follow;
+mod lead;
+pub(crate) mod leadership;
+mod propose;
+mod publish;
+mod requests;
+mod survey;
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
+use ringwood_core::id::{GroupId, NodeId, ShardId};
+use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
+use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
+use tokio::task::{LocalSet, spawn_local};
+
+use self::leadership::Leaderships;
+use crate::client::Client;
+use crate::gossip::MemberState;
+use crate::node::config::{Addresses, Identity};
+use crate::node::notices::Notices;
+use crate::node::shards::{AbortOnPanic, ShardEvent, Shards};
+
+/// How long the catalog or another node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before something that failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// What the thread is given.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) dir: PathBuf,
+    pub(crate) identity: Identity,
+    pub(crate) addresses: Addresses,
+    pub(crate) listening: SocketAddr,
+    pub(crate) rack: String,
+    pub(crate) shards: Shards,
+    pub(crate) notices: Notices,
+}
+
+/// What the thread shares with its node.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    pub(crate) leaderships: Leaderships,
+    /// Why the thread has stopped the node.
+    pub(crate) exclusion: OnceLock<String>,
+}
+
+/// The running thread. Dropping it stops it.
+#[derive(Debug)]
+pub(crate) struct ControlThread {
+    pub(crate) shared: Arc<Shared>,
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+type Waiters = BTreeMap<u64, Vec<oneshot::Sender<Result<Outcome, Refusal>>>>;
+
+/// The state that the thread's tasks share. No borrow is held across an await.
+struct Control {
+    setup: Setup,
+    shared: Arc<Shared>,
+    follower: RefCell<Follower>,
+    /// After a recovery, the revision that records the position in the log; otherwise 0.
+    first_usable_revision: u64,
+    client: OnceCell<Client>,
+    /// Signalled after the catalog or a field below has changed.
+    changed: watch::Sender<()>,
+    /// Signalled when a lease has changed hands.
+    handovers: watch::Sender<(u64, usize)>,
+    /// Signalled when a snapshot from another node has moved the follower's position.
+    moved: Notify,
+    /// The latest topology that the shards were given.
+    published: RefCell<Arc<Topology>>,
+    /// The revision that each shard has durably applied.
+    applied: RefCell<BTreeMap<ShardId, u64>>,
+    settled: RefCell<BTreeMap<GroupId, Settled>>,
+    /// The term in which this node leads the catalog.
+    leading: Cell<Option<u64>>,
+    /// Whether the last read of the log succeeded.
+    is_following: Cell<bool>,
+    stuck: Cell<Option<FollowError>>,
+    /// Why the latest topology is not in use.
+    publish_error: RefCell<Option<String>>,
+    /// Requests that wait for the result of their entry.
+    waiters: RefCell<Waiters>,
+    /// Held while a snapshot is fetched.
+    pulling: tokio::sync::Mutex<()>,
+    /// Held from planning a change until it commits, so that each plan sees the one before.
+    planning: tokio::sync::Mutex<()>,
+}
+
+impl ControlThread {
+    pub(crate) fn start(
+        setup: Setup,
+        catalog: Catalog,
+        events: mpsc::UnboundedReceiver<ShardEvent>,
+    ) -> std::io::Result<Self> {
+        let name = format!("control {}", setup.identity.node_name);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .thread_name(&name)
+            .build()?;
+        let ((stop, stopped), shared) = (oneshot::channel(), Arc::<Shared>::default());
+        let control = Control::new(setup, Arc::clone(&shared), catalog);
+        let thread = std::thread::Builder::new().name(name).spawn(move || {
+            let _abort = AbortOnPanic;
+            let control = Rc::new(control);
+            LocalSet::new().block_on(&runtime, async {
+                tokio::select! {
+                    _ = stopped => {}
+                    () = control.receive(events) => {}
+                    () = control.maintain() => {}
+                }
+            });
+            control.shared.leaderships.close();
+            // A write in progress holds the directory's lock, and the node's stop waits for that.
+            runtime.shutdown_background();
+        })?;
+        Ok(Self {
+            shared,
+            running: Some((stop, thread)),
+        })
+    }
+}
+
+impl Drop for ControlThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Control {
+    fn new(setup: Setup, shared: Arc<Shared>, catalog: Catalog) -> Self {
+        Self {
+            published: RefCell::new(Arc::new(setup.addresses.apply(&catalog))),
+            first_usable_revision: if catalog.is_detached() {
+                catalog.topology().revision + 1
+            } else {
+                0
+            },
+            follower: RefCell::new(Follower::new(catalog)),
+            setup,
+            shared,
+            client: OnceCell::new(),
+            changed: watch::Sender::default(),
+            handovers: watch::Sender::default(),
+            moved: Notify::new(),
+            applied: RefCell::default(),
+            settled: RefCell::default(),
+            leading: Cell::default(),
+            is_following: Cell::default(),
+            stuck: Cell::default(),
+            publish_error: RefCell::default(),
+            waiters: RefCell::default(),
+            pulling: Default::default(),
+            planning: Default::default(),
+        }
+    }
+
+    /// Ends when the shards have stopped.
+    async fn receive(self: &Rc<Self>, mut events: mpsc::UnboundedReceiver<ShardEvent>) {
+        while let Some(event) = events.recv().await {
+            match event {
+                ShardEvent::Call(caller, call) => {
+                    spawn_local(Rc::clone(self).answer(caller, call));
+                    continue;
+                }
+                ShardEvent::Leadership {
+                    group: CATALOG,
+                    term,
+                    is_leader,
+                } => self.leading.set(is_leader.then_some(term.0)),
+                ShardEvent::Leadership {
+                    group,
+                    term,
+                    is_leader,
+                } => {
+                    let name = self
+                        .catalog()
+                        .topology()
+                        .logs
+                        .get(&group)
+                        .map(|log| log.name.clone());
+                    self.shared
+                        .leaderships
+                        .publish(group, name, term, is_leader);
+                    continue;
+                }
+                ShardEvent::Report(shard, Report::Applied(revision)) => {
+                    self.applied.borrow_mut().insert(shard, revision);
+                }
+                ShardEvent::Report(_, Report::Settled(group, settled)) => {
+                    self.settled.borrow_mut().insert(group, settled);
+                }
+            }
+            self.notify();
+        }
+    }
+
+    /// Never ends.
+    async fn maintain(self: &Rc<Self>) {
+        let use_log = async {
+            self.until(|| self.published().logs.contains_key(&CATALOG))
+                .await;
+            tokio::join!(
+                self.follow(),
+                self.compare(),
+                self.report(),
+                self.announce(),
+                self.lead()
+            );
+        };
+        tokio::join!(self.publish(), use_log);
+    }
+
+    fn me(&self) -> NodeId {
+        self.setup.identity.node
+    }
+
+    fn catalog(&self) -> Ref<'_, Catalog> {
+        Ref::map(self.follower.borrow(), Follower::catalog)
+    }
+
+    fn revision(&self) -> u64 {
+        self.catalog().topology().revision
+    }
+
+    fn published(&self) -> Arc<Topology> {
+        Arc::clone(&self.published.borrow())
+    }
+
+    fn gossip_states(&self) -> BTreeMap<NodeId, MemberState> {
+        self.setup
+            .shards
+            .members()
+            .iter()
+            .map(|member| (member.id, member.state))
+            .collect()
+    }
+
+    fn notify(&self) {
+        let handovers = self.catalog().leases().handovers();
+        self.handovers
+            .send_if_modified(|known| std::mem::replace(known, handovers) != handovers);
+        self.changed.send_replace(());
+    }
+
+    async fn until(&self, condition: impl Fn() -> bool) {
+        let _ = self.changed.subscribe().wait_for(|()| condition()).await;
+    }
+
+    /// Where this process reaches its own node.
+    fn own_address(&self) -> String {
+        let mut address = self.setup.listening;
+        match address {
+            _ if !address.ip().is_unspecified() => {}
+            SocketAddr::V4(_) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+            SocketAddr::V6(_) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        }
+        address.to_string()
+    }
+
+    /// The client of the catalog log. It learns of the other nodes from this one.
+    async fn client(&self) -> &Client {
+        let connect = || async {
+            let builder = Client::builder()
+                .endpoints([self.own_address()])
+                .with_catalog();
+            loop {
+                match builder
+                    .clone()
+                    .request_timeout(TIMEOUT)
+                    .append_timeout(TIMEOUT)
+                    .connect()
+                    .await
+                {
+                    Ok(client) => return client,
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                }
+            }
+        };
+        self.client.get_or_init(connect).await
+    }
+}

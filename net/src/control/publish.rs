@@ -1,0 +1,136 @@
+//! Connects the catalog to the shards, in both directions.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ringwood_core::catalog::Action;
+use ringwood_core::id::ShardId;
+use ringwood_core::topology::{CATALOG, Topology};
+use tokio::time::sleep;
+
+use super::{Control, RETRY_PAUSE, TIMEOUT};
+use crate::clock;
+use crate::node::config::{self, catalog_file};
+use crate::node::shards::Shards;
+
+/// Reports in one entry, which must fit in a record.
+const SETTLED_COUNT_MAX: usize = 4096;
+
+impl Control {
+    /// Stores each new topology, and then gives it to the shards.
+    pub(super) async fn publish(&self) {
+        let key = |topology: &Topology| (topology.revision, topology.logs.contains_key(&CATALOG));
+        let mut was_member = true;
+        loop {
+            let is_member = self.published().nodes.contains_key(&self.me());
+            if std::mem::replace(&mut was_member, is_member) && !is_member {
+                self.setup.notices.report(
+                    "this node was removed from the cluster; stop it and delete its directory"
+                        .into(),
+                );
+            }
+            self.until(|| key(self.catalog().topology()) != key(&self.published()))
+                .await;
+            let catalog = self.catalog().clone();
+            let topology = Arc::new(self.setup.addresses.apply(&catalog));
+            let is_first = !self.published().logs.contains_key(&CATALOG);
+            let store = move |dir: &Path, shards: &Shards| {
+                catalog_file::write(dir, &catalog).map_err(|it| it.to_string())?;
+                if is_first {
+                    config::raise_format(dir).map_err(|it| it.to_string())?;
+                }
+                shards
+                    .set_topology(Arc::clone(&topology))
+                    .map_err(|it| it.to_string())?;
+                Ok(topology)
+            };
+            match self.on_disk(store).await {
+                Ok(topology) => {
+                    self.published.replace(topology);
+                    self.publish_error.take();
+                    self.notify();
+                }
+                Err(error) => {
+                    let text = format!("cannot apply the latest change to the cluster: {error}");
+                    if self.publish_error.replace(Some(text.clone())).as_ref() != Some(&text) {
+                        self.setup.notices.report(text);
+                    }
+                    sleep(TIMEOUT).await;
+                }
+            }
+        }
+    }
+
+    /// Runs blocking work on another thread, with the directory locked.
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path, &Shards) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let (dir, shards) = (self.setup.dir.clone(), self.setup.shards.clone());
+        let run = move || {
+            let _lock = shards.hold().ok_or("the node is stopping")?;
+            work(&dir, &shards)
+        };
+        tokio::task::spawn_blocking(run)
+            .await
+            .map_err(|it| it.to_string())?
+    }
+
+    /// The revision that all shards have durably applied.
+    pub(super) fn applied_revision(&self) -> u64 {
+        let (applied, published) = (self.applied.borrow(), self.published());
+        let of_shard = |shard| applied.get(&ShardId(shard)).copied().unwrap_or(0);
+        (0..published.shard_count)
+            .map(of_shard)
+            .fold(published.revision, u64::min)
+    }
+
+    /// Commits the reports that a move waits for.
+    pub(super) async fn report(&self) {
+        loop {
+            self.until(|| {
+                let (catalog, mut settled) = (self.catalog(), self.settled.borrow_mut());
+                settled.retain(|group, settled| catalog.awaits_settled(*group, *settled));
+                !settled.is_empty() || catalog.awaits_applied(self.me(), self.applied_revision())
+            })
+            .await;
+            let settled = self
+                .settled
+                .borrow()
+                .iter()
+                .take(SETTLED_COUNT_MAX)
+                .map(|(group, it)| (*group, *it))
+                .collect();
+            let action = Action::Progress {
+                node: self.me(),
+                applied: self.applied_revision(),
+                settled,
+            };
+            let _ = self.propose(clock::random_u64(), action).await;
+            // Each report makes every node store the catalog, so let a few accumulate.
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Tells the catalog if this node was started with another address or rack.
+    pub(super) async fn announce(&self) {
+        self.until(|| self.catalog().topology().is_upgraded).await;
+        while let Some(action) = self.announcement()
+            && self.propose(clock::random_u64(), action).await.is_err()
+        {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn announcement(&self) -> Option<Action> {
+        let (catalog, node) = (self.catalog(), self.me());
+        let address = self.published().nodes.get(&node)?.address.clone();
+        let has_moved = !catalog.has_set_address(node)
+            && catalog.topology().nodes.get(&node)?.address != address;
+        (has_moved || catalog.rack_of(node) != self.setup.rack).then(|| Action::Announce {
+            node,
+            address,
+            rack: self.setup.rack.clone(),
+        })
+    }
+}

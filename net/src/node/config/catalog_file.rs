@@ -1,0 +1,74 @@
+//! A node's stored copy of the catalog, with which it starts when the catalog has no quorum.
+//!
+//! There are two files, overwritten in place one after the other. So one is always whole, and deleting
+//! a log works on a full disk.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use ringwood_core::catalog::Catalog;
+
+use super::{ConfigError, keep_owner, restore::replace_durably};
+
+/// The two files.
+pub const CATALOG_FILES: [&str; 2] = ["catalog", "catalog.copy"];
+/// Exists if the node may not start, and says why.
+pub const EXCLUDED_FILE: &str = "excluded";
+
+/// The newer of the intact copies.
+pub(super) fn read(dir: &Path) -> Option<Catalog> {
+    let mut copies: Vec<Vec<u8>> = CATALOG_FILES
+        .iter()
+        .filter_map(|name| fs::read(dir.join(name)).ok())
+        .collect();
+    copies.dedup();
+    copies
+        .iter()
+        .filter_map(|bytes| Catalog::decode(bytes))
+        .max_by_key(|it| it.topology().revision)
+}
+
+/// Makes both copies durable.
+pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
+    let bytes = catalog.encode();
+    let mut copies = CATALOG_FILES.map(|name| {
+        let old = fs::read(dir.join(name)).unwrap_or_default();
+        (Catalog::is_intact(&old), name, old == bytes)
+    });
+    // A damaged copy goes first.
+    copies.sort_unstable();
+    for (_, name, is_equal) in copies {
+        let path = dir.join(name);
+        let overwrite = || {
+            let file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path)?;
+            keep_owner(dir, &file);
+            if !is_equal {
+                file.write_all_at(&bytes, 0)?;
+                file.set_len(bytes.len() as u64)?;
+            }
+            file.sync_data()?;
+            File::open(dir)?.sync_all()
+        };
+        overwrite().map_err(|error| ConfigError::Io { path, error })?;
+    }
+    Ok(())
+}
+
+pub(crate) fn exclude(dir: &Path, reason: &str) -> io::Result<()> {
+    replace_durably(dir, EXCLUDED_FILE, reason.as_bytes())
+}
+
+pub(crate) fn check_not_excluded(dir: &Path) -> Result<(), ConfigError> {
+    let path = dir.join(EXCLUDED_FILE);
+    match fs::read_to_string(&path) {
+        Ok(reason) => Err(ConfigError::unusable(dir, reason)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(ConfigError::Io { path, error }),
+    }
+}
