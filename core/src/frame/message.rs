@@ -74,6 +74,9 @@ const fn listed<T: Archive, Element: Archive>(count_max: usize) -> usize {
 /// Bytes of the sentence that goes with a refusal.
 pub const DETAIL_SIZE_MAX: usize = 1024;
 
+/// All logs and the catalog.
+const REPLICA_COUNT_MAX: usize = GROUP_COUNT_MAX + 1;
+
 macro_rules! messages {
     ($($name:ident: $size_max:expr,)*) => {
         /// The body of a frame that was received, checked, in place.
@@ -125,8 +128,8 @@ messages! {
     Hello: listed::<Hello, u64>(START_COUNT_MAX),
     Welcome: FRAME_BODY_SIZE_MAX,
     Refused: listed::<Refused, u8>(DETAIL_SIZE_MAX),
-    Heartbeat: listed::<Heartbeat, Beat>(GROUP_COUNT_MAX),
-    HeartbeatAck: listed::<HeartbeatAck, BeatAck>(GROUP_COUNT_MAX)
+    Heartbeat: listed::<Heartbeat, Beat>(REPLICA_COUNT_MAX),
+    HeartbeatAck: listed::<HeartbeatAck, BeatAck>(REPLICA_COUNT_MAX)
         + FRAGMENT_COUNT_MAX * fixed::<Fragment>(),
     AppendEntries: fixed::<AppendEntries>(),
     AppendEntriesAck: fixed::<AppendEntriesAck>(),
@@ -137,7 +140,7 @@ messages! {
     BlockReply: fixed::<BlockReply>(),
     Restore: fixed::<Restore>(),
     StateReport: fixed::<StateReport>(),
-    BlockSums: listed::<BlockSums, BlockSum>(GROUP_COUNT_MAX),
+    BlockSums: listed::<BlockSums, BlockSum>(REPLICA_COUNT_MAX),
     Referral: fixed::<Referral>(),
     ReferralEnd: fixed::<ReferralEnd>(),
     Append: fixed::<Append>(),

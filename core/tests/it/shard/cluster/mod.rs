@@ -125,7 +125,8 @@ impl Cluster {
         it.inbox.clear();
         it.linked.clear();
         for peer in 0..self.nodes.len() {
-            if self.nodes[peer].linked.remove(&node) {
+            self.nodes[peer].linked.remove(&node);
+            if self.is_open(peer) {
                 self.deliver(peer);
                 for lane in LANES {
                     self.step(peer, Input::ConnectionClosed(connection(node, lane)));
