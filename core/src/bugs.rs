@@ -183,6 +183,10 @@ bugs! {
     UnsureSkipsLearners,
     /// An unsure replica ignores the configurations that others report.
     UnsureTrustsOwnConfiguration,
+    /// Raft thesis 6.4.1: a follower votes while its promise to the leader lasts.
+    LeasePromiseBroken,
+    /// Raft thesis 6.4.1: a leader keeps its lease after it has started a transfer.
+    LeaseSurvivesTransfer,
 }
 
 #[cfg(feature = "bugs")]

@@ -16,6 +16,7 @@ use crate::frame::client::{
 };
 use crate::frame::code::{FetchOutcome, ReadMode, TransferOutcome, TrimOutcome};
 use crate::frame::payload::Payload;
+use crate::frame::v2::LEASE_READ_MODE;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
 /// A long wait at a log's end is asked for in pieces of this length, so that a node that is alive
@@ -303,6 +304,7 @@ impl Asks {
                 Question::Fetch(fetch) => {
                     let mut wait = ask.wait_until.since(now).min(WAIT_PIECE);
                     let mut mode = fetch.mode;
+                    let uses_leases = post.uses_leases;
                     if ask.loss.is_some() {
                         // Who has not got them yet may say so at once.
                         (wait, mode) = (Nanos(0), ReadMode::AnyReplica);
@@ -315,7 +317,10 @@ impl Asks {
                         size_max: fetch.size_max,
                         // A piece is far below what 32 bits of microseconds hold.
                         wait_us: (wait.0 / 1_000) as u32,
-                        mode: mode.code(),
+                        mode: match mode {
+                            ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
+                            _ => mode.code(),
+                        },
                     };
                     post.send(connection, &body, effects);
                 }

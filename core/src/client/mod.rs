@@ -117,6 +117,11 @@ impl Client {
         self.stops_on_failure = true;
     }
 
+    /// Lets a leader that holds a lease answer linearizable fetches without asking a quorum.
+    pub fn use_lease_reads(&mut self) {
+        self.post.uses_leases = true;
+    }
+
     /// Offers wire version 2, and so connects to each log's own shard. The caller must pass
     /// version 2 messages to [`step_v2`](Self::step_v2).
     #[doc(hidden)]

@@ -33,6 +33,8 @@ pub(super) enum Asked {
 /// Everything that is under way to nodes.
 #[derive(Debug)]
 pub(super) struct Post {
+    /// Linearizable fetches may use the leader's lease.
+    pub(super) uses_leases: bool,
     writer: FrameWriter,
     scratch: BytesMut,
     next_request: u64,
@@ -44,6 +46,7 @@ pub(super) struct Post {
 impl Post {
     pub(super) fn new() -> Self {
         Self {
+            uses_leases: false,
             writer: FrameWriter::new(ClusterTag::UNKNOWN),
             scratch: BytesMut::new(),
             next_request: 1,

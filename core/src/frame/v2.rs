@@ -41,6 +41,8 @@ pub struct Expect {
     pub incarnation: u64,
     /// The caller's topology revision.
     pub revision: u64,
+    /// Nanoseconds for which the caller grants read leases; 0 if it grants none.
+    pub read_lease: u64,
     /// Number of founding logs.
     pub log_count: u32,
     /// CRC-32C over the group, shard and name of every founding log.
@@ -91,8 +93,28 @@ pub struct KeepLeader {
     pub group: u32,
 }
 
+/// Stands in for a heartbeat, or its reply, while the control lane waits for a retransmission.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The requester's clock, which the reply repeats.
+    pub sent_at: u64,
+    /// As in the sender's heartbeats.
+    pub epoch: u64,
+    /// The peers to which the sender's links are lossy or down. A full list stands for all peers.
+    pub troubled: Vec<u64>,
+    /// 1 in a reply.
+    pub is_reply: u8,
+}
+
+/// The longest [`Probe::troubled`].
+pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
+
+/// `Fetch::mode` of a linearizable read that may use the leader's lease. Nodes that do not know the
+/// code confirm the read with a quorum.
+pub const LEASE_READ_MODE: u8 = 3;
+
 macro_rules! messages {
-    ($($name:ident = $code:literal, $gate:expr, $size_max:expr;)*) => {
+    ($($name:ident = $code:literal, $gate:pat, $size_max:expr;)*) => {
         /// A version 2 message.
         #[derive(Clone, Debug, PartialEq, Eq)]
         #[non_exhaustive]
@@ -104,7 +126,7 @@ macro_rules! messages {
             /// The largest body of a kind; `None` if the kind is unknown or may not pass `gate`.
             pub(super) fn body_size_max(code: u8, gate: Gate) -> Option<usize> {
                 match code {
-                    $($code if [Gate::Any, $gate].contains(&gate) => Some($size_max),)*
+                    $($code if gate == Gate::Any || matches!(gate, $gate) => Some($size_max),)*
                     _ => None,
                 }
             }
@@ -142,6 +164,7 @@ messages! {
     MetadataRequest = 72, Gate::Lane(Lane::Client), size_of::<control::ArchivedMetadataRequest>();
     Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::FIELDS_SIZE;
     CallReply = 74, Gate::Any, FRAME_BODY_SIZE_MAX;
+    Probe = 75, Gate::Lane(Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
 }
 
 impl Message {
@@ -193,6 +216,7 @@ mod tests {
             node: 1,
             incarnation: 2,
             revision: 6,
+            read_lease: 7,
             log_count: 3,
             logs_checksum: 4,
             shard_count: 5,
@@ -232,6 +256,16 @@ mod tests {
         };
         vec![
             (
+                Message::Probe(Probe {
+                    sent_at: 1,
+                    epoch: 2,
+                    troubled: vec![3],
+                    is_reply: 1,
+                }),
+                "0300000000000000 0100000000000000 0200000000000000 e8ffffff 01000000 \
+                 01 00000000000000 0000000000000000",
+            ),
+            (
                 Message::Changed(Changed { revision: 1 }),
                 "0100000000000000 0000000000000000",
             ),
@@ -260,8 +294,8 @@ mod tests {
             ),
             (
                 Message::Expect(expect),
-                "0100000000000000 0200000000000000 0600000000000000 03000000 04000000 \
-                 0500 000000000000 0000000000000000",
+                "0100000000000000 0200000000000000 0600000000000000 0700000000000000 \
+                 03000000 04000000 0500 000000000000",
             ),
             (
                 Message::Settings(settings),

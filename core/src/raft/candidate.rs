@@ -50,11 +50,21 @@ impl Raft {
     /// voters campaign at once, staggered by rank to avoid a split vote. Ranks rotate by group,
     /// which spreads the dead node's groups.
     pub fn on_peer_refused(&mut self, now: Nanos, peer: NodeId, out: &mut Outbox) {
+        self.on_peer_failed(now, peer, Loss::Gone(peer), out);
+    }
+
+    /// The same for a peer that has not answered a challenge.
+    pub(crate) fn on_peer_silent(&mut self, now: Nanos, peer: NodeId, out: &mut Outbox) {
+        let silence = now.since(self.heard_at.unwrap_or(now));
+        self.on_peer_failed(now, peer, Loss::Silent(peer, silence), out);
+    }
+
+    fn on_peer_failed(&mut self, now: Nanos, peer: NodeId, loss: Loss, out: &mut Outbox) {
         self.pass(now);
         if self.leader != Some(peer) || self.is_leader() {
             return;
         }
-        (self.leader, self.loss) = (None, Some(Loss::Gone(peer)));
+        (self.leader, self.loss) = (None, Some(loss));
         self.heard_at = None; // No longer a reason to refuse a vote to others.
         if !self.may_campaign() {
             return;

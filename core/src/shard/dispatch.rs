@@ -11,6 +11,7 @@ use super::transfer::Incoming;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::client::Wish;
+
 use crate::frame::message::Message;
 use crate::frame::{Frame, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
@@ -96,6 +97,11 @@ impl Shard {
     fn on_v2(&mut self, connection: ConnectionId, message: &v2::Message) {
         match message {
             _ if !self.is_open() => {}
+            v2::Message::Probe(probe) => {
+                if let Some(from) = self.peer(connection) {
+                    self.replication().on_probe(from, probe);
+                }
+            }
             v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
                 let group = GroupId(keep.group);
                 if self.replicas.groups.find(group).is_some() {
@@ -206,6 +212,7 @@ impl Shard {
             let Some(slot) = self.slot_for(connection, kind, group, request) else {
                 return;
             };
+            self.replication().challenge_leader(group);
             return match message {
                 Message::Append(body) => self.requests().on_append(slot, connection, body, frame),
                 Message::Fetch(body) => self.requests().on_fetch(slot, connection, body),

@@ -149,6 +149,28 @@ impl Shard {
         self.replication.balancer.disable();
     }
 
+    /// The range in which an operator may bound the election timeout.
+    #[doc(hidden)]
+    pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);
+
+    /// Keeps the election timeout within these bounds, whatever is measured.
+    #[doc(hidden)]
+    pub fn bound_election_timeout(&mut self, min: Nanos, max: Nanos) {
+        self.peers.liveness.set_bounds(min, max);
+    }
+
+    /// Grants and uses read leases. Call it before the first input. If the previous process granted
+    /// longer ones, the caller must have waited for those to end.
+    #[doc(hidden)]
+    pub fn enable_read_leases(&mut self, span: Nanos) {
+        self.cx.read_lease = span;
+        for slot in self.replicas.groups.slots() {
+            self.replicas.groups[slot]
+                .lease
+                .extend_promise(self.cx.now.after(span));
+        }
+    }
+
     /// Balances leaders at once, including logs that were transferred explicitly.
     #[doc(hidden)]
     pub fn rebalance(&mut self) {

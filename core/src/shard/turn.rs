@@ -111,6 +111,7 @@ impl Shard {
         self.replication().advance_pulls();
         self.repair().advance_repairs();
         self.replication().advance_stall();
+        self.replication().advance_links();
         if self.shutdown == Shutdown::Running {
             self.replication().balance_leaders();
         }

@@ -30,6 +30,8 @@ mod cuts;
 mod damage;
 mod desks;
 mod disk;
+#[cfg(test)]
+mod elections;
 mod failure;
 mod faults;
 pub mod graphs;

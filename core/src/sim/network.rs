@@ -103,6 +103,9 @@ pub(super) struct Network {
     clogged_until: Vec<Nanos>,
     /// What each byte costs these to take; zero if nothing worth a thought.
     byte_span: Vec<Nanos>,
+    /// Writes that need a retransmission, per mille, on the links of each party. A link has the higher
+    /// rate of its ends.
+    pub(super) loss_per_mille: Vec<u32>,
 }
 
 impl Network {
@@ -111,6 +114,7 @@ impl Network {
             streams: Vec::new(),
             walls: vec![vec![0; party_count]; party_count],
             clogged_until: vec![Nanos(0); party_count],
+            loss_per_mille: vec![0; party_count],
             byte_span: vec![Nanos(0); party_count],
         }
     }
@@ -231,7 +235,8 @@ impl Network {
         let Some(stream) = self.streams[id.0 as usize].as_deref_mut() else {
             return Sent::default();
         };
-        let (_, to) = stream.parties(way);
+        let (from, to) = stream.parties(way);
+        let loss = self.loss_per_mille[from].max(self.loss_per_mille[to]);
         if !stream.sender(way).is_open {
             // The end was forgotten under its process.
             return Sent::default();
@@ -257,6 +262,9 @@ impl Network {
         let mut due = last_due;
         if !travels_along {
             due = now.after(chance.spread(swarm.delay, swarm.delay_spread));
+            if loss > 0 && !stream.is_faithful {
+                due = due.after(retransmission_delay(loss, chance));
+            }
             if swarm.tail > Nanos(0) {
                 due = due.after(chance.tail(swarm.tail));
             }
@@ -494,6 +502,12 @@ impl Stream {
             && !self.acceptor.is_open
             && self.queues.iter().all(VecDeque::is_empty)
     }
+}
+
+/// A rough model of TCP: later segments reveal a first loss, and further ones wait for a timeout.
+fn retransmission_delay(loss_per_mille: u32, chance: &mut Chance) -> Nanos {
+    let waits = [20, 200, 400, 800].into_iter();
+    Nanos::from_millis(waits.take_while(|_| chance.per_mille(loss_per_mille)).sum())
 }
 
 #[cfg(test)]

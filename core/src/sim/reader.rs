@@ -9,6 +9,7 @@ use super::node::node_id;
 use super::trims;
 use crate::frame::client::{ArchivedFetchReply, ArchivedTrimReply, Fetch, StatusRequest, Transfer};
 use crate::frame::code::{FetchOutcome, ReadMode};
+use crate::frame::v2::LEASE_READ_MODE;
 use crate::id::{GroupId, Nanos};
 
 /// A read without its answer.
@@ -171,7 +172,10 @@ impl Reader {
             from, mode, wait, ..
         } = asked;
         let wait_us = (wait.0 / 1000) as u32;
-        let mode = mode.code();
+        let mode = match mode {
+            ReadMode::Linearizable if !asked.asked_at.is_multiple_of(4) => LEASE_READ_MODE,
+            _ => mode.code(),
+        };
         asked.request = line.ask(|request| Fetch {
             request,
             from,

@@ -434,6 +434,16 @@ impl Swarm {
         Nanos((10 * round_trip).clamp(30 * MILLI, PATIENCE_MAX.0))
     }
 
+    /// The read lease of every node; 0 unless the clocks are good enough.
+    pub(super) fn read_lease(&self) -> Nanos {
+        let is_on = self.drift <= 10 && self.clock_jump == 0 && self.seed % 3 == 2;
+        Nanos(if is_on {
+            (4 * self.patience().0).min(PATIENCE_MAX.0)
+        } else {
+            0
+        })
+    }
+
     /// A relay takes two elections, and what comes between may end it: most faults are relays then,
     /// of which one at a time is under way.
     fn make_room(&mut self) {

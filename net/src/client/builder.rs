@@ -29,6 +29,7 @@ pub struct ClientBuilder {
     producer: Option<(u64, u16)>,
     stops_on_failure: bool,
     reaches_catalog: bool,
+    uses_leases: bool,
 }
 
 impl Default for ClientBuilder {
@@ -41,6 +42,7 @@ impl Default for ClientBuilder {
             producer: None,
             stops_on_failure: false,
             reaches_catalog: false,
+            uses_leases: false,
         }
     }
 }
@@ -85,6 +87,16 @@ impl ClientBuilder {
     /// By default records fail independently, and later ones are still appended.
     pub fn stop_on_failure(mut self) -> Self {
         self.stops_on_failure = true;
+        self
+    }
+
+    /// Lets a leader answer linearizable reads without a quorum round trip while it holds a lease. This
+    /// has an effect only on nodes with [`read_lease`](crate::NodeBuilder::read_lease).
+    ///
+    /// Such a read can be stale if the nodes' clock rates differ by more than 10 %, or if the leader's
+    /// clock stops, as in some paused virtual machines.
+    pub fn lease_reads(mut self, enabled: bool) -> Self {
+        self.uses_leases = enabled;
         self
     }
 
@@ -154,6 +166,9 @@ impl ClientBuilder {
             request_timeout: nanos(self.request_timeout),
             seed: clock::random_u64(),
         });
+        if self.uses_leases {
+            core.use_lease_reads();
+        }
         if self.stops_on_failure {
             core.stop_on_failure();
         }

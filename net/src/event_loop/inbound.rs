@@ -77,12 +77,16 @@ impl EventLoop {
     /// Takes the connections and envelopes that other shards have sent.
     pub(crate) fn read_mesh(&mut self, now: Nanos) {
         self.run_commands(now);
-        while let Some(handover) = self.mesh.next_handover() {
+        let (handover_count, envelope_count) = std::mem::take(&mut self.queued);
+        for _ in 0..handover_count {
+            let Some(handover) = self.mesh.next_handover() else {
+                break;
+            };
             let id = self.connections.adopt(now, handover);
             self.step_frames(now, id, None);
             self.keep_reading(id, false);
         }
-        for envelope in self.mesh.envelopes() {
+        for envelope in (0..envelope_count).map_while(|_| self.mesh.next_envelope()) {
             self.router
                 .receive(now, envelope, &mut self.shard, &mut self.effects);
         }

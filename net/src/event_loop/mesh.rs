@@ -121,11 +121,15 @@ impl Mesh {
         }
     }
 
-    /// The envelopes queued at this moment. Later ones wake the shard again.
-    pub(crate) fn envelopes(&self) -> impl Iterator<Item = Envelope> {
+    /// How many handovers and envelopes are queued at this moment. Later ones wake the shard again.
+    pub(crate) fn queued(&self) -> (usize, usize) {
         let inbox = self.inbox(self.me);
-        let queued = (0..inbox.envelopes.len()).map_while(|_| inbox.envelopes.pop());
-        queued.inspect(|envelope| {
+        (inbox.handovers.len(), inbox.envelopes.len())
+    }
+
+    pub(crate) fn next_envelope(&self) -> Option<Envelope> {
+        let inbox = self.inbox(self.me);
+        inbox.envelopes.pop().inspect(|envelope| {
             inbox.size.fetch_sub(envelope.size(), Ordering::Relaxed);
         })
     }

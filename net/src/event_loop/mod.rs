@@ -170,6 +170,9 @@ pub(crate) struct EventLoop {
     board: Arc<Board>,
     /// The version of the gossiped addresses in use.
     moved_version: u64,
+    /// What the mesh held before this turn's time was read. A later request must wait for the next turn:
+    /// a lease that was valid before it arrived proves nothing.
+    queued: (usize, usize),
 }
 
 impl EventLoop {
@@ -202,6 +205,7 @@ impl EventLoop {
             date_at: Nanos(0),
             board: network.board,
             moved_version: 0,
+            queued: (0, 0),
         }
     }
 
@@ -224,6 +228,7 @@ impl EventLoop {
             self.dial_due(now);
             let sleep = self.sleep(now);
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
+            self.queued = self.mesh.queued();
             let now = clock::now();
             if stop_by.is_none() && is_stopping() {
                 stop_by = Some(now.after(SHUTDOWN_TIMEOUT));

@@ -14,6 +14,7 @@ use super::config::shard_directory;
 use super::cores::{self, core_count};
 use super::failure::StartError;
 use super::notices::Notices;
+use super::timing::Timing;
 use crate::clock;
 use crate::disk::files::Files;
 use crate::disk::read_retry::ReadRetry;
@@ -36,6 +37,7 @@ pub(super) struct Plan {
     pub(super) config: Config,
     pub(super) founding: Placement,
     pub(super) shape: Shape,
+    pub(super) timing: Timing,
     pub(super) balances_leaders: bool,
     pub(super) root: Directory,
     pub(super) calibration: Calibration,
@@ -139,6 +141,7 @@ impl Plan {
         }
         let mut shard = shard?;
         files.remove_deleted_logs(&topology)?;
+        self.timing.apply(&mut shard);
         if !self.balances_leaders {
             shard.disable_balancing();
         }

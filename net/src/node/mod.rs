@@ -14,6 +14,7 @@ pub(super) mod notices;
 pub mod recover;
 pub(crate) mod shards;
 mod threads;
+mod timing;
 pub(super) mod unpin;
 
 use std::collections::BTreeMap;
@@ -63,6 +64,7 @@ pub struct NodeBuilder {
     locks_memory: bool,
     ring: RingOptions,
     shape: Shape,
+    timing: timing::Timing,
     retention: BTreeMap<String, Retention>,
     cpus: Option<Vec<usize>>,
     balances_leaders: bool,
@@ -101,6 +103,7 @@ impl Node {
             locks_memory: false,
             ring: RingOptions::default(),
             shape: Shape::STANDARD,
+            timing: timing::Timing::DEFAULT,
             retention: BTreeMap::new(),
             cpus: None,
             balances_leaders: true,
@@ -411,6 +414,7 @@ impl NodeBuilder {
             },
             founding: founding.placement,
             shape: self.shape,
+            timing: self.timing,
             balances_leaders: self.balances_leaders,
             root: directory,
             calibration: calibration.clone(),
@@ -464,6 +468,7 @@ impl NodeBuilder {
 
     /// Validates the settings that do not name a voter or a log.
     fn check(&self, shard_count: usize) -> Result<(), String> {
+        self.timing.check()?;
         if !is_label(&self.rack) {
             return Err(format!(
                 "rack {:?} is invalid; use up to 64 ASCII characters, without spaces",

@@ -40,6 +40,7 @@ impl Threads {
         listener: Socket,
     ) -> Result<(Self, UnboundedReceiver<ShardEvent>), StartError> {
         plan.check_journals()?;
+        plan.timing.record_lease(&plan.root)?;
         plan.board.set_topology(Arc::clone(topology));
         let ((fail, failures), (events, received)) = (bounded(1), unbounded_channel());
         let running = Arc::new(Running {

@@ -46,12 +46,16 @@ pub(crate) struct Args {
     /// Print the exact bytes, with no newline after a record
     #[arg(long)]
     raw: bool,
+
+    /// Trust the leader's lease for the end offset, if nodes run with --read-lease
+    #[arg(long)]
+    lease: bool,
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let mut printer = Printer::new(global.output, args.raw)?;
-    let client = connect::open(global).await?;
+    let client = connect::open_for_read(global, args.lease).await?;
     connect::require_log(&client, &args.log)?;
     let mut from = args.from.unwrap_or(0);
     let fault = |error| connect::fetch_failure(&args.log, args.from.unwrap_or(0), error);

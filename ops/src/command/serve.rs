@@ -18,7 +18,7 @@ use crate::cli::flags::{parse_address, parse_name};
 use crate::cli::output;
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
-use crate::cli::units::{parse_age, parse_size};
+use crate::cli::units::{parse_age, parse_duration, parse_size};
 use crate::remote::survey;
 
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
@@ -92,6 +92,18 @@ pub(crate) struct Args {
     /// Disable automatic leader balancing
     #[arg(long)]
     no_balance: bool,
+
+    /// Shortest election timeout, whatever is measured; 30ms to 3s
+    #[arg(long, value_name = "DURATION", default_value = "30ms", value_parser = parse_duration)]
+    election_timeout_min: Duration,
+
+    /// Longest election timeout, whatever is measured; 30ms to 3s
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
+    election_timeout_max: Duration,
+
+    /// Allow lease reads, with leases of 10ms to 10s, which can delay a failover by as much; set on every node
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    read_lease: Option<Duration>,
 
     /// Memory for the incomplete requests and unsent replies of all clients; at least 16MiB [default: 256MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -221,6 +233,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .buffered_io(args.buffered_io)
         .dial(args.dial)
         .balance_leaders(!args.no_balance)
+        .election_timeout_min(args.election_timeout_min)
+        .election_timeout_max(args.election_timeout_max)
+        .read_lease(args.read_lease.unwrap_or_default())
         .rack(args.rack.unwrap_or_default())
         .lock_memory();
     if let Some(cpus) = args.cpus {

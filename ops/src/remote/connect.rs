@@ -21,6 +21,12 @@ pub(crate) async fn open_for_append(global: &Global) -> Result<Client, Failure> 
     builder.connect().await.map_err(connect_failure)
 }
 
+/// As `open`, optionally with lease reads.
+pub(crate) async fn open_for_read(global: &Global, uses_leases: bool) -> Result<Client, Failure> {
+    let builder = builder(global).lease_reads(uses_leases);
+    builder.connect().await.map_err(connect_failure)
+}
+
 fn builder(global: &Global) -> ClientBuilder {
     Client::builder()
         .endpoints(global.endpoints.iter().cloned())

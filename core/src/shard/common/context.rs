@@ -14,6 +14,8 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) topology: Arc<Topology>,
     pub(crate) shape: Shape,
+    /// The read lease that this node grants to leaders; 0 for none.
+    pub(crate) read_lease: Nanos,
     /// Monotonic time of the current input.
     pub(crate) now: Nanos,
     /// Wall-clock time from the latest `Input::Date`.
@@ -38,6 +40,7 @@ impl Context {
             now,
             date: UnixSeconds(0),
             deadline: now,
+            read_lease: Nanos(0),
             effects: Effects::default(),
             stages: Stages::new(now),
             peer_fault_count: 0,

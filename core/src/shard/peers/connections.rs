@@ -39,7 +39,7 @@ impl Peers<'_> {
             peer,
             lane,
             self.peers.identities.incarnation(peer),
-            self.cx.topology.revision,
+            self.cx,
         ) else {
             return hello;
         };
@@ -63,7 +63,7 @@ impl Peers<'_> {
         };
         match version {
             Ok(v2::VERSION) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
-            Ok(version) => self.open_session(connection, hello, version, is_gone),
+            Ok(version) => self.open_session(connection, hello, None, version, is_gone),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
     }
@@ -80,12 +80,19 @@ impl Peers<'_> {
             .handshake
             .verify(self.cx, &self.peers.nodes, &hello, expect)
         {
-            Ok(()) => self.open_session(connection, hello, v2::VERSION, false),
+            Ok(()) => self.open_session(connection, hello, Some(expect), v2::VERSION, false),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
     }
 
-    fn open_session(&mut self, connection: ConnectionId, hello: Hello, version: u8, is_gone: bool) {
+    fn open_session(
+        &mut self,
+        connection: ConnectionId,
+        hello: Hello,
+        expect: Option<&v2::Expect>,
+        version: u8,
+        is_gone: bool,
+    ) {
         let claim = Claim {
             cluster: ClusterId(u128::from_le_bytes(hello.cluster)),
             node: NodeId(hello.node),
@@ -110,7 +117,7 @@ impl Peers<'_> {
                     let detail = format!("{}: {why}", self.cx.topology.name_of(node));
                     return self.refuse(connection, reason, &detail);
                 }
-                self.peers.handshake.on_accepted(node, version);
+                self.peers.handshake.on_accepted(node, expect);
                 if version >= v2::VERSION {
                     let accept = v2::Message::Accept(v2::Accept {
                         node: self.cx.config.me.0,

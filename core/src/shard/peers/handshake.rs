@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
+use crate::catalog::era_of;
 use crate::frame::Lane;
 use crate::frame::code::RefusedReason;
 use crate::frame::greeting::Hello;
@@ -38,8 +39,8 @@ pub(crate) struct Handshake {
     own: Expect,
     /// Peers' hellos that wait for their `Expect`.
     pending: BTreeMap<ConnectionId, Hello>,
-    /// Peers whose latest connection used version 2.
-    upgraded: BTreeSet<NodeId>,
+    /// Peers whose latest connection used version 2, with the read lease that they grant.
+    upgraded: BTreeMap<NodeId, Nanos>,
     /// Links whose next connection omits `Expect`.
     downgraded: BTreeSet<(NodeId, Lane)>,
     /// Peers with a different configuration: when they were last refused, and why.
@@ -70,6 +71,7 @@ impl Handshake {
             founders: config.voters.iter().map(|voter| voter.id).collect(),
             own: Expect {
                 revision: 0,
+                read_lease: 0,
                 node: config.me.0,
                 incarnation: config.incarnation.0,
                 log_count: config.logs.len() as u32,
@@ -77,7 +79,7 @@ impl Handshake {
                 shard_count,
             },
             pending: BTreeMap::new(),
-            upgraded: BTreeSet::new(),
+            upgraded: BTreeMap::new(),
             downgraded: BTreeSet::new(),
             mismatches: BTreeMap::new(),
         }
@@ -116,12 +118,13 @@ impl Handshake {
         peer: NodeId,
         lane: Lane,
         recorded: Option<Incarnation>,
-        revision: u64,
+        cx: &Context,
     ) -> Option<Expect> {
         let is_downgraded = self.downgraded.remove(&(peer, lane));
         (self.version_max >= v2::VERSION && !is_downgraded).then(|| Expect {
             node: peer.0,
-            revision,
+            revision: cx.topology.revision,
+            read_lease: cx.read_lease.0,
             incarnation: recorded.unwrap_or_default().0,
             ..self.own
         })
@@ -202,6 +205,10 @@ impl Handshake {
                 "the calling node is not a member of the cluster; it may have been removed";
             return Err((RefusedReason::UnknownNode, detail.to_owned()));
         }
+        // After a recovery, the older side may follow voters that were shut out.
+        if era_of(expect.revision) != era_of(topology.revision) {
+            return lag();
+        }
         if expect.revision != topology.revision
             && (hello.shard != config.shard.0 || !peers.contains(&from))
         {
@@ -238,9 +245,9 @@ impl Handshake {
     }
 
     /// Records the wire version of a peer's accepted connection.
-    pub(super) fn on_accepted(&mut self, peer: NodeId, version: u8) {
-        if version >= v2::VERSION {
-            self.upgraded.insert(peer);
+    pub(super) fn on_accepted(&mut self, peer: NodeId, expect: Option<&Expect>) {
+        if let Some(expect) = expect {
+            self.upgraded.insert(peer, Nanos(expect.read_lease));
         } else {
             self.upgraded.remove(&peer);
         }
@@ -248,7 +255,11 @@ impl Handshake {
 
     /// Whether a peer reads version 2 messages.
     pub(super) fn is_upgraded(&self, peer: NodeId) -> bool {
-        self.upgraded.contains(&peer)
+        self.upgraded.contains_key(&peer)
+    }
+
+    pub(super) fn read_lease_of(&self, peer: NodeId) -> Nanos {
+        self.upgraded.get(&peer).copied().unwrap_or_default()
     }
 
     /// The peers that were recently refused for their configuration, and why.

@@ -1,9 +1,13 @@
 //! Measures links and scheduling stalls, and derives the election timeout from them.
 
+mod loss;
+mod outages;
 mod timeouts;
 
 use std::collections::BTreeMap;
 
+use self::loss::{Fastest, Losses};
+use self::outages::{BackOff, OUTAGE_MAX, Outage};
 use self::timeouts::{Pace, SetTimeouts};
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
@@ -11,13 +15,13 @@ use crate::raft::Timeouts;
 use crate::shard::common::Samples;
 
 /// Below this, ordinary scheduling noise would start elections.
-const ELECTION_MIN: Nanos = Nanos::from_millis(30);
+pub(crate) const ELECTION_MIN: Nanos = Nanos::from_millis(30);
 /// The minimum on an idle node. Three nodes then use 0.9 % of a core instead of 4.4 %.
 const ELECTION_IDLE: Nanos = Nanos::from_millis(800);
 /// A node is idle after this long without a journal write.
 const IDLE_AFTER: Nanos = Nanos::from_millis(2_000);
 /// Bounds the outage after a leader fails, whatever was measured.
-const ELECTION_MAX: Nanos = Nanos::from_millis(3_000);
+pub(crate) const ELECTION_MAX: Nanos = Nanos::from_millis(3_000);
 /// Before anything is measured: 150 to 300 ms, the range of the Raft paper (section 9.3).
 const ELECTION_UNMEASURED: Nanos = Timeouts::DEFAULT.election;
 /// A sample counts for one to two windows: long enough to see a stall that recurs every few
@@ -31,6 +35,9 @@ const WRITE_SPAN_MAX: Nanos = Nanos::from_millis(500);
 /// factor, leadership would move from one slow disk to the next.
 pub(super) const STALL_FACTOR: u64 = 4;
 
+/// Longer delays on a fast link are taken for retransmissions, and do not raise the timeout.
+const JITTER_MAX: Nanos = Nanos::from_millis(10);
+
 const BEATS_PER_TIMEOUT: u64 = 5;
 
 const RETUNE_INTERVAL: Nanos = Nanos::from_millis(100);
@@ -42,9 +49,17 @@ struct PeerLink {
     sent_at: Option<Nanos>,
     connected: bool,
     round_trips: Samples,
+    fastest: Fastest,
+    losses: Losses,
+    /// An outage that is not reviewed yet, and the end of the last one that mattered.
+    outage: Option<Outage>,
+    outage_at: Option<Nanos>,
+    /// The peer has failed unless it is heard by then.
+    challenge: Option<Nanos>,
     /// How late its heartbeats were.
     delays: Samples,
-    heard_at: Option<Nanos>,
+    /// When its last heartbeat arrived, and when that was sent by the peer's clock.
+    heard_at: Option<(Nanos, Nanos)>,
     /// Its announced heartbeat interval.
     interval: Nanos,
     /// Heartbeats sent before this were queued while the peer was away, and give no RTT sample.
@@ -65,6 +80,7 @@ struct PeerLink {
 /// The sender's timings in a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerTimings {
+    pub(crate) sent_at: Nanos,
     pub(crate) timeout: Nanos,
     pub(crate) interval: Nanos,
     pub(crate) write_span: Nanos,
@@ -78,7 +94,19 @@ impl PeerLink {
         if now.since(self.last_seen) > self.interval.after(timeout) {
             self.echoing_since = Some(now);
         }
-        self.last_seen = now;
+        let usual = timeout.max(Nanos(2 * self.interval.0));
+        if self.heard_at.is_some() && (usual..=OUTAGE_MAX).contains(&now.since(self.last_seen)) {
+            self.outage = Some(Outage {
+                from: self.last_seen,
+                until: now,
+            });
+        }
+        (self.last_seen, self.challenge) = (now, None);
+    }
+
+    /// Limits a measured delay to what the network explains without retransmissions.
+    fn without_retransmissions(&self, delay: Nanos) -> Nanos {
+        delay.min(Nanos(self.fastest.get().0.saturating_mul(2)).max(JITTER_MAX))
     }
 
     fn is_heard(&self, now: Nanos) -> bool {
@@ -89,6 +117,9 @@ impl PeerLink {
 #[derive(Debug)]
 pub(crate) struct Liveness {
     links: BTreeMap<NodeId, PeerLink>,
+    /// The operator's bounds for the election timeout.
+    bounds: (Nanos, Nanos),
+    back_off: BackOff,
     stalls: Samples,
     /// The longest stall since the last retuning.
     stall_max: Nanos,
@@ -112,6 +143,11 @@ impl Liveness {
             sent_at: None,
             connected: false,
             round_trips: Samples::new(),
+            fastest: Fastest::UNKNOWN,
+            losses: Losses::default(),
+            outage: None,
+            outage_at: None,
+            challenge: None,
             delays: Samples::new(),
             heard_at: None,
             interval: Nanos(0),
@@ -131,6 +167,8 @@ impl Liveness {
     pub(super) fn new(now: Nanos) -> Self {
         Self {
             links: BTreeMap::new(),
+            bounds: (ELECTION_MIN, ELECTION_MAX),
+            back_off: BackOff::default(),
             stalls: Samples::new(),
             stall_max: Nanos(0),
             sets: BTreeMap::new(),
@@ -194,6 +232,7 @@ impl Liveness {
         if let Some(link) = self.link(peer) {
             link.connected = connected;
             link.sent_at = None;
+            link.losses.stop_waiting();
             // The time between two connections is no sample.
             link.heard_at = None;
             link.echoing_since = None;
@@ -227,12 +266,18 @@ impl Liveness {
                 ..
             } = link.pace;
             link.on_activity(now, measured);
-            if let Some(heard_at) = link.heard_at.replace(now) {
+            if let Some((heard_at, sent_at)) = link.heard_at.replace((now, timings.sent_at)) {
                 // An outage must not raise the timeout for the next one. A slower link shows in the
                 // RTT, and pre-votes are harmless meanwhile.
                 let delay = Nanos(now.since(heard_at).0.saturating_sub(link.interval.0));
                 if delay <= measured {
-                    link.delays.record(delay);
+                    let sender_delay = timings
+                        .sent_at
+                        .since(sent_at)
+                        .since(link.interval)
+                        .min(delay);
+                    link.delays
+                        .record(link.without_retransmissions(delay).max(sender_delay));
                 }
             }
             link.interval = Nanos(timings.interval.0.min(ELECTION_MAX.0));
@@ -265,6 +310,8 @@ impl Liveness {
             link.last_echo = (now, election);
             link.on_activity(now, measured);
             link.refusal = None;
+            link.losses.stop_waiting();
+            link.fastest.record(now, now.since(sent_at));
             let since = *link.echoing_since.get_or_insert(now);
             if sent_at >= since {
                 let span = now.since(sent_at).0.saturating_sub(late.0);
@@ -283,7 +330,7 @@ impl Liveness {
         self.worked_at = now;
     }
 
-    fn is_idle(&self, now: Nanos) -> bool {
+    pub(crate) fn is_idle(&self, now: Nanos) -> bool {
         now.since(self.worked_at) >= IDLE_AFTER
     }
 
@@ -305,7 +352,7 @@ impl Liveness {
                 .sent_at
                 .is_none_or(|at| at.after(link.pace.interval) <= next_round);
         if is_due {
-            link.sent_at = Some(now);
+            link.on_heartbeat_sent(now);
         }
         is_due
     }
@@ -315,7 +362,40 @@ impl Liveness {
     }
 
     pub(crate) fn deadline(&self) -> Nanos {
-        self.heartbeat_at
+        let links = self
+            .links
+            .values()
+            .flat_map(|link| [link.losses.deadline(), link.challenge]);
+        links.flatten().fold(self.heartbeat_at, Nanos::min)
+    }
+
+    pub(crate) fn set_bounds(&mut self, min: Nanos, max: Nanos) {
+        assert!(ELECTION_MIN <= min && min <= max && max <= ELECTION_MAX);
+        (self.bounds, self.is_stale) = ((min, max), true);
+    }
+
+    /// Sends a heartbeat at once to a peer that somebody waits for, if the idle timeout would notice its
+    /// failure much later.
+    pub(crate) fn challenge(&mut self, now: Nanos, peer: NodeId) {
+        let Some(link) = self.links.get_mut(&peer) else {
+            return;
+        };
+        let timeout =
+            Nanos(link.pace.measured.0 * 3 / 2).max(self.back_off.floor(now, link.outage_at));
+        let is_recent = now.since(link.last_seen).0 < link.pace.measured.0 / BEATS_PER_TIMEOUT;
+        if link.challenge.is_none() && !is_recent && timeout < link.pace.shortest {
+            (link.challenge, link.sent_at) = (Some(now.after(timeout)), None);
+            self.heartbeat_at = now;
+        }
+    }
+
+    /// The next peer that has not answered a challenge.
+    pub(crate) fn take_failed(&mut self, now: Nanos, late: Nanos) -> Option<NodeId> {
+        self.links.iter_mut().find_map(|(peer, link)| {
+            link.challenge.take_if(|at| *at <= now)?;
+            // After a stall here, the heartbeat may have left too late.
+            (late.0 < link.pace.measured.0 / 2).then_some(*peer)
+        })
     }
 
     fn link(&mut self, peer: NodeId) -> Option<&mut PeerLink> {

@@ -11,7 +11,7 @@ mod pins;
 mod session;
 
 pub(super) use handshake::Handshake;
-pub(super) use liveness::PeerTimings;
+pub(super) use liveness::{ELECTION_MAX, ELECTION_MIN, PeerTimings};
 pub(super) use pins::Identities;
 pub(super) use session::{Party, gate_of};
 
@@ -106,6 +106,11 @@ impl PeersState {
         self.identities.is_pinned(peer)
     }
 
+    /// The read lease that a peer grants.
+    pub(super) fn read_lease_of(&self, peer: NodeId) -> Nanos {
+        self.handshake.read_lease_of(peer)
+    }
+
     pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane) -> bool {
         self.handshake.downgrade(peer, lane)
     }
@@ -195,6 +200,7 @@ impl Peers<'_> {
         } = &mut *self.peers;
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
+            liveness.review_outages(now, self.replicas.term_changed_at);
             for peer in nodes {
                 self.replicas
                     .quiescence

@@ -5,7 +5,7 @@ use super::wire::encode_message;
 use super::{RaftEvent, Replicas};
 use crate::frame::Lane;
 use crate::id::{Lsn, NodeId, Term};
-use crate::raft::{After, Outbox, Output, Raft};
+use crate::raft::{self, After, Outbox, Output, Raft};
 use crate::shard::Effect;
 use crate::shard::common::{Cursor, Slot};
 
@@ -60,6 +60,9 @@ impl Replicas<'_> {
         let have_members_changed = raft.configuration_block() != members;
         if (raft.term(), raft.leader()) != before {
             let role = (raft.term(), raft.is_leader());
+            if role.0 != before.0 {
+                self.replicas.term_changed_at = self.cx.now;
+            }
             if role.1 || before.1 == Some(self.cx.config.me) {
                 self.replicas
                     .leadership
@@ -105,6 +108,9 @@ impl Replicas<'_> {
                 group.are_loss_flags_due = true;
             }
             Output::Send { to, message, after } => {
+                if let raft::Message::TimeoutNow { term } = message {
+                    self.replicas.groups[slot].lease.revoke(term);
+                }
                 let durable = match after {
                     After::Stored(lsn) => self.replicas.journal.durable().max(Lsn(lsn.0 + 1)),
                     After::Now => self.replicas.journal.durable(),

@@ -2,6 +2,7 @@
 
 use super::floor::JournalFloor;
 use super::gaps::Gaps;
+use super::lease::Lease;
 use super::segment_map::SegmentMap;
 use crate::id::{GroupId, Index, Lsn, NodeId, Offset, Term};
 use crate::log::producers::Producers;
@@ -22,6 +23,7 @@ pub(crate) struct Group {
     /// The replica is deleted as soon as its I/O has finished.
     pub(super) is_retired: bool,
     pub(crate) raft: Raft,
+    pub(crate) lease: Lease,
     pub(crate) producers: Producers,
     /// The synced segments.
     pub(crate) segments: SegmentMap,
@@ -85,6 +87,7 @@ impl Group {
             segmented_sum: base.sum,
             floor,
             stopped: None,
+            lease: Lease::default(),
             replicates: Vec::new(),
             gaps: None,
             lost: Doubt::default(),

@@ -12,6 +12,7 @@ mod floor;
 mod gaps;
 mod group;
 mod groups;
+mod lease;
 mod loss;
 mod members;
 mod propose;
@@ -88,6 +89,8 @@ pub(super) struct ReplicasState {
     pub(super) leadership: BTreeMap<GroupId, (Term, bool)>,
     /// Tombstones that are not durable yet, oldest first.
     deletions: VecDeque<Deletion>,
+    /// When any group's term last changed.
+    pub(super) term_changed_at: Nanos,
     outbox: Outbox,
     /// Effects that wait for the flush at their LSN to be durable, oldest first.
     held: Vec<(Lsn, Effect)>,
@@ -111,6 +114,7 @@ impl ReplicasState {
             sizes: Sizes::default(),
             is_reclaim_due: true,
             leadership: BTreeMap::new(),
+            term_changed_at: Nanos(0),
             outbox: Outbox::default(),
             held: Vec::new(),
             deletions: VecDeque::new(),

@@ -20,7 +20,8 @@ use crate::shard::common::{Slot, SlotMap};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct QuiesceAck {
     follower: NodeId,
-    beat: Beat,
+    /// `None` if it follows, but needs further beats.
+    beat: Option<Beat>,
     epoch: u64,
     follower_epoch: u64,
 }
@@ -98,7 +99,7 @@ impl Quiescence {
         }
     }
 
-    fn is_new(&self, peer: NodeId, epoch: Option<u64>) -> bool {
+    pub(crate) fn is_new(&self, peer: NodeId, epoch: Option<u64>) -> bool {
         self.peers
             .get(&peer)
             .is_some_and(|peer| peer.epoch != epoch)
@@ -129,8 +130,8 @@ impl Quiescence {
         }
     }
 
-    /// A peer has the whole log, and has acknowledged the `beat` sent at `sent_at`.
-    pub(crate) fn ack(&mut self, slot: Slot, from: NodeId, beat: Beat, sent_at: Nanos) {
+    /// A peer has acknowledged the heartbeat sent at `sent_at`; with `beat` if it has the whole log.
+    pub(crate) fn ack(&mut self, slot: Slot, from: NodeId, beat: Option<Beat>, sent_at: Nanos) {
         if let Some(follower_epoch) = self.peers.get(&from).and_then(|peer| peer.epoch)
             && sent_at > self.epoch_since
         {
@@ -158,7 +159,7 @@ impl Quiescence {
     /// Whether the peer does not need `beat`.
     pub(crate) fn knows(&self, slot: Slot, peer: NodeId, beat: &Beat) -> bool {
         self.valid_acks(slot)
-            .any(|(ack, _)| ack.follower == peer && ack.beat == *beat)
+            .any(|(ack, _)| ack.follower == peer && ack.beat == Some(*beat))
     }
 
     fn leader_heard_at(&self, slot: Slot, leader: NodeId) -> Option<Nanos> {

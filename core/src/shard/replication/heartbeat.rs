@@ -6,6 +6,7 @@ use crate::frame::peer::{
     ArchivedHeartbeat, ArchivedHeartbeatAck, Beat, BeatAck, Heartbeat, HeartbeatAck,
 };
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
+use crate::limits::GROUP_COUNT_MAX;
 use crate::shard::common::Slot;
 use crate::shard::peers::PeerTimings;
 use crate::{InlineVec, raft};
@@ -14,6 +15,7 @@ impl Replication<'_> {
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, body: &ArchivedHeartbeat) {
         let now = self.cx.now;
         let timings = PeerTimings {
+            sent_at: Nanos(body.sent_at.to_native()),
             timeout: Nanos(body.timeout.to_native()),
             interval: Nanos(body.interval.to_native()),
             write_span: Nanos(body.write_span.to_native().max(body.write_age.to_native())),
@@ -39,6 +41,9 @@ impl Replication<'_> {
                 ack = Some(raft.on_beat(now, from, &beat, out));
             });
             let Some(ack) = ack else { continue };
+            self.replicas.groups[slot]
+                .lease
+                .promise(&ack, now.after(self.cx.read_lease));
             let raft = &self.replicas.groups[slot].raft;
             if raft.leader() == Some(from) {
                 self.replicas.quiescence.follow(slot, from, epoch);
@@ -72,6 +77,7 @@ impl Replication<'_> {
             .on_peer_epoch(from, Some(body.epoch.to_native()));
         self.replicas.quiescence.on_answer(now, from);
         self.transfer.on_fragments(from, &body.fragments);
+        let read_lease = self.peers.read_lease_of(from);
         for body_ack in body.acks.iter() {
             let Some(slot) = self
                 .replicas
@@ -87,13 +93,19 @@ impl Replication<'_> {
             self.replicas().pass_to_raft(slot, ack.term, |raft, out| {
                 raft.on_beat_ack(now, from, &ack, out)
             });
+            self.replicas.groups[slot]
+                .lease
+                .on_ack(from, &ack, read_lease);
             let raft = &self.replicas.groups[slot].raft;
             if let Some(beat) = raft.beat()
-                && (ack.term, ack.round) == (beat.term, beat.round)
-                && [ack.durable, beat.durable, beat.commit] == [raft.last(); 3]
-                && body_ack.commit.to_native() == beat.commit.0
+                && ack.term == beat.term
             {
-                self.replicas.quiescence.ack(slot, from, beat, sent_at);
+                let knows_all = ack.round == beat.round
+                    && [ack.durable, beat.durable, beat.commit] == [raft.last(); 3]
+                    && body_ack.commit.to_native() == beat.commit.0;
+                self.replicas
+                    .quiescence
+                    .ack(slot, from, knows_all.then_some(beat), sent_at);
             }
         }
     }
@@ -122,7 +134,9 @@ impl Replication<'_> {
             doubts_past: u8::from(doubts_past),
             beats: Vec::new(),
         };
-        for (place, beats) in self.pending_beats().into_iter().enumerate() {
+        for (place, mut beats) in self.pending_beats().into_iter().enumerate() {
+            // With the catalog there can be one more. It follows once another group is quiescent.
+            beats.truncate(GROUP_COUNT_MAX);
             let peer = self.peers.nodes()[place];
             if !self
                 .peers

@@ -14,12 +14,14 @@ impl Replication<'_> {
     /// Needs no timer: a leader has a turn for every heartbeat.
     pub(crate) fn balance_leaders(&mut self) {
         let now = self.cx.now;
+        let is_drained = !may_lead(&self.cx.topology, self.cx.config.me);
         // A version 1 peer would never give a log back.
         let stable_since = |peer| {
             self.peers
                 .liveness
                 .stable_since(now, peer)
                 .filter(|_| self.peers.is_upgraded(peer))
+                .filter(|_| is_drained || !self.peers.liveness.is_lossy(now, peer))
         };
         let peers = self
             .peers
@@ -55,9 +57,9 @@ impl Replication<'_> {
                 && self.peers.liveness.has_timely_disk(peer)
         };
         let epoch = self.replicas.quiescence.epoch();
-        let moves = match may_lead(&self.cx.topology, self.cx.config.me) {
-            true => self.replication.balancer.plan(now, epoch, logs, can_take),
-            false => self.replication.balancer.plan_drain(now, logs, can_take),
+        let moves = match is_drained {
+            false => self.replication.balancer.plan(now, epoch, logs, can_take),
+            true => self.replication.balancer.plan_drain(now, logs, can_take),
         };
         for (at, to) in moves {
             // The next round sees a refused transfer as one that timed out.

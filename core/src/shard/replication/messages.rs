@@ -12,6 +12,9 @@ impl Replication<'_> {
             return;
         };
         let is_vote_request = matches!(message, raft::Message::VoteRequest { .. });
+        if is_vote_request {
+            self.challenge_leader(group);
+        }
         if is_vote_request && self.cx.lateness() >= self.peers.liveness.timeouts().heartbeat {
             // Requests beyond one per peer and group are dropped, and will be resent.
             if self.replication.vote_requests.len()
@@ -34,7 +37,8 @@ impl Replication<'_> {
 
     fn step_raft(&mut self, from: NodeId, slot: Slot, message: raft::Message) {
         let now = self.cx.now;
-        if self.replicas.groups[slot].is_stopped() {
+        let group = &self.replicas.groups[slot];
+        if group.is_stopped() || group.lease.forbids(now, &message) {
             return;
         }
         let step = |raft: &mut Raft, out: &mut Outbox| raft.step(now, from, message, out);

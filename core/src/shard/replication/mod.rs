@@ -4,6 +4,7 @@ mod balance;
 mod follower;
 mod heartbeat;
 mod leadership;
+mod links;
 mod messages;
 mod pull;
 mod refer;
@@ -34,6 +35,7 @@ pub(super) struct ReplicationState {
     pub(super) balancer: Balancer,
     space_queue: SpaceQueue,
     stall: Stall,
+    links: links::LinkWatch,
     takeovers: Takeovers,
     pulls: Pulls,
     referrals: Referrals,
@@ -47,6 +49,7 @@ impl ReplicationState {
             balancer,
             space_queue: SpaceQueue::default(),
             stall: Stall::new(now),
+            links: links::LinkWatch::default(),
             takeovers: Takeovers::default(),
             pulls: Pulls::default(),
             referrals: Referrals::default(),

@@ -7,6 +7,7 @@ use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
+use crate::frame::v2::LEASE_READ_MODE;
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::shard::Effect;
@@ -42,7 +43,20 @@ impl Requests<'_> {
         // Ids are never reused, so an old confirmation cannot serve a new read.
         self.requests.next_read += 1;
         let id = self.requests.next_read;
-        self.requests.logs[slot].reading.insert(id, request);
+        let group = &mut self.replicas.groups[slot];
+        let uses_lease = body.mode == LEASE_READ_MODE && self.cx.read_lease > Nanos(0);
+        let renews = uses_lease
+            && group
+                .lease
+                .renew(now, &group.raft, Nanos(self.cx.read_lease.0 / 3));
+        if uses_lease && group.lease.is_held(now, &group.raft) {
+            self.serve_fetch(slot, request);
+            if !renews {
+                return;
+            }
+        } else {
+            self.requests.logs[slot].reading.insert(id, request);
+        }
         self.replicas()
             .notify_raft(slot, |raft, out| raft.read(now, id, out));
     }

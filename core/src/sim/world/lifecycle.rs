@@ -79,7 +79,7 @@ impl World<'_> {
             swarm.shape,
             &mut read,
         );
-        let shard = match opened {
+        let mut shard = match opened {
             Ok(shard) if !has_failed => shard,
             // Of a disk that gives nothing any more a process may make what it likes: it is told, and
             // ends.
@@ -92,6 +92,7 @@ impl World<'_> {
                 return;
             }
         };
+        shard.enable_read_leases(self.wild.read_lease());
         if has_misread {
             self.on_misread(node);
         }

@@ -7,6 +7,7 @@ mod frozen_disk;
 mod gossip;
 mod levers;
 pub(super) mod parse;
+mod reads;
 mod report;
 
 use std::fmt::Display;
@@ -199,6 +200,7 @@ enum Subcommand {
     Failover(failover::Args),
     Gossip(gossip::Args),
     Levers(levers::Args),
+    Reads(reads::Args),
     Report(report::Args),
 }
 
@@ -253,6 +255,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Some(Subcommand::Failover(args)) => return failover::run(&args, global).await,
         Some(Subcommand::Gossip(args)) => return gossip::run(&args, global),
         Some(Subcommand::Levers(args)) => return levers::run(&args, global).await,
+        Some(Subcommand::Reads(args)) => return reads::run(&args, global).await,
         Some(Subcommand::Report(args)) => return report::run(args, global).await,
         None => {}
     }

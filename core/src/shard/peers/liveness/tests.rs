@@ -22,6 +22,7 @@ fn liveness() -> Liveness {
 fn timings(timeout: Nanos) -> PeerTimings {
     PeerTimings {
         timeout,
+        sent_at: Nanos(0),
         interval: Nanos(timeout.0 / 5),
         write_span: Nanos::from_millis(2),
     }

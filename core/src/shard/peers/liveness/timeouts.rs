@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{
-    BEATS_PER_TIMEOUT, ELECTION_IDLE, ELECTION_MAX, ELECTION_MIN, ELECTION_UNMEASURED, Liveness,
-    RETUNE_INTERVAL, SAMPLE_COUNT_MIN, WINDOW,
+    BEATS_PER_TIMEOUT, ELECTION_IDLE, ELECTION_MAX, ELECTION_UNMEASURED, Liveness, RETUNE_INTERVAL,
+    SAMPLE_COUNT_MIN, WINDOW,
 };
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
@@ -141,6 +141,7 @@ impl Liveness {
         stall: Nanos,
         may_fall: bool,
     ) -> SetTimeouts {
+        let (min, max) = self.bounds;
         let before = self.sets.get(members.members()).unwrap_or(&self.overall);
         let links = || members.others().filter_map(|peer| self.links.get(&peer));
         let peer_timeouts = || {
@@ -161,7 +162,7 @@ impl Liveness {
         };
         let round_trip = |node| match self.links.get(&node) {
             Some(link) if link.round_trips.count() >= SAMPLE_COUNT_MIN => {
-                link.round_trips.quantile(990)
+                link.without_retransmissions(link.round_trips.quantile(990))
             }
             _ if members.is_other(node) => UNKNOWN,
             _ => Nanos(0),
@@ -169,7 +170,9 @@ impl Liveness {
         let Reverse(rtt) = members.reached(|node| Reverse(round_trip(node)));
         if rtt == UNKNOWN {
             // The peers' timeouts set the leader's heartbeat interval.
-            let election = peer_timeouts().fold(ELECTION_UNMEASURED, Nanos::max);
+            let election = peer_timeouts()
+                .fold(ELECTION_UNMEASURED, Nanos::max)
+                .clamp(min, max);
             return SetTimeouts {
                 timeouts: timeouts(election, election, Nanos(0)),
                 reason: TimeoutReason::Unmeasured,
@@ -190,7 +193,7 @@ impl Liveness {
             (Nanos(10 * rtt.0), TimeoutReason::Rtt),
             (Nanos(3 * delay.0), TimeoutReason::HeartbeatGap),
             (Nanos(8 * stall.0), TimeoutReason::Stall),
-            (ELECTION_MIN, TimeoutReason::Floor),
+            (min, TimeoutReason::Floor),
         ]);
         let idle = if self.is_idle(now) {
             ELECTION_IDLE
@@ -200,19 +203,24 @@ impl Liveness {
         let (mut election, mut reason) = longest(&[
             measured,
             (Nanos(3 * delay.after(pause).0), TimeoutReason::HeartbeatGap),
+            (
+                self.back_off
+                    .floor(now, links().filter_map(|link| link.outage_at).max()),
+                TimeoutReason::HeartbeatGap,
+            ),
             (idle, TimeoutReason::Rest),
         ]);
         // The timeout falls once per interval, so that the faster heartbeats are answered first.
         if election < before.timeouts.election && !may_fall {
             (election, reason) = (before.timeouts.election, before.reason);
         }
-        if election > ELECTION_MAX {
-            (election, reason) = (ELECTION_MAX, TimeoutReason::Ceiling);
+        if election > max {
+            (election, reason) = (max, TimeoutReason::Ceiling);
         }
         SetTimeouts {
             timeouts: timeouts(election, Nanos((election.0 / 2).max(4 * rtt.0)), rtt),
             reason,
-            measured: measured.0.min(ELECTION_MAX),
+            measured: measured.0.min(max),
         }
     }
 

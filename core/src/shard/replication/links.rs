@@ -1,0 +1,133 @@
+//! Leadership on bad links: probes, challenges to an idle leader, and handover after packet loss.
+
+use super::Replication;
+use super::balance::may_lead;
+use crate::frame::Lane;
+use crate::frame::v2::{self, Probe};
+use crate::id::{GroupId, Nanos, NodeId};
+use crate::raft::Membership;
+
+const CHECK_INTERVAL: Nanos = Nanos::from_millis(100);
+/// A transfer needs a successor that is up to date. If loss prevents that for so long, the leader
+/// resigns.
+const TRANSFER_TIME: Nanos = Nanos::from_millis(1_000);
+
+#[derive(Debug, Default)]
+pub(super) struct LinkWatch {
+    check_at: Nanos,
+    /// Since when some group has had a voter with better links.
+    worse_since: Option<Nanos>,
+}
+
+impl Replication<'_> {
+    pub(crate) fn on_probe(&mut self, from: NodeId, probe: &Probe) {
+        let now = self.cx.now;
+        self.peers.liveness.on_probe(now, from, probe);
+        // Lanes are not ordered with each other, so a probe cannot announce an epoch.
+        let quiescence = &mut self.replicas.quiescence;
+        if !quiescence.is_new(from, Some(probe.epoch)) {
+            match probe.is_reply {
+                0 => quiescence.on_heartbeat(now, from),
+                _ => quiescence.on_answer(now, from),
+            }
+        }
+        if probe.is_reply == 0 {
+            self.send_probe(from, probe.sent_at, true);
+        }
+    }
+
+    fn send_probe(&mut self, to: NodeId, sent_at: u64, is_reply: bool) {
+        if !self.peers.is_upgraded(to) || !self.peers.liveness.is_connected(to) {
+            return;
+        }
+        let frame = self.cx.encoder.frame_v2(&v2::Message::Probe(Probe {
+            sent_at,
+            epoch: self.replicas.quiescence.epoch(),
+            troubled: self.peers.liveness.troubled(self.cx.now),
+            is_reply: is_reply.into(),
+        }));
+        self.cx.send(to, Lane::Data, frame.clone());
+        self.cx.send(to, Lane::Bulk, frame);
+    }
+
+    /// A client or a candidate has turned to this node, perhaps because the group's leader is silent.
+    pub(crate) fn challenge_leader(&mut self, group: GroupId) {
+        if self.peers.liveness.is_idle(self.cx.now)
+            && let Some(slot) = self.replicas.active_slot(group)
+            && let Some(leader) = self.replicas.groups[slot].raft.leader()
+        {
+            self.peers.liveness.challenge(self.cx.now, leader);
+        }
+    }
+
+    pub(crate) fn advance_links(&mut self) {
+        let now = self.cx.now;
+        while let Some(peer) = self.peers.liveness.take_probe_due(now) {
+            self.send_probe(peer, now.0, false);
+        }
+        while let Some(peer) = self.peers.liveness.take_failed(now, self.cx.lateness()) {
+            for slot in self.replicas.groups.slots() {
+                let group = &self.replicas.groups[slot];
+                if group.raft.leader() == Some(peer) && !group.is_stopped() {
+                    self.replicas()
+                        .with_raft(slot, |raft, out| raft.on_peer_silent(now, peer, out));
+                }
+            }
+        }
+        if now >= self.replication.links.check_at {
+            self.replication.links.check_at = now.after(CHECK_INTERVAL);
+            self.leave_lossy_links();
+        }
+    }
+
+    /// Whether this node reaches a quorum only over lossy links, and `peer` has clean ones to a quorum
+    /// without this node.
+    fn has_better_links(&self, members: Membership<'_>, peer: NodeId) -> bool {
+        let (now, liveness) = (self.cx.now, &self.peers.liveness);
+        liveness.is_lossy(now, peer)
+            && !members.is_quorum_with_me(|node| {
+                liveness.is_heard(now, node) && !liveness.is_lossy(now, node)
+            })
+            && members
+                .is_quorum(|node| members.is_other(node) && liveness.reports_clean(now, peer, node))
+            && may_lead(&self.cx.topology, peer)
+    }
+
+    fn leave_lossy_links(&mut self) {
+        let now = self.cx.now;
+        let since = self.replication.links.worse_since.take();
+        // Saves a scan of all groups.
+        if !self
+            .peers
+            .nodes()
+            .iter()
+            .any(|peer| self.peers.liveness.is_lossy(now, *peer))
+        {
+            return;
+        }
+        for slot in self.replicas.groups.slots() {
+            let group = &self.replicas.groups[slot];
+            let Some(to) =
+                group.successor(|peer| self.has_better_links(group.raft.membership(), peer))
+            else {
+                continue;
+            };
+            let since = *self
+                .replication
+                .links
+                .worse_since
+                .get_or_insert(since.unwrap_or(now));
+            if now.since(since) < TRANSFER_TIME {
+                self.replicas().try_transfer(slot, to);
+            } else {
+                self.replicas().resign(slot);
+            }
+        }
+        if since.is_none() && self.replication.links.worse_since.is_some() {
+            self.cx.notice(
+                "this node's links lose packets and its peers' do not; handing over leadership"
+                    .into(),
+            );
+        }
+    }
+}
