@@ -13,8 +13,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Cli, Verb};
 use crate::cli::{flags, output, panics, streams};
 use crate::command::{
-    append, bench, check, dev, doctor, dump, gossip, init, inspect, log, read, scrub, serve, sim,
-    status, tail, unpin, verify,
+    admin, append, bench, check, dev, doctor, dump, elect, gossip, init, inspect, lease, log, read,
+    recover, scrub, serve, sim, status, tail, unpin, verify,
 };
 
 fn main() -> ExitCode {
@@ -28,13 +28,13 @@ fn main() -> ExitCode {
     }
     let exit = run(cli).unwrap_or_else(|failure| {
         output::message(&failure);
-        failure.exit()
+        failure.exit().into()
     });
     streams::flush();
-    exit.into()
+    exit
 }
 
-fn run(cli: Cli) -> Result<Exit, Failure> {
+fn run(cli: Cli) -> Result<ExitCode, Failure> {
     // One thread is enough to wait for sockets, signals and children. Nodes have their own threads.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -42,26 +42,35 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         .map_err(|error| Failure::new(Exit::Internal, format!("cannot start: {error}")))?;
     let global = cli.global;
     let ended = runtime.block_on(async {
-        match cli.verb {
+        let exit = match cli.verb {
             Verb::Dev(args) => dev::run(args).await,
             Verb::Append(args) => append::run(args, &global).await,
             Verb::Read(args) => read::run(args, &global).await,
             Verb::Tail(args) => tail::run(args, &global).await,
             Verb::Log(args) => log::run(args, &global).await,
             Verb::Status(args) => status::run(args, &global).await,
+            Verb::Member(args) => admin::member::run(args, &global).await,
+            Verb::Node(args) => admin::node::run(args, &global).await,
+            Verb::Leader(args) => admin::leader::run(args, &global).await,
+            Verb::Op(args) => admin::op::run(args, &global).await,
+            Verb::Cluster(args) => admin::cluster::run(args, &global).await,
+            Verb::Lease(args) => lease::run(args, &global).await,
+            Verb::Elect(args) => return elect::run(args, &global).await,
             Verb::Gossip(args) => gossip::run(args, &global).await,
             Verb::Scrub(args) => scrub::run(args, &global).await,
             Verb::Bench(args) => bench::run(args, &global).await,
             Verb::Check(args) => check::run(args, &global).await,
             Verb::Doctor(args) => doctor::run(&args, &global),
-            Verb::Init(args) => init::run(args),
+            Verb::Init(args) => init::run(args, &global).await,
             Verb::Serve(args) => serve::run(args).await,
             Verb::Inspect(args) => inspect::run(&args, &global),
             Verb::Verify(args) => verify::run(&args, &global),
             Verb::Dump(args) => dump::run(&args, &global),
+            Verb::Recover(args) => recover::run(args).await,
             Verb::Unpin(args) => unpin::run(&args),
             Verb::Sim(args) => sim::run(&args, &global),
-        }
+        };
+        exit.map(ExitCode::from)
     });
     // A blocked read of stdin must not delay the exit.
     runtime.shutdown_background();

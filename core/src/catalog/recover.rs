@@ -12,6 +12,8 @@ const GROUP_GAP: u32 = 1 << 20;
 /// What a recovery does to the nodes and logs, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
+    /// The revision that it starts from.
+    pub revision: u64,
     /// Nodes that are shut out.
     pub removed: Vec<String>,
     /// Logs that keep a majority, and lose nothing.
@@ -55,7 +57,10 @@ impl Catalog {
         if let Some(running) = self.running.take() {
             self.end(time, running.id, OperationState::Cancelled);
         }
-        let mut recovery = Recovery::default();
+        let mut recovery = Recovery {
+            revision: self.recovered_from,
+            ..Recovery::default()
+        };
         for group in self.topology.logs.keys().copied().collect::<Vec<_>>() {
             self.recover_log(group, &kept, &mut recovery);
         }

@@ -25,7 +25,7 @@ mod shards;
 mod stored;
 
 #[doc(hidden)]
-pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE};
+pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files};
 pub use join::{JoinError, join};
 pub use restore::restore;
 #[doc(hidden)]

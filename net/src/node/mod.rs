@@ -561,7 +561,8 @@ fn retention_of(
 }
 
 /// Raises the soft descriptor limit to the hard limit. Each connection and segment needs one.
-fn raise_descriptor_limit() {
+#[doc(hidden)]
+pub fn raise_descriptor_limit() {
     let mut limit = rustix::process::getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     // On failure the old limit applies, and accepting pauses when it is reached.

@@ -23,6 +23,7 @@ Examples:
   seq 1000 | ringwood append log-0          append one record per line
   ringwood read log-0 --from 990            read from an offset to the end
   ringwood tail log-0                       follow new records
+  ringwood log create orders                create a log
   ringwood status -o json | jq .logs[0]     show a log's leader and replica lag";
 
 /// A replicated log. An append is acknowledged once a majority of nodes has it on disk.
@@ -45,6 +46,13 @@ pub(crate) enum Verb {
     Tail(command::tail::Args),
     Log(command::log::Args),
     Status(command::status::Args),
+    Member(command::admin::member::Args),
+    Node(command::admin::node::Args),
+    Leader(command::admin::leader::Args),
+    Op(command::admin::op::Args),
+    Cluster(command::admin::cluster::Args),
+    Lease(command::lease::Args),
+    Elect(command::elect::Args),
     Gossip(command::gossip::Args),
     Scrub(command::scrub::Args),
     Bench(command::bench::Args),
@@ -55,6 +63,7 @@ pub(crate) enum Verb {
     Inspect(command::inspect::Args),
     Verify(command::verify::Args),
     Dump(command::dump::Args),
+    Recover(command::recover::Args),
     Unpin(command::unpin::Args),
     Sim(command::sim::Args),
 }
@@ -105,7 +114,9 @@ impl Global {
 
 /// Global flags that do not apply to a verb. They are hidden from its help, and rejected so that no
 /// script relies on a flag that does nothing.
-const INAPPLICABLE: [(&str, &[&str]); 11] = [
+const INAPPLICABLE: &[(&str, &[&str])] = &[
+    ("elect", &["output"]),
+    ("recover", &["endpoints", "timeout", "output"]),
     ("dev", &["endpoints", "timeout", "output"]),
     ("init", &["endpoints", "timeout", "output"]),
     ("serve", &["endpoints", "timeout", "output"]),

@@ -20,8 +20,8 @@ pub(crate) fn of_start(error: StartError) -> Failure {
         StartError::Disk(error) => of_disk(error),
         StartError::Ring(error) => of_ring(error),
         StartError::Recovery(_) => refused(error).fix(
-            "do not edit the directory; run 'ringwood verify' on it, and see 'ringwood unpin \
-                 --help' to replace the node",
+            "do not edit the directory; run 'ringwood verify' on it, and see 'ringwood member \
+             --help' to replace the node",
         ),
         StartError::PortInUse { .. } => {
             refused(&error).fix("use another port, or stop the process that listens on it")
@@ -84,7 +84,7 @@ pub(crate) fn of_config(error: &ConfigError) -> Failure {
 pub(crate) fn of_disk(error: &DiskError) -> Failure {
     match error {
         DiskError::Missing { .. } => refused(error).fix(
-            "put the original file back; if it is lost, see 'ringwood unpin --help' to \
+            "put the original file back; if it is lost, see 'ringwood member --help' to \
                  replace the node",
         ),
         DiskError::Locked { .. } => {
@@ -125,7 +125,7 @@ fn is_wrong_file_type(errno: i32) -> bool {
 }
 
 /// Splits an error message at its first semicolon into cause and default fix.
-fn refused(error: impl Display) -> Failure {
+pub(crate) fn refused(error: impl Display) -> Failure {
     let message = error.to_string();
     match message.split_once("; ") {
         Some((cause, fix)) => {

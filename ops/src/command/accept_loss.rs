@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use ringwood_core::topology::CATALOG_NAME;
+use ringwood_net::client::Client;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
@@ -22,8 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// If a record is missing from every replica, it and all later records are lost, even if they were
 /// acknowledged, and their offsets are reused.
 ///
-/// All nodes must be up, because any of them may hold the only copy of a record. First replace any
-/// node whose disk is permanently lost; see 'ringwood unpin --help'.
+/// All nodes must be up, because any of them may hold the only copy of a record. If a node's
+/// disk is permanently lost, see 'ringwood recover --help'.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -60,7 +62,8 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_logs(&client, args.logs.iter().map(String::as_str))?;
     let deadline = Instant::now() + global.append_timeout();
-    let mut survey = connect::survey(&client).await;
+    let overview = client.overview().await.ok();
+    let mut survey = connect::survey_with(&client, overview.as_ref()).await;
     let is_meant = |log: &&Log| match args.all {
         true => is_stuck(log),
         false => args.logs.contains(&log.name),
@@ -73,6 +76,9 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         .map(|log| log.name.clone())
         .collect();
     validate(&survey, &stuck)?;
+    if overview.is_some_and(|it| it.problem.is_some()) {
+        accept_for_catalog(&client, &survey, deadline).await;
+    }
     while !leaderless(&survey, &stuck).is_empty() {
         for log in leaderless(&survey, &stuck) {
             if Instant::now() >= deadline {
@@ -104,6 +110,26 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// The catalog shares the journal of shard 0, so the same fault usually stops it too. Nodes that
+/// applied a change that is now lost report that in `status`.
+async fn accept_for_catalog(client: &Client, survey: &Survey, deadline: Instant) {
+    let is_stuck = survey
+        .nodes
+        .iter()
+        .flat_map(|node| &node.alarms)
+        .any(|alarm| alarm.contains(CATALOG_NAME));
+    while is_stuck && Instant::now() < deadline {
+        let _ = client.accept_loss(CATALOG_NAME).await;
+        if !client
+            .overview()
+            .await
+            .is_ok_and(|it| it.problem.is_some_and(|problem| problem.contains("quorum")))
+        {
+            return;
+        }
+    }
+}
+
 fn is_stuck(log: &Log) -> bool {
     let mut replicas = log.replicas.iter();
     log.leader.is_none() && replicas.any(|replica| replica.state == "unsure")
@@ -119,13 +145,17 @@ fn leaderless<'a>(survey: &'a Survey, names: &[String]) -> Vec<&'a Log> {
 /// Requires that each leaderless log has an unsure replica, and that all nodes are reachable.
 fn validate(survey: &Survey, names: &[String]) -> Result<(), Failure> {
     for log in leaderless(survey, names) {
-        if let Some(node) = survey.nodes.iter().find(|node| !node.reachable) {
+        if let Some(node) = survey
+            .nodes
+            .iter()
+            .find(|node| !node.reachable && log.replicas.iter().any(|it| it.node == node.name))
+        {
             let why = format!(
                 "{} is unreachable, and may hold records of {} that the other nodes have lost",
                 node.name, log.name
             );
             return Err(Failure::new(Exit::Refused, why)
-                .fix("start it; if its disk is permanently lost, see 'ringwood unpin --help'"));
+                .fix("start it; if its disk is permanently lost, see 'ringwood recover --help'"));
         }
         if !is_stuck(log) {
             let why = format!("{} has no leader, but no replica is unsure", log.name);

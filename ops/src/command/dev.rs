@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ringwood_core::limits::VOTER_COUNT_MAX;
+use ringwood_net::client::admin::Change;
 use ringwood_net::cluster::{check_shard_count, default_logs, stored_shard_count};
 use ringwood_net::node::core_count;
 use ringwood_net::{Cluster, ClusterOptions, Node};
@@ -220,6 +221,11 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+    // A directory from release 0.1.0 gains its catalog here. For others, this waits for the catalog.
+    while let Err(error) = client.apply(&Change::Upgrade).await {
+        say(&error.to_string());
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     loop {
         let survey = connect::survey(&client).await;
         if survey.led_count() == survey.logs.len() {

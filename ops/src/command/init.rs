@@ -3,28 +3,35 @@
 use std::path::PathBuf;
 
 use ringwood_core::limits::SHARD_COUNT_MAX;
+use ringwood_net::client::admin::MemberState;
 use ringwood_net::cluster::default_logs;
 use ringwood_net::config::ConfigError;
 use ringwood_net::node::core_count;
-use ringwood_net::{Layout, VoterAddress};
+use ringwood_net::{JoinError, Layout, VoterAddress};
 
+use super::admin;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{parse_address, parse_name};
+use crate::cli::flags::{Global, parse_address, parse_name};
 use crate::cli::output;
 use crate::cli::refusal;
+use crate::remote::connect;
 
 /// Create a node's data directory
 ///
-/// Run this on every node with its own --node and the same --cluster, --voters, --shards and --logs
-/// (in the same order), then run 'serve'. Only addresses can change afterwards. Nodes with
-/// different settings refuse to connect to each other.
+/// To found a cluster, run this on each of its first nodes with the same --cluster, --voters,
+/// --shards and --logs (in the same order), then run 'serve'. Nodes with different settings refuse
+/// to connect to each other.
+///
+/// To add a node later, give --join and --address instead, run 'serve', and then 'member add' or
+/// 'member replace'.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
     after_help = "\
 Examples:
   ringwood init d1 --cluster orders --node node-1 --voters node-1=a:7401,node-2=b:7401,node-3=c:7401
-  ringwood init d1 --cluster solo --node node-1 --voters node-1=127.0.0.1:7401 --logs a,b"
+  ringwood init d1 --cluster solo --node node-1 --voters node-1=127.0.0.1:7401 --logs a,b
+  ringwood init d4 --node node-4 --address d:7401 --join a:7401"
 )]
 pub(crate) struct Args {
     /// Data directory; must be new or empty
@@ -32,16 +39,17 @@ pub(crate) struct Args {
 
     /// Name of the cluster
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
-    cluster: String,
+    #[arg(required_unless_present_any = ["join", "address"])]
+    cluster: Option<String>,
 
-    /// Name of this node, one of the voters
+    /// Name of this node
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     node: String,
 
-    /// All nodes of the cluster; use an odd number, usually 3 or 5
+    /// The founding nodes; use an odd number, usually 3 or 5
     #[arg(
         long,
-        required = true,
+        required_unless_present_any = ["join", "address"],
         value_name = "NAME=HOST:PORT,..",
         value_delimiter = ','
     )]
@@ -55,16 +63,29 @@ pub(crate) struct Args {
     /// Threads per node, each with its own 256 MiB journal and share of the logs [default: 1]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     shards: Option<u16>,
+    /// Join the running cluster that these nodes belong to
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(requires = "address", conflicts_with_all = ["voters", "logs", "shards"])]
+    join: Vec<String>,
+    /// With --join: the address at which others reach this node
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, requires = "join", conflicts_with = "voters")]
+    address: Option<String>,
+    /// With --join: its rack or zone (founders use 'serve --rack')
+    #[arg(long, value_name = "NAME", value_parser = parse_name, requires = "join", conflicts_with = "voters")]
+    rack: Option<String>,
 }
 
-pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    if let Some(address) = args.address.clone() {
+        return join(args, address, global).await;
+    }
     let logs = if args.logs.is_empty() {
         default_logs()
     } else {
         args.logs
     };
     let layout = Layout {
-        cluster: args.cluster,
+        cluster: args.cluster.unwrap_or_default(),
         node: args.node,
         voters: args.voters,
         logs,
@@ -111,6 +132,47 @@ pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
         ));
     }
     output::message(format!("next: ringwood serve {dir}"));
+    Ok(Exit::Ok)
+}
+
+async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Failure> {
+    let client = connect::open(&Global {
+        endpoints: args.join,
+        ..global.clone()
+    })
+    .await;
+    let client =
+        client.map_err(|failure| failure.fix("give --join the address of a running member"))?;
+    let cluster = client.cluster().name;
+    if let Some(expected) = args.cluster.filter(|name| *name != cluster) {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("those nodes belong to cluster {cluster}, not {expected}"),
+        )
+        .fix("check --join and --cluster"));
+    }
+    let members = client.overview().await.map_err(admin::failure)?.members;
+    let node = VoterAddress {
+        name: args.node,
+        address,
+    };
+    ringwood_net::join(&args.dir, &client, &node, args.rack.as_deref())
+        .await
+        .map_err(|error| match error {
+            JoinError::Catalog(error) => admin::failure(error),
+            JoinError::Config(error) => refusal::of_config(&error),
+            error => Failure::new(Exit::Internal, error),
+        })?;
+    let (name, dir) = (&node.name, args.dir.display());
+    let _ = output::print(&format!("{dir}: {name} is joining cluster {cluster}\n"))?;
+    let replaced = members.iter().find(|it| {
+        it.state != MemberState::Joining && (it.name == *name || it.address == node.address)
+    });
+    let then = match replaced {
+        Some(old) => format!("ringwood member replace {} {name}", old.name),
+        None => format!("ringwood member add {name}, or ringwood member replace OLD {name}"),
+    };
+    output::message(format!("next: ringwood serve {dir}\nthen: {then}"));
     Ok(Exit::Ok)
 }
 

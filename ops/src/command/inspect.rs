@@ -60,6 +60,8 @@ struct DirectoryReport {
     /// The journals of all shards, in order.
     journals: Vec<JournalReport>,
     logs: Vec<LogReport>,
+    /// The catalog's own log, if this node keeps a replica.
+    catalog: Option<LogReport>,
     bad: Vec<Bad>,
     notes: Vec<String>,
 }
@@ -195,6 +197,7 @@ fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
         journal: JournalReport::default(),
         journals: Vec::new(),
         logs: Vec::new(),
+        catalog: None,
         bad: Directory::lost_shards(&shards),
         notes: Vec::new(),
     };
@@ -221,6 +224,7 @@ fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
     }
     report.journal = report.journals[0].clone();
     report.logs.sort_by_key(|log| log.group);
+    report.catalog = report.logs.extract_if(.., |log| log.group == 0).next();
     if report.in_use_by.is_some() {
         report
             .notes

@@ -1,4 +1,4 @@
-//! `log trim`, and dispatch to `log accept-loss`.
+//! `log trim`, and dispatch to the other `log` verbs.
 
 use serde::Serialize;
 
@@ -9,8 +9,9 @@ use crate::cli::signals;
 use crate::remote::connect;
 
 use super::accept_loss;
+use super::admin::logs;
 
-/// Trim a log, or recover it after data loss
+/// Create, list, change and delete logs
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -19,6 +20,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Act {
+    #[command(flatten)]
+    Catalog(logs::Subcommand),
     Trim(Trim),
     AcceptLoss(accept_loss::Args),
 }
@@ -55,6 +58,7 @@ struct Trimmed<'a> {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     match args.act {
+        Act::Catalog(subcommand) => logs::run(subcommand, global).await,
         Act::Trim(args) => trim(args, global).await,
         Act::AcceptLoss(args) => accept_loss::run(args, global).await,
     }

@@ -1,17 +1,21 @@
 //! One module per verb. Each returns an exit code or a failure; none exits the process itself.
 
 mod accept_loss;
+pub(crate) mod admin;
 pub(crate) mod append;
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod dump;
+pub(crate) mod elect;
 pub(crate) mod gossip;
 pub(crate) mod init;
 pub(crate) mod inspect;
+pub(crate) mod lease;
 pub(crate) mod log;
 pub(crate) mod read;
+pub(crate) mod recover;
 pub(crate) mod scrub;
 pub(crate) mod serve;
 pub(crate) mod sim;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_core::shard::Retention;
-use ringwood_net::config::Identity;
+
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, VoterAddress};
@@ -72,7 +72,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     gossip_key_file: Option<PathBuf>,
 
-    /// Rack or zone of this node, shown by 'gossip members'
+    /// Rack or zone of this node, over which replicas are spread
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     rack: Option<String>,
 
@@ -222,7 +222,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     {
         return Ok(Exit::Interrupted);
     }
-    require_voters(&args.dir, &args.voters)?;
+
     let mut ring = RingOptions {
         spin: args.spin,
         ..RingOptions::default()
@@ -286,7 +286,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         output::message(format!("ring: {}", node.uring().trim_end()));
         output::message(format!("shards: {}", node.shard_count()));
         if retentions.is_empty() {
-            output::message("retention: unlimited");
+            output::message("retention: unlimited, except as set by 'log create' or 'log alter'");
         }
         for (log, limits) in retentions {
             output::message(format!(
@@ -304,6 +304,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             _ = stop.requested() => break,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
+    }
+    if let Some(reason) = node.exclusion() {
+        return Err(refusal::refused(reason));
     }
     // Keeps this thread free to handle a second Ctrl-C.
     let stopped = tokio::task::spawn_blocking(|| node.stop()).await;
@@ -324,38 +327,16 @@ pub(super) fn warn_of_storage(dir: &Path) {
     }
 }
 
-/// Rejects addresses for names that are not voters of this cluster.
-fn require_voters(dir: &Path, voters: &[VoterAddress]) -> Result<(), Failure> {
-    if voters.is_empty() {
-        return Ok(());
-    }
-    let identity = Identity::read(dir).map_err(|error| refusal::of_config(&error))?;
-    let is_known = |voter: &&VoterAddress| identity.voters.iter().any(|v| v.name == voter.name);
-    let Some(stranger) = voters.iter().find(|voter| !is_known(voter)) else {
-        return Ok(());
-    };
-    let names: Vec<_> = identity
-        .voters
-        .iter()
-        .map(|voter| voter.name.as_str())
-        .collect();
-    let cause = format!(
-        "{} is not a voter of cluster {}",
-        stranger.name, identity.cluster_name
-    );
-    Err(Failure::new(Exit::Refused, cause).fix(format!("its voters are {}", names.join(", "))))
-}
-
 /// Has the kernel kill this process when its parent exits. Returns false if it already has. The
 /// kernel watches the parent *thread*, so `dev` spawns children from its main thread.
-fn is_bound_to(parent: Pid) -> Result<bool, Failure> {
+pub(super) fn is_bound_to(parent: Pid) -> Result<bool, Failure> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| {
         Failure::new(Exit::Internal, format!("cannot watch the parent: {error}"))
     })?;
     Ok(getppid() == Some(parent))
 }
 
-fn parse_pid(text: &str) -> Result<Pid, String> {
+pub(super) fn parse_pid(text: &str) -> Result<Pid, String> {
     let number = text.parse().map_err(|_| "not a number")?;
     Pid::from_raw(number)
         .filter(|_| number > 0)

@@ -1,13 +1,17 @@
 //! `status`: prints a survey of the cluster. Works without leaders and with nodes down.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::{Duration, Instant};
+use std::io::IsTerminal;
+use std::time::{Duration, Instant, SystemTime};
 
 use ringwood_core::id::ClusterId;
+use ringwood_net::client::Client;
+use ringwood_net::client::admin::MemberState;
 
+use super::admin::op::progress;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Wide};
+use crate::cli::output::{self, Output, Reader, Wide};
 use crate::cli::signals;
 use crate::cli::units::{show_duration, show_size};
 use crate::remote::survey::{Log, Node, Replica, Retention, Stalls, Survey};
@@ -21,6 +25,14 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to report its gossip view.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node takes 2 s to report that the catalog has no quorum.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// With more nodes, the log table has one column for all replicas.
+const NODE_COLUMN_COUNT_MAX: usize = 7;
 
 /// In a longer table, equal logs share a line even if they are not adjacent.
 const ROW_COUNT_SHORT: usize = 32;
@@ -46,33 +58,65 @@ Examples:
   ringwood status -o json | jq -r '.logs[] | [.name, .leader] | @tsv'
   until ringwood status >/dev/null; do sleep 1; done"
 )]
-pub(crate) struct Args {}
+pub(crate) struct Args {
+    /// Keep running, and print the status every second; with -o json, one document per line
+    #[arg(long)]
+    watch: bool,
+}
 
-pub(crate) async fn run(Args {}: Args, global: &Global) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
+    // Each node takes a connection.
+    ringwood_net::node::raise_descriptor_limit();
     let client = connect::open(global).await?;
-    let mut survey = connect::survey(&client).await;
+    loop {
+        let survey = collect(&client).await;
+        let reader = match (global.output, args.watch) {
+            (Output::Json, false) => output::print_json(&survey)?,
+            (Output::Json, true) => {
+                output::print(&(serde_json::to_string(&survey).expect("plain data") + "\n"))?
+            }
+            (Output::Table, false) => output::print(&page(&survey))?,
+            (Output::Table, true) => {
+                let clear = if std::io::stdout().is_terminal() {
+                    "\x1b[H\x1b[2J"
+                } else {
+                    ""
+                };
+                let now = humantime::format_rfc3339_seconds(SystemTime::now());
+                output::print(&format!("{clear}{now}\n{}\n", page(&survey)))?
+            }
+        };
+        // A closed pipe does not change the exit code.
+        if !args.watch || reader == Reader::Gone {
+            return Ok(survey.exit());
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+}
+
+async fn collect(client: &Client) -> Survey {
+    let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview())
+        .await
+        .ok()
+        .and_then(Result::ok);
+    let mut survey = connect::survey_with(client, overview.as_ref()).await;
     let (mut stalls, started) = (Stalls::of(&survey), Instant::now());
     while !stalls.is_empty() && started.elapsed() < STALL_TIMEOUT {
         tokio::time::sleep(STALL_POLL_INTERVAL).await;
-        survey = connect::survey(&client).await;
+        survey = connect::survey_with(client, overview.as_ref()).await;
         stalls.confirm(&survey);
     }
     stalls.report(&mut survey);
-    survey.add_settings(&client.settings());
     add_gossip(&mut survey, client.cluster().id).await;
-    // A closed pipe does not change the exit code.
-    let _ = match global.output {
-        Output::Json => output::print_json(&survey)?,
-        Output::Table => output::print(&page(&survey))?,
-    };
-    Ok(survey.exit())
+    survey
 }
 
-/// Asks all reachable nodes at once.
+/// Asks the reachable nodes at once; in a large cluster, a sample of them.
 async fn add_gossip(survey: &mut Survey, cluster: ClusterId) {
     let reachable = survey.nodes.iter().filter(|node| node.reachable);
     let requests: Vec<_> = reachable
+        .take(ROW_COUNT_SHORT)
         .map(|node| {
             (
                 node.name.clone(),
@@ -105,10 +149,32 @@ fn page(survey: &Survey) -> String {
         survey.logs.len(),
         survey.cluster.name,
     );
-    page.extend(survey.reasons.iter().map(|reason| format!("  {reason}\n")));
+    page.extend(
+        survey
+            .reasons
+            .iter()
+            .take(ROW_COUNT_SHORT)
+            .map(|reason| format!("  {reason}\n")),
+    );
+    page += &omitted(
+        survey.reasons.len().saturating_sub(ROW_COUNT_SHORT),
+        "problems",
+    );
+    page.extend(
+        survey
+            .operation
+            .iter()
+            .map(|it| format!("operation {} ({}): {}\n", it.id, it.summary, progress(it))),
+    );
     page.push('\n');
     page.push_str(&node_table(survey));
-    page.extend(survey.nodes.iter().filter_map(scrub_line));
+    page.extend(
+        survey
+            .nodes
+            .iter()
+            .filter_map(scrub_line)
+            .take(ROW_COUNT_SHORT),
+    );
     page.extend(survey.nodes.iter().filter_map(gossip_line));
     if !survey.logs.is_empty() {
         page.push('\n');
@@ -118,11 +184,30 @@ fn page(survey: &Survey) -> String {
     page
 }
 
+fn omitted(count: usize, what: &str) -> String {
+    if count == 0 {
+        String::new()
+    } else {
+        format!("and {count} more {what}; -o json lists all\n")
+    }
+}
+
 fn node_table(survey: &Survey) -> String {
     let mut table = output::table(&[
         "NODE", "ADDRESS", "STATE", "LEADS", "TIMEOUT", "RTT", "VERSION", "GOSSIP",
     ]);
-    for node in &survey.nodes {
+    let mut nodes: Vec<&Node> = survey.nodes.iter().collect();
+    if nodes.len() > ROW_COUNT_SHORT {
+        nodes.sort_by_key(|node| {
+            (
+                node.reachable,
+                node.alarms.is_empty(),
+                node.state == Some(MemberState::Active),
+            )
+        });
+        nodes.truncate(ROW_COUNT_SHORT);
+    }
+    for node in &nodes {
         let leads = survey
             .logs
             .iter()
@@ -131,7 +216,10 @@ fn node_table(survey: &Survey) -> String {
         table.add_row([
             node.name.clone(),
             node.address.clone(),
-            state.to_string(),
+            match node.state {
+                None | Some(MemberState::Active) => state.to_string(),
+                Some(member) => format!("{state}, {member}"),
+            },
             leads.count().to_string(),
             timeout_cell(node),
             rtt_cell(node),
@@ -139,7 +227,7 @@ fn node_table(survey: &Survey) -> String {
             or_dash(node.gossip.state.map(String::from)),
         ]);
     }
-    output::table_text(&mut table)
+    output::table_text(&mut table) + &omitted(survey.nodes.len() - nodes.len(), "nodes")
 }
 
 fn timeout_cell(node: &Node) -> String {
@@ -159,6 +247,9 @@ fn rtt_cell(node: &Node) -> String {
     let rtts: Vec<_> = node.rtt_us.iter().map(rtt).collect();
     if rtts.is_empty() {
         "-".to_string()
+    } else if rtts.len() >= NODE_COLUMN_COUNT_MAX {
+        let worst = node.rtt_us.iter().max_by_key(|(_, us)| **us).map(rtt);
+        format!("{} peers, slowest {}", rtts.len(), or_dash(worst))
     } else {
         rtts.join(", ")
     }
@@ -192,27 +283,50 @@ pub(super) fn scrub_cell(node: &Node) -> String {
 
 fn log_table(survey: &Survey) -> String {
     let mut heading = vec!["LOG", "LEADER", "TERM", "COMMIT", "END"];
-    heading.extend(survey.nodes.iter().map(|node| node.name.as_str()));
+    let is_large = survey.nodes.len() > NODE_COLUMN_COUNT_MAX;
+    if is_large {
+        heading.push("REPLICAS");
+    } else {
+        heading.extend(survey.nodes.iter().map(|node| node.name.as_str()));
+    }
+    let log_cells = |log: &Log| log_cells(log, &survey.nodes);
     let mut table = output::table(&heading);
     let runs: Vec<&[Log]> = survey
         .logs
         .chunk_by(|one, next| log_cells(one) == log_cells(next))
         .collect();
-    let rows = if runs.len() > ROW_COUNT_SHORT {
+    let mut rows = if runs.len() > ROW_COUNT_SHORT {
         group_runs(runs, log_cells)
     } else {
         runs.into_iter().map(|run| vec![run]).collect()
     };
+    let mut hidden = 0;
+    if is_large && rows.len() > ROW_COUNT_SHORT {
+        let is_healthy = |log: &Log| {
+            (
+                log.leader.is_some(),
+                log.replicas
+                    .iter()
+                    .all(|it| ["leader", "follower"].contains(&it.state)),
+            )
+        };
+        rows.sort_by_key(|runs| is_healthy(&runs[0][0]));
+        hidden = rows
+            .drain(ROW_COUNT_SHORT..)
+            .flatten()
+            .map(<[Log]>::len)
+            .sum();
+    }
     for runs in rows {
         table.add_row(std::iter::once(log_names(&runs)).chain(log_cells(&runs[0][0])));
     }
-    output::table_text(&mut table)
+    output::table_text(&mut table) + &omitted(hidden, "logs")
 }
 
 /// Groups runs of adjacent logs by a key, in order of first appearance.
 fn group_runs<'a, K: Eq + std::hash::Hash>(
     runs: impl IntoIterator<Item = &'a [Log]>,
-    key: fn(&Log) -> K,
+    key: impl Fn(&Log) -> K,
 ) -> Vec<Vec<&'a [Log]>> {
     let (mut groups, mut positions) = (Vec::new(), HashMap::new());
     for run in runs {
@@ -275,19 +389,39 @@ fn retention_text(log: &Log) -> Option<String> {
 }
 
 /// All cells of a log's line but its name.
-fn log_cells(log: &Log) -> Vec<String> {
+fn log_cells(log: &Log, nodes: &[Node]) -> Vec<String> {
     let mut cells = vec![
         or_dash(log.leader.clone()),
         number_or_dash(log.term),
         number_or_dash(log.commit),
         number_or_dash(log.end_offset),
     ];
-    cells.extend(log.replicas.iter().map(replica_cell));
+    if nodes.len() > NODE_COLUMN_COUNT_MAX {
+        let replicas: Vec<_> = log
+            .replicas
+            .iter()
+            .map(|it| format!("{} {}", it.node, replica_cell(it)))
+            .collect();
+        cells.push(replicas.join(", "));
+    } else {
+        let of_node = |node: &Node| {
+            log.replicas
+                .iter()
+                .find(|it| it.node == node.name)
+                .map(replica_cell)
+        };
+        cells.extend(nodes.iter().map(of_node).map(or_dash));
+    }
     cells
 }
 
 fn replica_cell(replica: &Replica) -> String {
-    let mut cell = replica.state.to_string();
+    let mut cell = if replica.role == "learner" {
+        replica.role
+    } else {
+        replica.state
+    }
+    .to_string();
     if let Some(Wide(durable)) = replica.durable {
         cell.push_str(&format!(" {durable}"));
     }

@@ -10,6 +10,9 @@ use crate::cli::refusal;
 
 /// Allow a node that lost its disk to rejoin with a new data directory
 ///
+/// With a catalog, use 'ringwood member replace' instead, which needs no restarts. This command is
+/// for clusters that are not upgraded, and for founding nodes whose logs have no quorum.
+///
 /// Each node records ("pins") the identity of its peers' data directories. It rejects a peer whose
 /// directory was wiped, copied or restored, because that peer may have lost acknowledged records.
 /// This command removes one pin from DIR. It is safe only if the remaining nodes hold every

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ringwood_core::topology::CATALOG;
 use ringwood_net::config::{ConfigError, Identity, shard_directory};
 use ringwood_net::disk;
 use serde::Serialize;
@@ -228,7 +229,7 @@ fn examine_shard(
     notes.extend(pair_notes);
     for log in Log::all(directory, journal.recovered.as_ref())? {
         let audited = log.audit(directory, tag);
-        if !log.segments.is_empty() || log.known.is_some() {
+        if log.group != CATALOG && (!log.segments.is_empty() || log.known.is_some()) {
             logs.push(LogReport {
                 log: log.name.clone(),
                 shard: directory.shard.0,

@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use ringwood_core::id::{GroupId, Lsn, ShardId};
+use ringwood_core::id::{GroupId, Lsn, NodeId, ShardId};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_core::log::offline::{JournalPieces, Piece, SegmentPieces};
 use ringwood_core::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
@@ -23,6 +23,8 @@ use ringwood_core::log::recovery::{self, DiskFault, Recovered, RecoveryError};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{directory_tag, shard_tag};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME, Topology};
+use ringwood_net::config::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files, read_topology};
 use ringwood_net::config::{
     ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, shard_directory,
 };
@@ -41,6 +43,7 @@ pub(crate) struct Directory {
     pub(crate) path: PathBuf,
     pub(crate) shard: ShardId,
     placement: Placement,
+    topology: Option<Topology>,
     /// The node's identity with this shard's logs, or why it cannot be read.
     pub(crate) identity: Result<Identity, ConfigError>,
     /// Keeps others out while it lives.
@@ -72,11 +75,18 @@ impl Directory {
     }
 
     fn of_shard(root: &Path, shard: ShardId) -> Self {
+        let topology = read_topology(root).ok();
         let (identity, placement) = match Identity::read_placed(root) {
             Ok((mut identity, placement)) => {
+                let is_held = |group| {
+                    topology
+                        .as_ref()
+                        .and_then(|it| it.logs.get(&group))
+                        .is_none_or(|log| log.holders.contains(&identity.node))
+                };
                 identity
                     .logs
-                    .retain(|log| placement.shard_of(log.group) == shard);
+                    .retain(|log| placement.shard_of(log.group) == shard && is_held(log.group));
                 (Ok(identity), placement)
             }
             Err(error) => (Err(error), Placement::SINGLE),
@@ -87,6 +97,7 @@ impl Directory {
             shard,
             placement,
             identity,
+            topology,
             _lock: None,
         }
     }
@@ -309,7 +320,7 @@ impl Directory {
         pins.iter().flat_map(PinsFile::diverged).collect()
     }
 
-    /// Damage to node.toml and its copy.
+    /// Damage to node.toml, the catalog file and their copies.
     pub(crate) fn bad_identity(&self) -> Vec<Bad> {
         let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
         let read = |name| {
@@ -319,7 +330,21 @@ impl Directory {
         };
         let bad = names.into_iter().filter_map(read);
         bad.map(|(name, error)| Bad::at(name, 0, 0, error))
+            .chain(damaged_catalog_files(&self.path).map(|name| {
+                Bad::at(
+                    name,
+                    0,
+                    0,
+                    "missing or damaged; the next start restores it if the other copy is intact",
+                )
+            }))
             .collect()
+    }
+
+    /// The voters of a log when it was empty.
+    pub(crate) fn founders(&self, group: GroupId) -> Vec<NodeId> {
+        let log = self.topology.as_ref().and_then(|it| it.logs.get(&group));
+        log.map(|log| log.founders.clone()).unwrap_or_default()
     }
 
     pub(crate) fn log_name(&self, group: GroupId) -> String {
@@ -329,6 +354,7 @@ impl Directory {
             .map_or(&[][..], |identity| &identity.logs);
         match logs.iter().find(|log| log.group == group) {
             Some(log) => log.name.clone(),
+            None if group == CATALOG => CATALOG_NAME.into(),
             None => format!("group {group}"),
         }
     }
@@ -342,6 +368,10 @@ impl Directory {
                 "lock",
                 "lost+found",
                 "journal.made",
+                "shards",
+                CATALOG_FILES[0],
+                CATALOG_FILES[1],
+                EXCLUDED_FILE,
                 PERSIST_FILE,
             ]
             .contains(&name)

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ringwood_core::id::{Index, NodeId, Term, UnixSeconds};
+use ringwood_core::id::{GroupId, Index, Term, UnixSeconds};
 use ringwood_core::log::Base;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::offline::{Rebuild, SegmentEnd, SegmentPieces, What};
@@ -252,7 +252,7 @@ impl Repairer<'_> {
             }
         };
         let is_first = before.index == Index(0);
-        let (state, bytes) = self.initial_state();
+        let (state, bytes) = self.initial_state(log.group);
         let header = SegmentHeader {
             cluster: self.identity.cluster,
             node_tag: self.tag,
@@ -271,10 +271,8 @@ impl Repairer<'_> {
     }
 
     /// The state snapshot of an empty log.
-    fn initial_state(&self) -> (StatePlace, Vec<u8>) {
-        let voters = self.identity.voters.iter().map(|voter| voter.id);
-        let mut voters: Vec<NodeId> = voters.collect();
-        voters.sort_unstable();
+    fn initial_state(&self, group: GroupId) -> (StatePlace, Vec<u8>) {
+        let voters = self.directory.founders(group);
         let state = SegmentState {
             voters,
             producers: ProducerTable::default(),
@@ -285,7 +283,7 @@ impl Repairer<'_> {
 
     /// The snapshot for a header at the start of the log, which needs no disk read.
     fn first_state(&self, header: &SegmentHeader) -> Option<Vec<u8>> {
-        let (place, bytes) = self.initial_state();
+        let (place, bytes) = self.initial_state(header.group);
         (header.first_index == Index(1) && header.state == place).then_some(bytes)
     }
 

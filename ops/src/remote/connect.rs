@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use ringwood_core::client::LinkFault;
+use ringwood_net::client::admin::Overview;
 use ringwood_net::client::{Client, ClientBuilder, ConnectError, FetchError, NodeReport};
 
 use crate::cli::exit::{Exit, Failure};
@@ -79,7 +80,7 @@ pub(crate) fn require_logs<'a>(
         return Ok(());
     };
     let fix = match &known[..] {
-        [] => "the cluster has no logs".to_string(),
+        [] => "create it with 'ringwood log create'".to_string(),
         [only] => format!("check the name and --endpoints; its only log is {only}"),
         [first, .., last] => format!(
             "check the name and --endpoints; its {} logs are {first} .. {last}",
@@ -98,6 +99,20 @@ pub(crate) async fn survey(client: &Client) -> Survey {
     merge_reports(client, client.status().await)
 }
 
+/// Like `survey`, with the nodes' settings and the catalog's view.
+pub(crate) async fn survey_with(client: &Client, overview: Option<&Overview>) -> Survey {
+    if let Some(overview) = overview.filter(|it| it.problem.is_none()) {
+        // Otherwise the survey covers the nodes and logs that are known so far.
+        let _ = client.await_revision(overview.revision).await;
+    }
+    let mut survey = survey(client).await;
+    survey.add_settings(&client.settings());
+    overview
+        .into_iter()
+        .for_each(|overview| survey.add_catalog(overview));
+    survey
+}
+
 /// Like `survey`, but also starts a scrub on every node.
 pub(crate) async fn scrub(client: &Client) -> Survey {
     merge_reports(client, client.scrub().await)
@@ -107,7 +122,7 @@ pub(crate) fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey
     let cluster = client.cluster();
     // Skip endpoints that never identified themselves: the default list has three addresses,
     // whatever the cluster's size.
-    let answers: Vec<Answer> = reports
+    let mut answers: Vec<Answer> = reports
         .into_iter()
         .filter_map(|report| {
             Some(Answer {
@@ -121,6 +136,18 @@ pub(crate) fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey
             })
         })
         .collect();
+    // A node that lost its disk shares its name with its replacement.
+    let up: HashSet<String> = answers
+        .iter()
+        .filter(|it| it.status.is_ok())
+        .map(|it| it.name.clone())
+        .collect();
+    for answer in answers
+        .iter_mut()
+        .filter(|it| it.status.is_err() && up.contains(&it.name))
+    {
+        answer.name += " (old)";
+    }
     let logs: Vec<_> = cluster
         .logs
         .iter()

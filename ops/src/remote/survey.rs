@@ -2,6 +2,7 @@
 //!
 //! Does no I/O, and works with any subset of replies, since status matters most in an outage.
 
+mod catalog;
 mod gossip;
 mod settings;
 mod stalls;
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
+use ringwood_net::client::admin::{MemberState, Operation};
 use serde::Serialize;
 
 use crate::cli::exit::Exit;
@@ -37,6 +39,8 @@ pub(crate) struct Survey {
     pub(crate) cluster: Cluster,
     pub(crate) nodes: Vec<Node>,
     pub(crate) logs: Vec<Log>,
+    #[serde(skip)]
+    pub(crate) operation: Option<Operation>,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,6 +59,8 @@ pub(crate) struct Node {
     incarnation: Option<Wide>,
     pub(crate) version: Option<String>,
     pub(crate) reachable: bool,
+    /// Its state in the catalog.
+    pub(crate) state: Option<MemberState>,
     pub(crate) shards: Option<u16>,
     /// Peers to which it has no working link.
     #[serde(skip)]
@@ -104,7 +110,7 @@ pub(crate) struct Scrub {
 pub(crate) struct Log {
     pub(crate) name: String,
     group: u32,
-    shard: u16,
+    pub(crate) shard: u16,
     /// The limits in force, which are the leader's.
     pub(crate) retention: Option<Retention>,
     /// The highest reported term.
@@ -121,7 +127,7 @@ pub(crate) struct Log {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Replica {
     pub(crate) node: String,
-    role: &'static str,
+    pub(crate) role: &'static str,
     pub(crate) state: &'static str,
     /// The last durable index.
     pub(crate) durable: Option<Wide>,
@@ -135,9 +141,17 @@ pub(crate) struct Replica {
 impl Survey {
     /// `logs` holds group ids and names in display order.
     pub(crate) fn new(cluster: Cluster, logs: &[(u32, String)], answers: &[Answer]) -> Self {
+        let mut views = View::by_group(answers);
         let logs = logs
             .iter()
-            .map(|(group, name)| log(*group, name, answers))
+            .map(|(group, name)| {
+                log(
+                    *group,
+                    name,
+                    &views.remove(group).unwrap_or_default(),
+                    answers,
+                )
+            })
             .collect();
         let nodes = answers.iter().map(|answer| node(answer, answers)).collect();
         let mut survey = Self {
@@ -147,6 +161,7 @@ impl Survey {
             cluster,
             nodes,
             logs,
+            operation: None,
         };
         survey.reasons = survey.problems();
         survey.healthy = survey.reasons.is_empty();
@@ -177,7 +192,12 @@ impl Survey {
 
     fn problems(&self) -> Vec<String> {
         let mut reasons = Vec::new();
-        for node in &self.nodes {
+        // A joining node holds no data yet.
+        for node in self
+            .nodes
+            .iter()
+            .filter(|node| node.state != Some(MemberState::Joining))
+        {
             if let Some(error) = &node.error {
                 reasons.push(format!("{} is unreachable: {error}", node.name));
             }
@@ -214,7 +234,7 @@ impl Survey {
             let replica = log
                 .replicas
                 .iter()
-                .find(|replica| replica.node == node.name);
+                .find(|replica| replica.node == node.name && replica.role == "voter");
             match replica.map(|replica| replica.state) {
                 None | Some("leader" | "follower") => {}
                 Some(state) => *counts.entry(state).or_default() += 1,
@@ -249,6 +269,7 @@ fn node(answer: &Answer, answers: &[Answer]) -> Node {
         version: status.map(|status| text(&status.version)),
         reachable: status.is_some(),
         shards: None,
+        state: None,
         gossip: gossip::NodeGossip::default(),
         disconnected: status
             .iter()
@@ -290,11 +311,7 @@ fn stages(status: &Status) -> BTreeMap<&'static str, StageSpan> {
     known.collect()
 }
 
-fn log(group: u32, name: &str, answers: &[Answer]) -> Log {
-    let views: Vec<View<'_>> = answers
-        .iter()
-        .filter_map(|answer| View::new(group, answer))
-        .collect();
+fn log(group: u32, name: &str, views: &[View<'_>], answers: &[Answer]) -> Log {
     let term = views.iter().map(|view| view.own.term).max();
     let newest = || views.iter().filter(|view| Some(view.own.term) == term);
     let leader = newest().find(|view| view.leads());
@@ -309,7 +326,10 @@ fn log(group: u32, name: &str, answers: &[Answer]) -> Log {
     let replica = |answer: &Answer| {
         let own = views.iter().find(|view| view.node == answer.id);
         let reported = leader.and_then(|leader| leader.progress_of(answer.id));
-        replica(answer, own, reported, leader)
+        // Without a leader, any unreachable node may have a replica.
+        let is_holder =
+            own.is_some() || reported.is_some() || leader.is_none() && answer.status.is_err();
+        is_holder.then(|| replica(answer, own, reported, leader))
     };
     Log {
         name: name.to_string(),
@@ -324,7 +344,7 @@ fn log(group: u32, name: &str, answers: &[Answer]) -> Log {
         commit: ahead.map(|view| Wide(view.own.commit)),
         end_offset: ahead.map(|view| Wide(view.own.end_offset)),
         first_offset: ahead.map(|view| Wide(view.own.first_offset)),
-        replicas: answers.iter().map(replica).collect(),
+        replicas: answers.iter().filter_map(replica).collect(),
     }
 }
 
@@ -336,14 +356,24 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    fn new(group: u32, answer: &'a Answer) -> Option<Self> {
-        let status = answer.status.as_ref().ok()?;
-        let own = status.groups.iter().find(|own| own.group == group)?;
-        Some(Self {
-            node: answer.id,
-            own,
-            progress: &status.progress,
-        })
+    fn by_group(answers: &'a [Answer]) -> BTreeMap<u32, Vec<Self>> {
+        let mut views: BTreeMap<u32, Vec<Self>> = BTreeMap::new();
+        for answer in answers {
+            let Ok(status) = &answer.status else { continue };
+            let runs = status
+                .progress
+                .chunk_by(|one, next| one.group == next.group);
+            let progress: BTreeMap<_, _> = runs.map(|run| (run[0].group, run)).collect();
+            for own in &status.groups {
+                let progress = progress.get(&own.group).copied().unwrap_or_default();
+                views.entry(own.group).or_default().push(Self {
+                    node: answer.id,
+                    own,
+                    progress,
+                });
+            }
+        }
+        views
     }
 
     fn leads(&self) -> bool {

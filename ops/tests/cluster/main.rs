@@ -11,14 +11,19 @@ mod failing;
 #[path = "../../../net/tests/it/file_system.rs"]
 #[allow(dead_code, reason = "nothing is filled or frozen here")]
 mod file_system;
+mod fleet;
 mod gossip;
 mod host;
+mod leases;
+mod logs;
 mod measured;
+mod members;
 mod misconfigured;
 mod nodes;
 mod offline;
 mod raw_clients;
 mod rebuild;
+mod recovery;
 mod released_api;
 mod retention;
 mod shards;

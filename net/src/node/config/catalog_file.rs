@@ -10,7 +10,9 @@ use std::path::Path;
 
 use ringwood_core::catalog::Catalog;
 
-use super::{ConfigError, keep_owner, restore::replace_durably};
+use super::restore::replace_durably;
+use super::shards::FORMAT_CATALOG;
+use super::{ConfigError, Founding, keep_owner};
 
 /// The two files.
 pub const CATALOG_FILES: [&str; 2] = ["catalog", "catalog.copy"];
@@ -28,6 +30,15 @@ pub(super) fn read(dir: &Path) -> Option<Catalog> {
         .iter()
         .filter_map(|bytes| Catalog::decode(bytes))
         .max_by_key(|it| it.topology().revision)
+}
+
+/// The copies that should exist and are not intact.
+pub fn damaged_catalog_files(dir: &Path) -> impl Iterator<Item = &'static str> {
+    let is_needed = Founding::read(dir).is_ok_and(|it| it.format >= FORMAT_CATALOG);
+    let is_intact = |name| fs::read(dir.join(name)).is_ok_and(|bytes| Catalog::is_intact(&bytes));
+    CATALOG_FILES
+        .into_iter()
+        .filter(move |name| is_needed && !is_intact(*name))
 }
 
 /// Makes both copies durable.

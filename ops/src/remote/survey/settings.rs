@@ -60,20 +60,25 @@ impl Survey {
     /// A node without settings speaks wire version 1: it has one shard, and does not report its
     /// retention.
     pub(crate) fn add_settings(&mut self, all: &BTreeMap<NodeId, Settings>) {
-        for (position, node) in self
-            .nodes
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, node)| node.reachable)
-        {
+        let mut by_name = BTreeMap::new();
+        for node in self.nodes.iter_mut().filter(|node| node.reachable) {
             let settings = all.get(&NodeId(node.id.0));
             node.shards = Some(settings.map_or(1, |settings| settings.shard_count));
-            let Some(settings) = settings else { continue };
-            for (log, shard) in self.logs.iter_mut().zip(&settings.log_shards) {
-                log.shard = *shard;
-                log.replicas[position].retention = Some(Retention::of(settings, log.group));
-                if log.leader.as_ref() == Some(&node.name) {
-                    log.retention = log.replicas[position].retention;
+            by_name.extend(settings.map(|settings| (&node.name, settings)));
+        }
+        let newest = all.values().max_by_key(|settings| settings.revision);
+        for (log, shard) in self
+            .logs
+            .iter_mut()
+            .zip(newest.iter().flat_map(|it| &it.log_shards))
+        {
+            log.shard = *shard;
+            for replica in &mut log.replicas {
+                replica.retention = by_name
+                    .get(&replica.node)
+                    .map(|it| Retention::of(it, log.group));
+                if log.leader.as_ref() == Some(&replica.node) {
+                    log.retention = replica.retention;
                 }
             }
         }

@@ -1,0 +1,119 @@
+//! `cluster`: settings of the whole cluster, and the upgrade from release 0.1.0.
+
+use std::time::Duration;
+
+use ringwood_net::client::admin::Change;
+use serde_json::json;
+
+use super::{Ask, Flags, overview, parse_optional, print, wait_until};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::signals;
+use crate::cli::units::parse_duration;
+use crate::command::init::parse_shards;
+use crate::remote::connect;
+
+/// One value to clap, which gives nested options another meaning.
+type Delay = Option<Duration>;
+
+/// Show or change cluster-wide settings, or finish an upgrade
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// Show the settings
+    Show,
+    /// Change settings
+    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+    Set {
+        /// Raise the number of threads per node; new logs use the new ones
+        #[arg(long, group = "setting", value_name = "N", value_parser = parse_shards)]
+        shards: Option<u16>,
+        /// Rebuild a dead node's replicas on other nodes after this time, or 'off'
+        #[arg(long, group = "setting", value_name = "DURATION")]
+        #[arg(value_parser = |text: &str| parse_optional(text, parse_duration))]
+        replace_dead_after: Option<Delay>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Give a cluster from release 0.1.0 its catalog, once every node runs this release
+    Upgrade(Flags),
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let client = connect::open(global).await?;
+    match args.subcommand {
+        Subcommand::Show => {
+            let (name, it) = (client.cluster().name, overview(&client).await?);
+            let delay = it.replace_dead_after.map_or("off".into(), |it| {
+                humantime::format_duration(it).to_string()
+            });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "shards": it.shards, "replace_dead_after": delay });
+            let catalog = if it.has_catalog {
+                "yes"
+            } else {
+                "no; see 'ringwood cluster upgrade'"
+            };
+            print(
+                global,
+                &document,
+                &format!(
+                    "cluster: {name}\ncatalog: {catalog}\nshards: {}\nreplace-dead-after: {delay}\n",
+                    it.shards
+                ),
+            )
+        }
+        Subcommand::Set {
+            shards,
+            replace_dead_after,
+            flags,
+        } => {
+            if let Some(count) = shards {
+                let started = wait_until(global, async || {
+                    // A node's settings are those at the time of connecting.
+                    let client = connect::open(global)
+                        .await
+                        .unwrap_or_else(|_| client.clone());
+                    client.status().await;
+                    client
+                        .settings()
+                        .values()
+                        .any(|it| it.shard_count < count)
+                        .then(|| "not all nodes have started the shards".into())
+                });
+                flags
+                    .run_then(
+                        &client,
+                        Change::SetShards(count),
+                        Ask::OnTerminal,
+                        global,
+                        started,
+                    )
+                    .await?;
+            }
+            match replace_dead_after {
+                Some(delay) => {
+                    flags
+                        .run(
+                            &client,
+                            Change::ReplaceDeadAfter(delay),
+                            Ask::OnTerminal,
+                            global,
+                        )
+                        .await
+                }
+                None => Ok(Exit::Ok),
+            }
+        }
+        Subcommand::Upgrade(flags) => {
+            flags
+                .run(&client, Change::Upgrade, Ask::OnTerminal, global)
+                .await
+        }
+    }
+}

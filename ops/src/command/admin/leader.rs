@@ -1,0 +1,177 @@
+//! `leader`: moves leaderships. This needs no catalog quorum, and copies no data.
+
+use std::collections::BTreeMap;
+
+use ringwood_net::client::admin::MemberState;
+use ringwood_net::client::{Client, TransferError};
+
+use super::{Ask, Flags, change_json, failure, print, wait_until};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_name};
+use crate::cli::signals;
+use crate::remote::connect;
+use crate::remote::survey::Survey;
+
+/// Choose which nodes lead the logs
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// Make a node the leader of a log, until the next election or 'leader balance'
+    Transfer {
+        /// The log
+        #[arg(value_parser = parse_name)]
+        log: String,
+        /// One of its voters
+        #[arg(value_parser = parse_name, required_unless_present = "to")]
+        node: Option<String>,
+        /// The same as NODE
+        #[arg(long, value_name = "NODE", value_parser = parse_name, conflicts_with = "node")]
+        to: Option<String>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Even out the number of logs that each node leads
+    Balance(Flags),
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let client = connect::open(global).await?;
+    let mut plan = client.empty_plan().await.map_err(failure)?;
+    let mut state = "done";
+    match args.subcommand {
+        Subcommand::Transfer {
+            log,
+            node,
+            to,
+            flags,
+        } => {
+            let node = node.or(to).expect("clap requires one");
+            connect::require_log(&client, &log)?;
+            let leader = check_target(&survey(&client).await, &log, &node)?;
+            plan.summary = format!("make {node} the leader of {log}");
+            plan.steps = Vec::from_iter(
+                (leader != node)
+                    .then(|| format!("let {node} catch up, then take over from {leader}")),
+            );
+            if !flags.confirm(&plan, Ask::Always, global).await? {
+                return Ok(Exit::Ok);
+            }
+            client
+                .transfer_leadership(&log, &node)
+                .await
+                .map_err(transfer_failure)?;
+        }
+        Subcommand::Balance(flags) => {
+            plan.summary = "balance the leaders".into();
+            let excess = excess(&survey(&client).await);
+            plan.steps = vec![format!(
+                "transfer about {excess} leaderships, and let manually transferred logs move again"
+            )];
+            if !flags.confirm(&plan, Ask::Always, global).await? {
+                return Ok(Exit::Ok);
+            }
+            client.balance_leaders().await.map_err(failure)?;
+            if flags.wait {
+                wait_until(global, async || {
+                    let _ = client.balance_leaders().await;
+                    (self::excess(&survey(&client).await) > 0)
+                        .then(|| "the leaders are still uneven".into())
+                })
+                .await?;
+            } else if excess > 0 {
+                state = "running";
+            }
+        }
+    }
+    print(
+        global,
+        &change_json(&plan, state, None),
+        &format!("{state}: {}\n", plan.summary),
+    )
+}
+
+async fn survey(client: &Client) -> Survey {
+    connect::survey_with(client, client.overview().await.ok().as_ref()).await
+}
+
+fn may_lead(survey: &Survey, name: &str) -> bool {
+    let mut nodes = survey
+        .nodes
+        .iter()
+        .filter(|node| node.name == name && node.reachable);
+    nodes.any(|node| {
+        !matches!(
+            node.state,
+            Some(MemberState::Drained | MemberState::Leaving)
+        )
+    })
+}
+
+/// Returns the present leader.
+fn check_target(survey: &Survey, name: &str, node: &str) -> Result<String, Failure> {
+    let log = survey.logs.iter().find(|log| log.name == name);
+    let log = log.ok_or_else(|| transfer_failure(TransferError::UnknownLog))?;
+    let voters: Vec<&str> = log
+        .replicas
+        .iter()
+        .filter(|it| it.role == "voter")
+        .map(|it| it.node.as_str())
+        .collect();
+    if !voters.contains(&node) {
+        return Err(
+            Failure::new(Exit::Refused, format!("{node} is not a voter of {name}"))
+                .fix(format!("use one of {}", voters.join(", "))),
+        );
+    }
+    if !may_lead(survey, node) {
+        return Err(
+            Failure::new(Exit::Refused, format!("{node} is down, drained or leaving"))
+                .fix("see 'ringwood member list'"),
+        );
+    }
+    log.leader
+        .clone()
+        .ok_or_else(|| transfer_failure(TransferError::NoLeader))
+}
+
+/// The leaderships beyond a fair share, among the logs with the same shard and voters.
+fn excess(survey: &Survey) -> usize {
+    let mut sets: BTreeMap<(u16, Vec<&str>), BTreeMap<&str, usize>> = BTreeMap::new();
+    for log in &survey.logs {
+        let Some(leader) = &log.leader else { continue };
+        let voters = log.replicas.iter().map(|it| it.node.as_str()).collect();
+        *sets
+            .entry((log.shard, voters))
+            .or_default()
+            .entry(leader)
+            .or_default() += 1;
+    }
+    let excesses = sets.iter().map(|((_, voters), led)| {
+        let eligible = voters
+            .iter()
+            .filter(|name| may_lead(survey, name))
+            .count()
+            .max(1);
+        let share = led.values().sum::<usize>().div_ceil(eligible);
+        led.values()
+            .map(|count| count.saturating_sub(share))
+            .sum::<usize>()
+    });
+    excesses.sum()
+}
+
+fn transfer_failure(error: TransferError) -> Failure {
+    let exit = match error {
+        TransferError::NoLeader => Exit::NoLeader,
+        TransferError::Unreachable => Exit::Unreachable,
+        TransferError::TimedOut => Exit::Unknown,
+        _ => Exit::Refused,
+    };
+    Failure::new(exit, error).fix("check 'ringwood status', then try again")
+}

@@ -1,0 +1,211 @@
+//! `log create`, `list`, `describe`, `alter` and `delete`.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use ringwood_core::id::NodeId;
+use ringwood_net::client::Client;
+use ringwood_net::client::admin::{Change, LogOptions, Overview};
+use serde_json::json;
+
+use super::{Ask, Flags, overview, parse_optional, print, wait_until};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_name};
+use crate::cli::output::{self, Wide};
+use crate::cli::units::{parse_age, parse_size, show_size};
+use crate::remote::connect;
+use crate::remote::survey::Retention;
+
+/// One value to clap, which gives nested options another meaning.
+type Limit<T> = Option<T>;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Subcommand {
+    /// Create logs, spread over nodes, racks and shards
+    #[command(after_help = "\
+Examples:
+  ringwood log create orders --retain-for 7d
+  ringwood log create events-{0..99} --replicas 5")]
+    Create(Settings),
+    /// List the logs and their nodes
+    List,
+    /// Show a log's settings, offsets and replicas
+    Describe {
+        /// The log
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+    /// Change the retention or the number of replicas of logs
+    Alter(Settings),
+    /// Delete logs and all their records
+    Delete {
+        /// The logs
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        names: Vec<String>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Settings {
+    /// The logs
+    #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+    names: Vec<String>,
+    /// Number of replicas, 1 to 7 [default for a new log: 3, or all members if fewer]
+    #[arg(long, value_name = "N")]
+    replicas: Option<usize>,
+    /// Delete records after this age (90min, 7d, 1month), or 'off'
+    #[arg(long, value_name = "AGE", value_parser = |text: &str| parse_optional(text, parse_age))]
+    retain_for: Option<Limit<Duration>>,
+    /// Delete the oldest segments beyond this size (10GB, 512MiB), or 'off'
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_optional(text, parse_size))]
+    retain_size: Option<Limit<u64>>,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+impl Settings {
+    fn options(&self) -> Result<LogOptions, Failure> {
+        // Other systems read 0 as "no limit". Here it would delete everything.
+        if self.retain_for == Some(Some(Duration::ZERO)) || self.retain_size == Some(Some(0)) {
+            return Err(
+                Failure::new(Exit::Usage, "a retention limit of 0 would keep nothing")
+                    .fix("use 'off' for no limit"),
+            );
+        }
+        let options = self
+            .replicas
+            .into_iter()
+            .fold(LogOptions::default(), LogOptions::replicas);
+        let options = self
+            .retain_for
+            .into_iter()
+            .fold(options, LogOptions::retain_for);
+        Ok(self
+            .retain_size
+            .into_iter()
+            .fold(options, LogOptions::retain_size))
+    }
+}
+
+pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit, Failure> {
+    let client = connect::open(global).await?;
+    match subcommand {
+        Subcommand::Create(it) => {
+            let names: HashSet<&String> = it.names.iter().collect();
+            let elected = wait_until(global, async || {
+                let logs = client.cluster_status().await.logs;
+                let led = logs
+                    .iter()
+                    .filter(|(name, log)| log.leader.is_some() && names.contains(name))
+                    .count();
+                (led < names.len())
+                    .then(|| format!("{} logs have no leader yet", names.len() - led))
+            });
+            it.flags
+                .run_then(
+                    &client,
+                    Change::CreateLogs(it.names.clone(), it.options()?),
+                    Ask::Never,
+                    global,
+                    elected,
+                )
+                .await
+        }
+        Subcommand::Alter(it) => {
+            let options = it.options()?;
+            if options == LogOptions::default() {
+                return Err(Failure::new(Exit::Usage, "no setting was given")
+                    .fix("add --replicas, --retain-for or --retain-size"));
+            }
+            let ask = if it.replicas.is_some() {
+                Ask::Always
+            } else {
+                Ask::OnTerminal
+            };
+            it.flags
+                .run(&client, Change::AlterLogs(it.names, options), ask, global)
+                .await
+        }
+        Subcommand::Delete { names, flags } => {
+            flags
+                .run(&client, Change::DeleteLogs(names), Ask::Always, global)
+                .await
+        }
+        Subcommand::List => list(&overview(&client).await?, global),
+        Subcommand::Describe { name } => describe(&client, &name, global).await,
+    }
+}
+
+fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
+    let members: BTreeMap<NodeId, &str> = overview
+        .members
+        .iter()
+        .map(|it| (it.id, it.name.as_str()))
+        .collect();
+    let names = |nodes: &[NodeId]| {
+        let mut names: Vec<&str> = nodes
+            .iter()
+            .filter_map(|id| members.get(id).copied())
+            .collect();
+        names.sort_unstable();
+        names
+    };
+    let (mut table, mut logs) = (
+        output::table(&["LOG", "SHARD", "RETENTION", "NODES"]),
+        Vec::new(),
+    );
+    for log in &overview.logs {
+        let (voters, learners) = (names(&log.voters), names(&log.learners));
+        let retention = log.retention.map(Retention::from);
+        let mut nodes = voters.join(", ");
+        nodes.extend(learners.iter().map(|name| format!(", {name} (learner)")));
+        table.add_row([
+            log.name.clone(),
+            log.shard.to_string(),
+            retention.map_or("-".into(), Retention::text),
+            nodes,
+        ]);
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "replicas": voters, "learners": learners }));
+    }
+    print(
+        global,
+        &json!({ "schema": "ringwood.logs/v1", "logs": logs }),
+        &output::table_text(&mut table),
+    )
+}
+
+async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
+    let survey = connect::survey_with(client, Some(&overview(client).await?)).await;
+    let Some(log) = survey.logs.iter().find(|log| log.name == name) else {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("cluster {} has no log {name}", survey.cluster.name),
+        )
+        .fix("see 'ringwood log list'"));
+    };
+    let number = |it: Option<Wide>| it.map_or("-".into(), |it| it.0.to_string());
+    let mut table = output::table(&["NODE", "ROLE", "STATE", "LAG"]);
+    for it in &log.replicas {
+        table.add_row([
+            &it.node,
+            it.role,
+            it.state,
+            &it.lag_bytes.map_or("-".into(), |lag| show_size(lag.0)),
+        ]);
+    }
+    let text = format!(
+        "log: {name}\nshard: {}\nretention: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        log.shard,
+        log.retention.map_or("-".into(), Retention::text),
+        log.leader.as_deref().unwrap_or("none"),
+        number(log.term),
+        number(log.first_offset),
+        number(log.end_offset),
+        output::table_text(&mut table),
+    );
+    let mut document = json!(log);
+    document["schema"] = "ringwood.log/v1".into();
+    print(global, &document, &text)
+}

@@ -1,0 +1,156 @@
+//! `member`: lists, adds, removes and replaces nodes.
+
+use ringwood_net::client::admin::{Change, MemberState, MemberView, Overview};
+use serde_json::{Value, json};
+
+use super::{Ask, Flags, op, overview, print};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_address, parse_name};
+use crate::cli::output::{self, Wide};
+use crate::cli::signals;
+use crate::remote::connect;
+
+/// In a larger cluster, the table omits the nodes that are active and alive.
+const ROW_COUNT_MAX: usize = 50;
+
+/// List, add, remove and replace nodes
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Replace a node, whether it is running or lost:
+  ringwood init d4 --node node-4 --address 10.0.0.4:7401 --join 10.0.0.1:7401
+  ringwood serve d4
+  ringwood member replace node-3 node-4 --wait")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// List the nodes and their states: joining, learner, active, drained or leaving
+    List {
+        /// List healthy nodes even if there are more than 50
+        #[arg(long)]
+        all: bool,
+    },
+    /// Make joining nodes members, and move a fair share of the replicas to them
+    Add {
+        /// Nodes that were created with 'init --join' and are running
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        names: Vec<String>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Move the replicas of nodes to the others, then remove the nodes
+    Remove {
+        /// Nodes to remove; they may be down
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        names: Vec<String>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Move the replicas of a node to a joining node, then remove the old one
+    Replace {
+        /// Node that leaves; it may be down
+        #[arg(value_parser = parse_name)]
+        old: String,
+        /// Node that takes over; it may have the same name
+        #[arg(value_parser = parse_name)]
+        new: String,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Spread the replicas evenly over the members and racks
+    Balance(Flags),
+    /// Change the address at which nodes and clients reach a node
+    SetAddress {
+        /// Node that has moved
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Its new address
+        #[arg(value_name = "HOST:PORT", value_parser = parse_address)]
+        address: String,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// List past changes to the members and settings
+    History,
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let client = connect::open(global).await?;
+    let (change, flags) = match args.subcommand {
+        Subcommand::List { all } => {
+            let overview = overview(&client).await?;
+            let members: Vec<Value> = overview.members.iter().map(member_json).collect();
+            return print(
+                global,
+                &json!({ "schema": "ringwood.members/v1", "members": members }),
+                &page(&overview, all),
+            );
+        }
+        Subcommand::History => return op::print_list(global, &overview(&client).await?.operations),
+        Subcommand::Add { names, flags } => (Change::AddMembers(names), flags),
+        Subcommand::Remove { names, flags } => (Change::RemoveMembers(names), flags),
+        Subcommand::Replace { old, new, flags } => (Change::ReplaceMember { old, new }, flags),
+        Subcommand::Balance(flags) => (Change::BalanceReplicas, flags),
+        Subcommand::SetAddress {
+            name,
+            address,
+            flags,
+        } => (
+            Change::SetAddress {
+                node: name,
+                address,
+            },
+            flags,
+        ),
+    };
+    flags.run(&client, change, Ask::Always, global).await
+}
+
+fn member_json(member: &MemberView) -> Value {
+    json!({
+        "id": Wide(member.id.0),
+        "name": member.name,
+        "address": member.address,
+        "state": member.state,
+        "gossip": member.gossip,
+        "rack": member.rack,
+        "replicas": member.replicas,
+        "catalog": member.holds_catalog,
+    })
+}
+
+fn page(overview: &Overview, all: bool) -> String {
+    let is_ordinary = |it: &MemberView| {
+        it.state == MemberState::Active
+            && it.gossip.as_deref() == Some("alive")
+            && !it.holds_catalog
+    };
+    let is_short = all || overview.members.len() <= ROW_COUNT_MAX;
+    let mut table = output::table(&[
+        "NODE", "ADDRESS", "STATE", "GOSSIP", "RACK", "REPLICAS", "CATALOG",
+    ]);
+    for member in overview
+        .members
+        .iter()
+        .filter(|it| is_short || !is_ordinary(it))
+    {
+        table.add_row([
+            member.name.as_str(),
+            &member.address,
+            &member.state.to_string(),
+            member.gossip.as_deref().unwrap_or("-"),
+            member.rack.as_deref().unwrap_or("-"),
+            &member.replicas.to_string(),
+            if member.holds_catalog { "yes" } else { "-" },
+        ]);
+    }
+    let mut page = output::table_text(&mut table);
+    if let more @ 1.. = overview.members.len() - table.row_count() {
+        page += &format!("and {more} more, all active and alive; --all lists them\n");
+    }
+    page
+}

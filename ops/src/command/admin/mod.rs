@@ -1,0 +1,259 @@
+//! The verbs that change a running cluster. Each prints a plan, asks for confirmation, commits the
+//! change, and may wait for it.
+
+pub(crate) mod cluster;
+pub(crate) mod leader;
+pub(crate) mod logs;
+pub(crate) mod member;
+pub(crate) mod node;
+pub(crate) mod op;
+
+use std::io::{IsTerminal, Write};
+
+use ringwood_net::client::admin::{Change, Check, OperationState, Overview, Plan, Tolerance};
+use ringwood_net::client::{CatalogError, Client};
+use serde_json::{Value, json};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::output::{self, Output, Wide};
+use crate::cli::units::show_size;
+
+/// Flags of every change.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Flags {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Print the plan and stop
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait until the change is complete (for at most --timeout, if given)
+    #[arg(long)]
+    wait: bool,
+}
+
+/// When a change needs confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ask {
+    Never,
+    OnTerminal,
+    /// Without a terminal, it needs `--yes`.
+    Always,
+}
+
+pub(crate) fn failure(error: CatalogError) -> Failure {
+    match error {
+        CatalogError::Refused(refusal) => Failure::new(Exit::Refused, refusal.reason).fix(refusal.fix),
+        CatalogError::Unavailable(_) => Failure::new(Exit::NoLeader, error)
+            .fix("start a majority of the catalog's nodes, which 'ringwood member list' shows; nothing was changed"),
+        CatalogError::Unreachable(_) => Failure::new(Exit::Unreachable, error).fix("check --endpoints, or use a longer --timeout"),
+        _ => Failure::new(Exit::Unknown, error).fix("check 'ringwood status', and whether the change is listed, before trying again"),
+    }
+}
+
+/// The overview, with a warning if it may be out of date.
+async fn overview(client: &Client) -> Result<Overview, Failure> {
+    let overview = client.overview().await.map_err(failure)?;
+    if let Some(problem) = &overview.problem {
+        output::message(format!("warning: this may be out of date: {problem}"));
+    }
+    Ok(overview)
+}
+
+/// Prints a result in the chosen format. A closed pipe does not change the exit code.
+pub(crate) fn print(global: &Global, document: &Value, text: &str) -> Result<Exit, Failure> {
+    let _ = match global.output {
+        Output::Json => output::print_json(document)?,
+        Output::Table => output::print(text)?,
+    };
+    Ok(Exit::Ok)
+}
+
+/// Prints a question and reads one line.
+pub(crate) async fn prompt(question: &str) -> String {
+    let _ = write!(std::io::stderr(), "{question} ");
+    let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()?.ok());
+    line.await
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
+}
+
+fn plan_text(plan: &Plan) -> String {
+    let mut text = format!("plan: {}\n", plan.summary);
+    text.extend(
+        plan.steps
+            .iter()
+            .zip(1..)
+            .map(|(step, number)| format!("  {number}. {step}\n")),
+    );
+    if plan.steps.is_empty() {
+        text += "  nothing needs to change\n";
+    }
+    let Tolerance {
+        before,
+        during,
+        after,
+        ..
+    } = plan.failures_tolerated;
+    text += &format!("  bytes to move: {}\n", show_size(plan.bytes));
+    text += &format!("  failures tolerated: {before} before, {during} during, {after} after\n");
+    text.extend(
+        plan.warnings
+            .iter()
+            .map(|warning| format!("  warning: {warning}\n")),
+    );
+    text
+}
+
+/// The document of every change.
+fn change_json(plan: &Plan, state: &str, operation: Option<u64>) -> Value {
+    json!({
+        "schema": "ringwood.change/v1",
+        "state": state,
+        "operation": operation,
+        "plan": {
+            "summary": plan.summary,
+            "steps": plan.steps,
+            "warnings": plan.warnings,
+            "logs_moved": plan.logs_moved,
+            "bytes": Wide(plan.bytes),
+            "failures_tolerated": plan.failures_tolerated,
+        },
+    })
+}
+
+impl Flags {
+    fn prompts(self, ask: Ask) -> bool {
+        !self.yes && ask != Ask::Never && std::io::stdin().is_terminal()
+    }
+
+    /// Shows the plan. Returns false after a dry run.
+    async fn confirm(self, plan: &Plan, ask: Ask, global: &Global) -> Result<bool, Failure> {
+        if self.dry_run {
+            print(
+                global,
+                &change_json(plan, "planned", None),
+                &(plan_text(plan) + "dry run: nothing was changed\n"),
+            )?;
+            return Ok(false);
+        }
+        match global.output {
+            Output::Table => drop(output::print(&plan_text(plan))?),
+            Output::Json => output::message(plan_text(plan).trim_end()),
+        }
+        if self.prompts(ask) {
+            if !["y", "yes"].contains(&prompt("Continue? [y/N]").await.to_lowercase().as_str()) {
+                return Err(Failure::new(
+                    Exit::Refused,
+                    "not confirmed; nothing was changed",
+                ));
+            }
+        } else if ask == Ask::Always && !self.yes {
+            return Err(Failure::new(
+                Exit::Refused,
+                "this change needs confirmation, and there is no terminal",
+            )
+            .fix("add --yes"));
+        }
+        Ok(true)
+    }
+
+    /// Plans, confirms and commits a change.
+    async fn run(
+        self,
+        client: &Client,
+        change: Change,
+        ask: Ask,
+        global: &Global,
+    ) -> Result<Exit, Failure> {
+        self.run_then(client, change, ask, global, async { Ok(()) })
+            .await
+    }
+
+    /// As `run`. With `--wait`, the change is complete only after `completion`.
+    async fn run_then(
+        self,
+        client: &Client,
+        change: Change,
+        ask: Ask,
+        global: &Global,
+        completion: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<Exit, Failure> {
+        let plan = client.plan(&change).await.map_err(|error| match error {
+            CatalogError::Refused(it) if it.check == Check::NotUpgraded && change == Change::Upgrade => {
+                Failure::new(Exit::Refused, it.reason).fix("run the new release on every node first")
+            }
+            // A removal while most nodes are down fails the same check, whichever quorum shows it first.
+            CatalogError::Unavailable(reason) if matches!(change, Change::RemoveMembers(_) | Change::ReplaceMember { .. }) => {
+                Failure::new(Exit::Refused, format!("there is no live majority: {reason}"))
+                    .fix("start the nodes that are down; if they are lost for good, see 'ringwood recover --help'")
+            }
+            error => failure(error),
+        })?;
+        if !self.confirm(&plan, ask, global).await? {
+            return Ok(Exit::Ok);
+        }
+        let accepted = match self.prompts(ask) {
+            true => client.apply_planned(&change, &plan).await,
+            false => client.apply(&change).await,
+        };
+        let operation = accepted.map_err(failure)?.operation;
+        if let Some(id) = operation.filter(|_| plan.logs_moved > 0) {
+            if !self.wait {
+                let text =
+                    format!("started operation {id}; follow it with 'ringwood op watch {id}'\n");
+                return print(global, &change_json(&plan, "running", operation), &text);
+            }
+            output::message(format!(
+                "started operation {id}; it continues if this command ends"
+            ));
+            if op::follow(client, id, global).await?.state == OperationState::Cancelled {
+                return Err(Failure::new(
+                    Exit::Refused,
+                    format!("operation {id} was cancelled"),
+                ));
+            }
+        }
+        if self.wait {
+            completion.await?;
+        }
+        print(
+            global,
+            &change_json(&plan, "done", operation),
+            &format!("done: {}\n", plan.summary),
+        )
+    }
+}
+
+/// Polls until `remaining` names nothing more to wait for.
+async fn wait_until(
+    global: &Global,
+    mut remaining: impl AsyncFnMut() -> Option<String>,
+) -> Result<(), Failure> {
+    let started = std::time::Instant::now();
+    while let Some(what) = remaining().await {
+        if started.elapsed() > global.append_timeout() {
+            return Err(Failure::new(Exit::Unknown, format!("timed out: {what}"))
+                .fix("the change stays in effect; check 'ringwood status'"));
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+/// A limit, or a word for having none.
+fn parse_optional<T>(
+    text: &str,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    match text.trim().to_lowercase().as_str() {
+        "off" | "none" | "never" | "forever" | "unlimited" => Ok(None),
+        _ => parse(text)
+            .map(Some)
+            .map_err(|error| format!("{error}; or 'off'")),
+    }
+}

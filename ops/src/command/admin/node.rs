@@ -1,0 +1,92 @@
+//! `node`: prepares a node for maintenance.
+
+use ringwood_net::client::CatalogError;
+use ringwood_net::client::admin::{Change, Check};
+use serde_json::json;
+
+use super::{Ask, Flags, failure, print, wait_until};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_name};
+use crate::cli::signals;
+use crate::remote::connect;
+
+/// Prepare a node for a restart or maintenance
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  ringwood node drain node-2 --yes --wait
+  ringwood node safe-to-stop node-2 && systemctl restart ringwood
+  ringwood node undrain node-2 --yes")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// Hand a node's leaderships to other nodes; its replicas stay
+    Drain(Target),
+    /// Let a drained node lead again
+    Undrain(Target),
+    /// Exit with 0 if every log keeps an up-to-date majority without the node, and 5 if not
+    SafeToStop {
+        /// The node
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Target {
+    /// The node
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let client = connect::open(global).await?;
+    match args.subcommand {
+        Subcommand::Drain(Target { name, flags }) => {
+            let handed_over = wait_until(global, async || {
+                let logs = connect::survey(&client).await.logs;
+                let count = logs
+                    .iter()
+                    .filter(|log| log.leader.as_ref() == Some(&name))
+                    .count();
+                (count > 0).then(|| format!("{name} still leads {count} logs"))
+            });
+            flags
+                .run_then(
+                    &client,
+                    Change::Drain(name.clone()),
+                    Ask::Always,
+                    global,
+                    handed_over,
+                )
+                .await
+        }
+        Subcommand::Undrain(Target { name, flags }) => {
+            flags
+                .run(&client, Change::Undrain(name), Ask::Always, global)
+                .await
+        }
+        Subcommand::SafeToStop { name } => {
+            let document = |reason: Option<&str>| json!({ "schema": "ringwood.safe-to-stop/v1", "node": name, "safe": reason.is_none(), "reason": reason });
+            match client.safe_to_stop(&name).await {
+                Ok(()) => print(
+                    global,
+                    &document(None),
+                    &format!("{name} is safe to stop: every log keeps a majority\n"),
+                ),
+                Err(CatalogError::Refused(refusal)) if refusal.check == Check::NoMajority => {
+                    print(global, &document(Some(&refusal.reason)), "")?;
+                    Err(failure(refusal.into()))
+                }
+                Err(error) => Err(failure(error)),
+            }
+        }
+    }
+}

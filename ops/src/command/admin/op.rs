@@ -1,0 +1,172 @@
+//! `op`: lists, follows and cancels operations.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use ringwood_net::client::admin::{Change, Operation, OperationState};
+use ringwood_net::client::{CatalogError, Client};
+use serde_json::{Value, json};
+
+use super::{Ask, Flags, failure, overview, print};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::output::{self, Wide};
+use crate::cli::signals;
+use crate::cli::units::show_size;
+use crate::remote::connect;
+
+/// Without a terminal, progress is printed at most this often.
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
+/// In the progress bar, switching a log's voters counts like copying this many bytes.
+const LOG_WEIGHT: u64 = 1 << 20;
+/// The end of the year 9999, after which RFC 3339 has no dates.
+const SECONDS_MAX: u64 = 253_402_300_799;
+
+/// List, follow and cancel the operations that move replicas
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// List running and past operations
+    List,
+    /// Show an operation's progress until it ends (for at most --timeout, if given)
+    Watch {
+        /// The operation [default: the latest]
+        id: Option<u64>,
+    },
+    /// Stop an operation; logs that have already moved stay where they are
+    Cancel {
+        /// The operation [default: the latest]
+        id: Option<u64>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let client = connect::open(global).await?;
+    let mut operations = overview(&client).await?.operations;
+    operations.retain(|operation| operation.logs_total > 0);
+    let or_latest = |id: Option<u64>| {
+        id.or(operations.last().map(|it| it.id))
+            .ok_or_else(|| Failure::new(Exit::Refused, "no operation has moved replicas yet"))
+    };
+    match args.subcommand {
+        Subcommand::List => print_list(global, &operations),
+        Subcommand::Watch { id } => {
+            let ended = follow(&client, or_latest(id)?, global).await?;
+            print_list(global, std::slice::from_ref(&ended))?;
+            Ok(if ended.state == OperationState::Done {
+                Exit::Ok
+            } else {
+                Exit::Refused
+            })
+        }
+        Subcommand::Cancel { id, flags } => {
+            flags
+                .run(&client, Change::Cancel(or_latest(id)?), Ask::Always, global)
+                .await
+        }
+    }
+}
+
+/// Shows progress on stderr until the operation ends. Outages do not end the wait.
+pub(super) async fn follow(
+    client: &Client,
+    id: u64,
+    global: &Global,
+) -> Result<Operation, Failure> {
+    let style =
+        ProgressStyle::with_template("{bar:30} {msg} (ETA {eta})").expect("a valid template");
+    let bar = ProgressBar::new(1).with_style(style);
+    let (started, mut printed) = (Instant::now(), (Instant::now(), String::new()));
+    loop {
+        let line = match client.operation(id).await {
+            Ok(operation) if operation.state != OperationState::Running => return Ok(operation),
+            Ok(operation) => {
+                bar.set_length(operation.bytes_total + operation.logs_total as u64 * LOG_WEIGHT);
+                bar.set_position(operation.bytes_done + operation.logs_done as u64 * LOG_WEIGHT);
+                progress(&operation)
+            }
+            Err(error @ CatalogError::Refused(_)) => return Err(failure(error)),
+            Err(error) => format!("waiting: {error}"),
+        };
+        if global
+            .timeout
+            .is_some_and(|limit| started.elapsed() >= limit)
+        {
+            return Err(Failure::new(
+                Exit::Unknown,
+                format!("operation {id} is still running: {line}"),
+            )
+            .fix(format!("follow it with 'ringwood op watch {id}'")));
+        }
+        if bar.is_hidden() && printed.0.elapsed() >= LINE_INTERVAL && printed.1 != line {
+            output::message(&line);
+            printed = (Instant::now(), line.clone());
+        }
+        bar.set_message(line);
+    }
+}
+
+pub(crate) fn progress(it: &Operation) -> String {
+    let mut text = format!(
+        "{} of {} logs, {} of {}",
+        it.logs_done,
+        it.logs_total,
+        show_size(it.bytes_done),
+        show_size(it.bytes_total)
+    );
+    if !it.waiting_for.is_empty() {
+        text += &format!(
+            "; waiting for {}, which is unreachable",
+            it.waiting_for.join(", ")
+        );
+    }
+    text
+}
+
+fn date(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(SECONDS_MAX)))
+        .to_string()
+}
+
+pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Exit, Failure> {
+    let mut table = output::table(&["ID", "STARTED", "STATE", "CHANGE", "PROGRESS"]);
+    let mut documents: Vec<Value> = Vec::new();
+    for it in operations {
+        let moved = if it.logs_total > 0 {
+            progress(it)
+        } else {
+            "-".into()
+        };
+        table.add_row([
+            it.id.to_string(),
+            date(it.started_at),
+            it.state.to_string(),
+            it.summary.clone(),
+            moved,
+        ]);
+        documents.push(json!({
+            "id": it.id,
+            "summary": it.summary,
+            "state": it.state,
+            "started_at": date(it.started_at),
+            "ended_at": it.ended_at.map(date),
+            "logs_done": it.logs_done,
+            "logs_total": it.logs_total,
+            "bytes_done": Wide(it.bytes_done),
+            "bytes_total": Wide(it.bytes_total),
+        }));
+    }
+    print(
+        global,
+        &json!({ "schema": "ringwood.operations/v1", "operations": documents }),
+        &output::table_text(&mut table),
+    )
+}

@@ -1,0 +1,127 @@
+//! `recover`: restarts a cluster from a surviving node.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use ringwood_core::id::GroupId;
+use ringwood_net::node::recover::PlannedRecovery;
+
+use super::admin::prompt;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::parse_name;
+use crate::cli::{output, refusal, signals};
+use crate::offline::Directory;
+use crate::offline::log::Log;
+
+/// Restart a cluster whose majority is lost for good
+///
+/// This is the last resort: it can lose acknowledged records. While a majority is alive, use
+/// 'ringwood member replace' instead.
+///
+///   1. Stop all surviving nodes, and copy their directories.
+///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
+///   3. Run this command on that directory only, with the other survivors in --keep.
+///   4. Start the nodes, add new members, and restore the replicas with 'log alter --replicas'.
+///
+/// All other nodes are shut out: they stop as soon as they reach the recovered cluster.
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
+pub(crate) struct Args {
+    /// Data directory of a surviving node, which must be stopped
+    dir: PathBuf,
+    /// Other surviving nodes
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = parse_name)]
+    keep: Vec<String>,
+    /// The cluster's name, instead of typing it at the prompt
+    #[arg(long, value_name = "CLUSTER", alias = "cluster")]
+    confirm: Option<String>,
+    /// Show what may be lost, and stop
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let planned = PlannedRecovery::new(&args.dir, &args.keep).map_err(refusal::of_start)?;
+    let _ = output::print(&page(&planned, &end_offsets(&args.dir)?))?;
+    let running = planned.running_nodes().await;
+    if !running.is_empty() {
+        return Err(Failure::new(Exit::Refused, format!("still running, and would be shut out: {}", running.join(", ")))
+            .fix("if a majority is alive, use 'ringwood member replace'; otherwise stop them and name them in --keep"));
+    }
+    if args.dry_run {
+        let _ = output::print("dry run: nothing was changed\n")?;
+        return Ok(Exit::Ok);
+    }
+    let typed = match args.confirm {
+        Some(name) => name,
+        None => prompt("Type the cluster's name to continue:").await,
+    };
+    if typed != planned.identity.cluster_name {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("{typed:?} is not the cluster's name; nothing was changed"),
+        )
+        .fix("type it at the prompt, or pass it with --confirm"));
+    }
+    planned
+        .commit()
+        .map_err(|error| refusal::of_config(&error))?;
+    let _ = output::print(&format!(
+        "recovered; next: ringwood serve {}\n",
+        args.dir.display()
+    ))?;
+    Ok(Exit::Ok)
+}
+
+fn end_offsets(dir: &Path) -> Result<BTreeMap<GroupId, u64>, Failure> {
+    let mut ends = BTreeMap::new();
+    for shard in Directory::look(dir)?.shards() {
+        let recovered = shard
+            .tag()
+            .map(|tag| shard.recover(tag))
+            .transpose()
+            .map_err(|error| {
+                Failure::new(Exit::Unhealthy, error)
+                    .fix("see 'ringwood verify', or recover from another node's directory")
+            })?;
+        let logs = Log::all(&shard, recovered.as_ref())?;
+        ends.extend(
+            logs.iter()
+                .filter_map(|log| Some((log.group, log.known.as_ref()?.end_offset.0))),
+        );
+    }
+    Ok(ends)
+}
+
+fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
+    let (me, recovery) = (&planned.identity.node_name, &planned.recovery);
+    let mut table = output::table(&["LOG", "CONTINUES ON", "MAY BE LOST"]);
+    for (group, log, node) in &recovery.forced {
+        let lost = match node == me {
+            true => format!("records from offset {} on", ends.get(group).unwrap_or(&0)),
+            false => format!("records that {node} lacks"),
+        };
+        table.add_row([log, node, &lost]);
+    }
+    for log in &recovery.lost {
+        table.add_row([
+            log,
+            "-",
+            "everything: no kept node has it, so it is deleted",
+        ]);
+    }
+    format!(
+        "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
+         later changes to logs, members and leases are lost, and lost offsets are used again\n\n{}\n",
+        planned.identity.cluster_name,
+        recovery.revision,
+        if recovery.removed.is_empty() {
+            "nobody".into()
+        } else {
+            recovery.removed.join(", ")
+        },
+        recovery.intact.len(),
+        output::table_text(&mut table),
+    )
+}

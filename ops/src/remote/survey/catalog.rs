@@ -1,0 +1,68 @@
+//! Adds the catalog's view to a survey: who should hold what, and what is moving.
+
+use std::collections::HashMap;
+
+use ringwood_core::id::NodeId;
+use ringwood_net::client::admin::{OperationState, Overview};
+
+use super::{Replica, Survey};
+
+impl Survey {
+    pub(crate) fn add_catalog(&mut self, overview: &Overview) {
+        let states: HashMap<_, _> = overview
+            .members
+            .iter()
+            .map(|it| (it.id.0, it.state))
+            .collect();
+        for node in &mut self.nodes {
+            node.state = states.get(&node.id.0).copied();
+        }
+        let names: HashMap<_, _> = self
+            .nodes
+            .iter()
+            .zip(0..)
+            .map(|(it, at)| (NodeId(it.id.0), (at, &it.name)))
+            .collect();
+        let placed: HashMap<_, _> = overview.logs.iter().map(|it| (it.group.0, it)).collect();
+        for log in &mut self.logs {
+            let Some(placed) = placed.get(&log.group) else {
+                continue;
+            };
+            let holders = placed
+                .voters
+                .iter()
+                .map(|id| (id, "voter"))
+                .chain(placed.learners.iter().map(|id| (id, "learner")));
+            let mut holders: Vec<_> = holders
+                .filter_map(|(id, role)| Some((names.get(id)?, role)))
+                .collect();
+            holders.sort_unstable();
+            let mut reported = std::mem::take(&mut log.replicas);
+            for ((_, name), role) in holders {
+                let absent = || Replica {
+                    node: (*name).clone(),
+                    role,
+                    state: "absent",
+                    durable: None,
+                    lag_bytes: None,
+                    retention: None,
+                };
+                let replica = reported
+                    .extract_if(.., |it| it.node == **name)
+                    .next()
+                    .unwrap_or_else(absent);
+                log.replicas.push(Replica { role, ..replica });
+            }
+            log.shard = placed.shard;
+            log.retention = placed.retention.map(Into::into).or(log.retention);
+        }
+        self.operation = overview
+            .operations
+            .iter()
+            .find(|it| it.state == OperationState::Running)
+            .cloned();
+        self.reasons = self.problems();
+        self.reasons.extend(overview.problem.clone());
+        self.healthy = self.reasons.is_empty();
+    }
+}

@@ -1,0 +1,252 @@
+//! A cluster of real processes whose members change, and a client that keeps it busy.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use ringwood_net::client::Client;
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::nodes::{CURRENT, Nodes, command, eventually, start, succeed, unused_address};
+use crate::{PATIENCE, Served, feed, pid_of, stderr, tempdir};
+
+pub(crate) struct Fleet {
+    pub(crate) running: BTreeMap<String, Served>,
+    pub(crate) addresses: BTreeMap<String, String>,
+    home: TempDir,
+}
+
+impl Fleet {
+    /// Starts the founders `n1`, `n2`, ...
+    pub(crate) fn start(count: usize, init_args: &str) -> Self {
+        Self::start_with(CURRENT, count, init_args)
+    }
+
+    pub(crate) fn start_with(binary: &str, count: usize, init_args: &str) -> Self {
+        let home = tempdir();
+        let nodes = Nodes::init(binary, home.path(), count, init_args);
+        let names = (1..).map(|number| format!("n{number}"));
+        let running = names
+            .clone()
+            .zip(nodes.serve_all(binary, "--spin never"))
+            .collect();
+        Self {
+            running,
+            addresses: names.zip(nodes.addresses).collect(),
+            home,
+        }
+    }
+
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.running
+            .keys()
+            .map(|name| self.addresses[name].clone())
+            .collect()
+    }
+
+    /// The `init` command of a joining node.
+    pub(crate) fn join_args(&self, dir: &str, name: &str, address: &str) -> String {
+        format!(
+            "init {dir} --node {name} --address {address} --join {}",
+            self.endpoints().join(",")
+        )
+    }
+
+    /// A known name keeps its address.
+    pub(crate) fn register(&mut self, name: &str, args: &str) {
+        let address = self
+            .addresses
+            .entry(name.into())
+            .or_insert_with(unused_address)
+            .clone();
+        self.run(&format!("{} {args}", self.join_args(name, name, &address)));
+    }
+
+    pub(crate) fn join(&mut self, name: &str, args: &str) {
+        self.register(name, args);
+        self.serve(name, "");
+    }
+
+    pub(crate) fn serve(&mut self, name: &str, args: &str) {
+        let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
+        self.running.insert(name.into(), served);
+    }
+
+    pub(crate) fn kill(&mut self, name: &str) {
+        self.running.remove(name).expect("it runs");
+    }
+
+    pub(crate) fn signal(&self, name: &str, signal: Signal) {
+        kill_process(pid_of(&self.running[name].0), signal).unwrap();
+    }
+
+    pub(crate) fn destroy(&mut self, name: &str) {
+        self.kill(name);
+        std::fs::remove_dir_all(self.dir(name)).unwrap();
+    }
+
+    /// A command that runs in the directory that holds the nodes.
+    pub(crate) fn command(&self, args: &str) -> Command {
+        let mut command = command(CURRENT, args);
+        command.current_dir(self.home.path());
+        if !self.running.is_empty() {
+            command.env("RINGWOOD_ENDPOINTS", self.endpoints().join(","));
+        }
+        command
+    }
+
+    #[track_caller]
+    pub(crate) fn run(&self, args: &str) -> String {
+        self.feed(args, "")
+    }
+
+    #[track_caller]
+    pub(crate) fn feed(&self, args: &str, stdin: &str) -> String {
+        succeed(&mut self.command(args), stdin)
+    }
+
+    /// Makes a change, and waits for it.
+    #[track_caller]
+    pub(crate) fn change(&self, args: &str) -> String {
+        self.run(&format!("{args} --yes --wait --timeout 120s"))
+    }
+
+    pub(crate) fn succeeds(&self, args: &str) -> bool {
+        feed(&mut self.command(args), b"").status.success()
+    }
+
+    #[track_caller]
+    pub(crate) fn fails(&self, code: i32, args: &str, cause: &str) {
+        let output = feed(&mut self.command(args), b"");
+        assert!(
+            output.status.code() == Some(code) && stderr(&output).contains(cause),
+            "{args}: {output:?}"
+        );
+    }
+
+    pub(crate) fn json(&self, args: &str) -> Value {
+        crate::json(&feed(&mut self.command(&format!("{args} -o json")), b""))
+    }
+
+    /// One field of each element of a list in a JSON document.
+    pub(crate) fn column(&self, args: &str, list: &str, field: &str) -> Vec<Value> {
+        self.json(args)[list]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it[field].clone())
+            .collect()
+    }
+
+    pub(crate) fn members(&self, field: &str) -> Vec<Value> {
+        self.column("member list", "members", field)
+    }
+
+    #[track_caller]
+    pub(crate) fn await_health(&self) {
+        let started = std::time::Instant::now();
+        while !self.succeeds("status") {
+            if started.elapsed() > PATIENCE {
+                self.run("status");
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Waits until every node's gossip has found the others alive, because placement depends on that.
+    pub(crate) fn await_gossip(&self) {
+        for endpoint in self.endpoints() {
+            eventually("all are alive", || {
+                self.column(
+                    &format!("member list --endpoints {endpoint}"),
+                    "members",
+                    "gossip",
+                )
+                .iter()
+                .all(|it| it == "alive")
+            });
+        }
+    }
+
+    pub(crate) async fn client(&self) -> Client {
+        connect(self.endpoints()).await
+    }
+
+    /// Appends numbered records to each log, and reads them back, until the result is finished.
+    pub(crate) fn load(&self, logs: &'static [&'static str]) -> Load {
+        let (endpoints, stop) = (self.endpoints(), Arc::new(AtomicBool::new(false)));
+        let stopped = Arc::clone(&stop);
+        let work = async move {
+            let client = connect(endpoints).await;
+            let mut tails: Vec<_> = logs.iter().map(|log| client.tail(log, 0)).collect();
+            let mut count = 0;
+            while count == 0 || !stopped.load(Ordering::Relaxed) {
+                for (log, tail) in logs.iter().zip(&mut tails) {
+                    let mut pending = Vec::new();
+                    for number in count..count + 8 {
+                        pending.push((number, client.enqueue(log, number.to_string()).await));
+                        tokio::task::yield_now().await;
+                    }
+                    for (number, outcome) in pending {
+                        let outcome = outcome.await;
+                        assert_eq!(outcome.offset(), Some(number), "{log}: {outcome}");
+                        assert_eq!(tail.next().await.unwrap().bytes, number.to_string());
+                    }
+                }
+                count += 8;
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            count
+        };
+        let thread = std::thread::spawn(|| {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap()
+                .block_on(work)
+        });
+        Load { logs, stop, thread }
+    }
+}
+
+async fn connect(endpoints: Vec<String>) -> Client {
+    Client::builder()
+        .endpoints(endpoints)
+        .append_timeout(PATIENCE)
+        .request_timeout(PATIENCE)
+        .connect()
+        .await
+        .unwrap()
+}
+
+pub(crate) struct Load {
+    logs: &'static [&'static str],
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<u64>,
+}
+
+impl Load {
+    /// Checks that the client saw no error, and that each log has each record once and in order.
+    pub(crate) fn finish(self, fleet: &Fleet) {
+        self.stop.store(true, Ordering::Relaxed);
+        let expected: String = (0..self.thread.join().unwrap())
+            .map(|number| format!("{number}\n"))
+            .collect();
+        for log in self.logs {
+            assert!(
+                fleet.run(&format!("read {log}")) == expected,
+                "{log} differs"
+            );
+        }
+    }
+}

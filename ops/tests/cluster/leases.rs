@@ -1,0 +1,156 @@
+//! Leases and elections through the command line and the Rust client.
+
+use std::io::BufReader;
+use std::process::{ChildStdout, Stdio};
+use std::time::{Duration, Instant};
+
+use ringwood_net::client::lease::{LeaseError, LeaseRefusal, Owner};
+use rustix::process::{Signal, kill_process};
+
+use crate::fleet::Fleet;
+use crate::nodes::eventually;
+use crate::{Served, next_line, pid_of};
+
+#[test]
+fn a_lease_excludes_others_across_failovers_until_it_expires() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    assert_eq!(
+        fleet.json("lease acquire long --holder a --ttl 1h")["token"],
+        "1"
+    );
+    assert_eq!(
+        fleet.json("lease acquire long --holder a --ttl 1h")["token"],
+        "1"
+    );
+    fleet.fails(2, "lease acquire x --holder a --ttl 0s", "100ms and 24h");
+    fleet.fails(
+        2,
+        "lease acquire x --holder a --ttl 100years",
+        "100ms and 24h",
+    );
+    fleet.fails(5, "lease renew x --holder a", "no such lease");
+    fleet.fails(5, "lease release long --holder b", "held by a");
+    let asked = Instant::now();
+    assert_eq!(
+        fleet.json("lease acquire short --holder a --ttl 3s")["token"],
+        "2"
+    );
+    for name in ["n1", "n2", "n3"] {
+        fleet.kill(name);
+        fleet.fails(
+            5,
+            "lease acquire long --holder b --timeout 60s",
+            "held by a, with token 1",
+        );
+        fleet.serve(name, "");
+    }
+    eventually("it expires", || {
+        fleet.succeeds("lease acquire short --holder b --ttl 1h")
+    });
+    assert!(asked.elapsed() >= Duration::from_secs(3));
+    fleet.fails(5, "lease renew short --token 2", "held by b, with token 3");
+    fleet.run("lease renew long --holder a");
+    fleet.run("lease release long --token 1");
+    assert_eq!(fleet.column("lease list", "leases", "name"), ["short"]);
+}
+
+fn candidate(fleet: &Fleet, args: &str, script: &str) -> (Served, BufReader<ChildStdout>) {
+    let mut elect = fleet.command(&format!("elect {args} -- sh -c"));
+    let mut child = elect
+        .arg(script)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap());
+    (Served(child), lines)
+}
+
+#[test]
+fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
+    let fleet = Fleet::start(1, "--logs a");
+    let mut queue = Vec::new();
+    for waiting in 0..4 {
+        queue.push(candidate(
+            &fleet,
+            "job --ttl 1h",
+            "echo $RINGWOOD_TOKEN; read line; exit 42",
+        ));
+        eventually("it has its place", || {
+            fleet.column("lease list", "leases", "waiting") == [waiting]
+        });
+    }
+    let (mut withdrawn, _) = queue.remove(1);
+    kill_process(pid_of(&withdrawn.0), Signal::TERM).unwrap();
+    assert_eq!(withdrawn.0.wait().unwrap().code(), Some(130));
+    for ((mut process, mut lines), token) in queue.into_iter().zip(["1", "2", "3"]) {
+        assert_eq!(next_line(&mut lines), token);
+        assert_eq!(process.0.wait().unwrap().code(), Some(42));
+    }
+    assert_eq!(fleet.run("elect job -- echo $HOME;"), "$HOME;\n");
+    fleet.fails(127, "elect job -- no-such-program", "cannot run");
+
+    // The pipe ends only when the command has.
+    let (killed, mut lines) = candidate(&fleet, "other", "echo up; exec sleep 1000");
+    next_line(&mut lines);
+    drop(killed);
+    assert_eq!(std::io::read_to_string(lines).unwrap(), "");
+    let (mut cut_off, mut lines) =
+        candidate(&fleet, "job --ttl 3s", "trap '' TERM; echo up; sleep 1000");
+    next_line(&mut lines);
+    fleet.signal("n1", Signal::STOP);
+    assert_eq!(std::io::read_to_string(lines).unwrap(), "");
+    assert_eq!(cut_off.0.wait().unwrap().code(), Some(137));
+}
+
+#[tokio::test]
+async fn a_guard_renews_its_lease_and_a_lagging_node_catches_up_from_a_snapshot() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    fleet.kill("n3");
+    let (client, ttl) = (fleet.client().await, Duration::from_secs(6));
+    let mut observer = client.observe("job");
+    assert_eq!(observer.next().await, Ok(None));
+    let lease = client.acquire_lease("job", "a", ttl).await.unwrap();
+    assert_eq!(observer.next().await.unwrap().unwrap().token, lease.token());
+    assert!(
+        tokio::time::timeout(ttl + ttl / 6, lease.lost())
+            .await
+            .is_err()
+    );
+    assert!(matches!(
+        client.acquire_lease("job", "a", ttl).await,
+        Err(LeaseError::Refused(LeaseRefusal::Held(_)))
+    ));
+    client
+        .release_lease("job", Owner::Token(lease.token()))
+        .await
+        .unwrap();
+    lease.lost().await;
+    assert_eq!(observer.next().await, Ok(None));
+
+    // More than a mebibyte of entries, after which the catalog log is trimmed.
+    for _ in 0..20 {
+        let acquire = |number: usize| {
+            let (client, text) = (client.clone(), format!("{number:0250}"));
+            async move {
+                client
+                    .acquire_unmanaged_lease(&text, &text, Duration::from_secs(3600))
+                    .await
+                    .unwrap()
+            }
+        };
+        (0..100)
+            .map(acquire)
+            .collect::<tokio::task::JoinSet<_>>()
+            .join_all()
+            .await;
+    }
+    fleet.running.clear();
+    fleet.serve("n3", "");
+    fleet.serve("n1", "");
+    let list = format!(
+        "lease list --timeout 60s --endpoints {}",
+        fleet.addresses["n3"]
+    );
+    assert_eq!(fleet.column(&list, "leases", "token").len(), 100);
+}

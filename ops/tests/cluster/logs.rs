@@ -1,0 +1,177 @@
+//! Creating, changing and deleting logs in a running cluster.
+
+use std::time::Duration;
+
+use ringwood_net::Node;
+use ringwood_net::client::admin::{Check, LogOptions};
+use ringwood_net::client::{
+    CatalogError, Client, FetchError, NotCommittedReason, Outcome, ReplicaState,
+};
+use serde_json::json;
+
+use crate::fleet::Fleet;
+use crate::nodes::eventually;
+use crate::{PATIENCE, compat};
+
+#[test]
+fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
+    let mut fleet = Fleet::start(3, "--logs first");
+    fleet.run("log create a b --retain-for 7d --retain-size 1GiB");
+    fleet.feed("append a", "old\n");
+    fleet.fails(5, "log create c a", "log a already exists");
+    fleet.fails(5, "log create c --replicas 5", "need 5 members");
+    fleet.fails(2, "log create c --retain-for 0s", "'off'");
+    fleet.fails(5, "log delete a", "--yes");
+    fleet.fails(5, "log delete a c --yes", "no log c");
+    assert_eq!(
+        fleet.column("log list", "logs", "name"),
+        ["first", "a", "b"]
+    );
+
+    fleet.run("log alter b --retain-for 1s");
+    assert_eq!(
+        fleet.json("log describe b")["retention"],
+        json!({ "bytes": "1073741824", "seconds": "1" })
+    );
+    fleet.feed("append b", "expires\n");
+    eventually("it expires", || {
+        fleet.json("log describe b")["first_offset"] == "1"
+    });
+
+    fleet.change("log delete a first");
+    fleet.change("cluster set --shards 2");
+    fleet.fails(5, "cluster set --shards 1", "only grows");
+    fleet.run("log create a");
+    assert_eq!(fleet.json("log describe a")["shard"], 1);
+    fleet.feed("append a", "new\n");
+    fleet.change("log alter a --replicas 1");
+    let holder = fleet.json("log describe a")["replicas"][0]["node"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+
+    fleet.running.clear();
+    std::fs::write(fleet.dir(&holder).join("catalog"), "damaged").unwrap();
+    fleet.fails(4, &format!("verify {holder}"), "");
+    fleet.serve(&holder, "");
+    fleet.feed("append a", "alone\n");
+    fleet.fails(7, "log create c --timeout 1s", "no quorum");
+    for name in ["n1", "n2", "n3"]
+        .into_iter()
+        .filter(|name| *name != holder)
+    {
+        fleet.serve(name, "");
+    }
+    fleet.await_health();
+    fleet.change("log alter a --replicas 3");
+    fleet.kill(&holder);
+    fleet.run(&format!("verify {holder}"));
+    assert_eq!(fleet.run("read a"), "new\nalone\n");
+}
+
+#[tokio::test]
+async fn running_clients_learn_of_logs_and_never_mix_two_of_one_name() {
+    let mut fleet = Fleet::start(1, "--logs first");
+    let builder = Client::builder()
+        .endpoints(fleet.endpoints())
+        .request_timeout(PATIENCE);
+    fleet.kill("n1");
+    let node = Node::builder(fleet.dir("n1")).start().unwrap();
+    let mut leaderships = node.watch_leadership();
+    let mut await_leading = async |expected: bool| {
+        while !leaderships
+            .changes()
+            .await
+            .unwrap()
+            .iter()
+            .any(|it| it.log == "x" && it.is_leader == expected)
+        {}
+    };
+    let admin = builder.clone().connect().await.unwrap();
+    let stream = builder.stop_on_failure().connect().await.unwrap();
+    admin
+        .create_logs(["x"], LogOptions::default())
+        .await
+        .unwrap();
+    await_leading(true).await;
+    while stream.cluster().logs.len() < 2 {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(stream.append("x", "old").await.offset(), Some(0));
+    let status = admin.cluster_status().await;
+    let (log, id) = (&status.logs["x"], status.nodes[0].id);
+    assert_eq!(
+        (log.leader, log.end_offset, log.replicas[&id]),
+        (Some(id), 1, ReplicaState::Leader)
+    );
+    let mut tail = admin.tail("x", 0);
+    assert_eq!(tail.next().await.unwrap().bytes, "old");
+
+    admin.delete_logs(["x"]).await.unwrap();
+    await_leading(false).await;
+    let creations: tokio::task::JoinSet<_> = std::iter::repeat_n(admin.clone(), 4)
+        .map(async |it| it.create_logs(["x"], LogOptions::default()).await)
+        .collect();
+    let results = creations.join_all().await;
+    assert_eq!(
+        results
+            .iter()
+            .filter(
+                |it| matches!(it, Err(CatalogError::Refused(it)) if it.check == Check::Duplicate)
+            )
+            .count(),
+        3
+    );
+    stream.refresh().await.unwrap();
+    assert_eq!(
+        stream.append("x", "late").await,
+        Outcome::NotCommitted(NotCommittedReason::UnknownLog)
+    );
+    assert_eq!(admin.append("x", "new").await.offset(), Some(0));
+    assert_eq!(tail.next().await, Err(FetchError::UnknownLog));
+    assert_eq!(
+        admin.append("@catalog", "{}").await,
+        Outcome::NotCommitted(NotCommittedReason::UnknownLog)
+    );
+}
+
+#[test]
+fn a_released_cluster_gains_its_catalog_after_a_rolling_upgrade() {
+    let Some(old) = &compat::released() else {
+        return;
+    };
+    let mut fleet = Fleet::start_with(old, 3, "--logs a");
+    let load = fleet.load(&["a"]);
+    for name in ["n1", "n2", "n3"] {
+        fleet.fails(5, "cluster upgrade", "every node");
+        fleet.running.remove(name).unwrap().end();
+        fleet.serve(name, "");
+        fleet.await_health();
+    }
+    fleet.fails(5, "log create b", "cluster upgrade");
+    fleet.run("cluster upgrade");
+    fleet.run("cluster upgrade");
+    fleet.run("log create b --replicas 1");
+    fleet.join("n4", "");
+    fleet.change("member replace n1 n4");
+    load.finish(&fleet);
+
+    let released = |args: &str| {
+        crate::nodes::command(
+            old,
+            &format!("{args} --endpoints {}", fleet.addresses["n2"]),
+        )
+    };
+    crate::nodes::succeed(&mut released("append b"), "x\n");
+    assert_eq!(crate::nodes::succeed(&mut released("read b"), ""), "x\n");
+    assert_eq!(
+        crate::nodes::succeed(&mut released("read a"), ""),
+        fleet.run("read a")
+    );
+    fleet.kill("n2");
+    let refused = crate::feed(
+        crate::nodes::command(old, "serve").arg(fleet.dir("n2")),
+        b"",
+    );
+    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+}

@@ -1,0 +1,105 @@
+//! The procedures for a lost quorum and for a backup.
+
+use crate::fleet::Fleet;
+use crate::nodes::{command, eventually, succeed};
+
+#[test]
+fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    fleet.run("log create b");
+    fleet.feed("append b", "one\ntwo\n");
+    fleet.await_health();
+    fleet.fails(5, "recover n1 --confirm c", "in use");
+    fleet.kill("n1");
+    fleet.feed("append b", "lost\n");
+    let token = |fleet: &Fleet| {
+        fleet.json("lease acquire job --holder h")["token"]
+            .as_str()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    };
+    let old_token = token(&fleet);
+    fleet.fails(5, "recover n1 --confirm c", "still running");
+    fleet.running.clear();
+    assert!(
+        fleet
+            .run("recover n1 --dry-run")
+            .contains("records from offset 2 on")
+    );
+    fleet.fails(5, "recover n1", "not the cluster's name");
+    fleet.feed("recover n1", "c\n");
+    fleet.serve("n1", "");
+    fleet.feed("append b", "three\n");
+    fleet.await_health();
+    assert!(token(&fleet) > old_token);
+
+    for name in ["n2", "n3"] {
+        fleet.fails(5, &format!("serve {name}"), "recovered without this node");
+        assert_eq!(
+            fleet.json(&format!("inspect {name}"))["logs"][1]["end_offset"],
+            "3"
+        );
+    }
+    fleet.join("n4", "");
+    fleet.join("n5", "");
+    fleet.change("member add n4 n5");
+    fleet.change("log alter a b --replicas 3");
+
+    // Two survivors are a majority, so this loses nothing.
+    fleet.await_health();
+    fleet.running.clear();
+    fleet.fails(5, "serve n2", "recovered without this node");
+    assert!(
+        fleet
+            .run("recover n4 --keep n5 --confirm c")
+            .contains("lose nothing: 2")
+    );
+    fleet.serve("n5", "");
+    fleet.serve("n4", "");
+    eventually("n5 follows", || {
+        fleet.column(
+            &format!("member list --endpoints {}", fleet.addresses["n5"]),
+            "members",
+            "name",
+        ) == ["n4", "n5"]
+    });
+    fleet.await_health();
+    assert_eq!(fleet.run("read b"), "one\ntwo\nthree\n");
+}
+
+#[test]
+fn a_whole_cluster_is_backed_up_and_restored() {
+    let names = ["n1", "n2", "n3"];
+    let mut fleet = Fleet::start(3, "--logs a");
+    fleet.run("log create kept");
+    fleet.feed("append kept", "before\n");
+    std::mem::take(&mut fleet.running)
+        .into_values()
+        .for_each(crate::Served::end);
+    succeed(
+        command("tar", "cf backup.tar n1 n2 n3").current_dir(fleet.dir("")),
+        "",
+    );
+    names.iter().for_each(|name| fleet.serve(name, ""));
+    fleet.change("log delete kept");
+    fleet.run("log create later");
+
+    names.iter().for_each(|name| fleet.destroy(name));
+    succeed(
+        command("tar", "xf backup.tar").current_dir(fleet.dir("")),
+        "",
+    );
+    for name in names {
+        fleet.run(&format!("verify {name}"));
+        fleet.serve(name, "");
+    }
+    fleet.await_health();
+    fleet.run("log create new");
+    fleet.feed("append kept", "after\n");
+    assert_eq!(
+        fleet.column("log list", "logs", "name"),
+        ["a", "kept", "new"]
+    );
+    assert_eq!(fleet.run("read kept"), "before\nafter\n");
+}
