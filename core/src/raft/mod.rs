@@ -455,6 +455,11 @@ impl Raft {
         matches!(self.role, RoleState::Leader(_))
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn group(&self) -> GroupId {
+        self.config.group
+    }
+
     /// The current term.
     #[must_use]
     pub fn term(&self) -> Term {

@@ -10,6 +10,22 @@ impl Shard {
         self.replicas.groups.iter().map(|group| &group.raft)
     }
 
+    /// The replicas that would serve a read by their lease.
+    pub(crate) fn lease_holders(&self, now: Nanos) -> impl Iterator<Item = &Raft> {
+        let groups = self.replicas.groups.iter();
+        groups
+            .filter(move |group| group.lease.is_held(now, &group.raft))
+            .map(|group| &group.raft)
+    }
+
+    /// Includes the replicas that are being deleted.
+    pub(crate) fn stored_rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
+        self.replicas
+            .groups
+            .iter_with_retired()
+            .map(|group| &group.raft)
+    }
+
     /// The first offset of the log at this position in [`rafts`](Self::rafts).
     pub(crate) fn start_of(&self, at: usize) -> u64 {
         let group = self.replicas.groups.iter().nth(at);

@@ -42,7 +42,7 @@ impl Calm {
         let count = world.marks.elections - self.marks.elections;
         let moves = self.balance_move_count(world);
         assert!(
-            moves <= 2 * u64::from(world.swarm.group_count),
+            moves <= 2 * (u64::from(world.swarm.group_count) + u64::from(world.operator.is_some())),
             "leader balancing does not settle: {moves} moves"
         );
         assert!(

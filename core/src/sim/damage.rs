@@ -269,7 +269,10 @@ impl World<'_> {
     pub(super) fn can_damage(&self) -> bool {
         let node_count = self.swarm.node_count;
         let sound = self.nodes.iter().filter(|node| !node.is_damaged).count();
-        sound > quorum::size(node_count)
+        match &self.operator {
+            Some(operator) => sound == node_count && operator.tolerates_damage(),
+            None => sound > quorum::size(node_count),
+        }
     }
 
     /// After a step of a node: a disk that had lost something has all again, or knows better. A hole

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::chance::mixed;
 use super::linear::Linear;
 use super::oracle::{Committed, Oracle};
+use crate::log::block::BlockKind;
 use crate::log::block::{Append, AppendHeader, Block, records};
 
 /// Bytes of a record that say what it is.
@@ -286,7 +287,9 @@ impl Audit {
                 "a replica has another block at {}",
                 header.index
             );
-            let records = block.appends().filter(|_| block.trim().is_none());
+            let records = block
+                .appends()
+                .filter(|_| header.kind == BlockKind::Records);
             for append in records {
                 let life = (append.header.producer.0, append.header.epoch.0);
                 let sequence = append.header.sequence.0;

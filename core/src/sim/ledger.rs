@@ -26,6 +26,10 @@ struct Held {
     first_segment: u32,
     /// A restart would find that something may be missing.
     is_doubted: bool,
+    /// The latest tombstone's LSN, and the block that it names.
+    tombstone: (Lsn, (Term, Index)),
+    /// The checksums of the last deleted replica, whose acknowledgements may still be in flight.
+    deleted: Vec<u32>,
 }
 
 impl Held {
@@ -35,6 +39,20 @@ impl Held {
             self.first_segment = self.first_segment.max(first_segment);
         }
         match item {
+            Item::Tombstone {
+                lsn,
+                is_repeated,
+                removed_at,
+                next_segment,
+                ..
+            } => {
+                if !is_repeated || lsn > self.tombstone.0 {
+                    if !self.sums.is_empty() {
+                        self.deleted = std::mem::take(&mut self.sums);
+                    }
+                    (self.tombstone, self.first_segment) = ((lsn, removed_at), next_segment);
+                }
+            }
             Item::Block { index, sum, .. } => {
                 let at = usize::try_from(index.0 - 1).expect("small logs");
                 if at > self.sums.len() {
@@ -114,12 +132,26 @@ impl Held {
             votes: was.votes.clone(),
             sums,
             first_segment: was.first_segment,
+            tombstone: was.tombstone,
+            deleted: was.deleted.clone(),
             is_doubted: raft.doubt().is_any(),
         }
     }
 
+    /// A group of which a damaged disk has brought back no replica.
+    fn without_replica(&self) -> Self {
+        Self {
+            hard: HardState::default(),
+            sums: Vec::new(),
+            ..self.clone()
+        }
+    }
+
     /// Whether a group came back as this.
-    fn is_found(&self, raft: &Raft) -> bool {
+    fn is_found(&self, raft: Option<&Raft>) -> bool {
+        let Some(raft) = raft else {
+            return self.sums.is_empty();
+        };
         let tail = raft.tail();
         let last = tail.last_index().0 as usize;
         last == self.sums.len()
@@ -399,6 +431,14 @@ impl Ledger {
         if at > 0 {
             std::mem::swap(&mut self.issued, &mut self.written_over[at - 1]);
         }
+        if self.damage != Damage::None {
+            for (_, held) in by_group(&self.groups, rafts.clone())
+                .zip(&mut held)
+                .filter(|(raft, _)| raft.is_none())
+            {
+                *held = held.without_replica();
+            }
+        }
         if self.damage == Damage::Done {
             self.damage = Damage::Found;
         }
@@ -422,7 +462,10 @@ impl Ledger {
         let mut beyond = 0;
         loop {
             let mut is_found = true;
-            for ((raft, held), is_whole) in rafts.clone().zip(&held).zip(&mut *is_whole) {
+            for ((raft, held), is_whole) in by_group(&self.groups, rafts.clone())
+                .zip(&held)
+                .zip(&mut *is_whole)
+            {
                 is_found &= held.is_found(raft);
                 *is_whole |= held.is_found(raft);
             }
@@ -438,14 +481,18 @@ impl Ledger {
     /// What a damaged disk brought back: whatever is missing must be doubted.
     fn on_loss<'r>(
         &mut self,
-        rafts: impl Iterator<Item = &'r Raft>,
+        rafts: impl Iterator<Item = &'r Raft> + Clone,
         is_whole: &[bool],
         marks: &mut Marks,
     ) -> Vec<Held> {
         let promised = self.promised.as_ref().unwrap_or(&self.durable);
         let mut found = Vec::with_capacity(promised.len());
         let groups = promised.iter().zip(is_whole);
-        for (raft, (was, is_whole)) in rafts.zip(groups) {
+        for (raft, (was, is_whole)) in by_group(&self.groups, rafts).zip(groups) {
+            let Some(raft) = raft else {
+                found.push(was.without_replica());
+                continue;
+            };
             let mut is = Held::of(raft, was);
             is.remember(is.hard);
             let doubt = raft.doubt();
@@ -472,10 +519,15 @@ impl Ledger {
 
     /// Of checkpoints that were on their way, those count that the log was found to begin at: they change
     /// nothing else.
-    fn find_given_up<'r>(&self, rafts: impl Iterator<Item = &'r Raft>, held: &mut [Held]) {
+    fn find_given_up<'r>(&self, rafts: impl Iterator<Item = &'r Raft> + Clone, held: &mut [Held]) {
         let rows = || std::iter::once(&self.issued).chain(&self.written_over);
-        for ((wanted, raft), held) in self.groups.iter().zip(rafts).zip(held) {
-            let base = raft.tail().base().index;
+        for ((wanted, raft), held) in self
+            .groups
+            .iter()
+            .zip(by_group(&self.groups, rafts))
+            .zip(held)
+        {
+            let base = raft.map_or(Index(0), |raft| raft.tail().base().index);
             let items = rows().flatten().flat_map(|issued| &issued.run.items);
             let given_up = items.filter_map(|item| match *item {
                 Item::Checkpoint {
@@ -528,7 +580,8 @@ impl Ledger {
             return;
         }
         let is_open = self.issued.iter().any(|issued| !issued.is_done);
-        for (raft, held) in rafts.clone().zip(&mut self.durable) {
+        for (raft, held) in by_group(&self.groups, rafts.clone()).zip(&mut self.durable) {
+            let Some(raft) = raft else { continue };
             let durable = raft.durable();
             let has = held.sums.len() as u64 >= durable.0;
             if !has {
@@ -540,7 +593,9 @@ impl Ledger {
             }
         }
         // A process that ends before that is written finds its doubts again.
-        let is_said = !self.durable.iter().any(|held| held.is_doubted);
+        let is_said = !by_group(&self.groups, rafts.clone())
+            .zip(&self.durable)
+            .any(|(raft, held)| raft.is_some() && held.is_doubted);
         if !is_open && is_said && rafts.into_iter().all(|raft| !raft.doubt().is_any()) {
             self.damage = Damage::Mended;
         }
@@ -557,7 +612,20 @@ impl Ledger {
     pub(super) fn counts(&self, group: usize, index: Index, sum: u32) -> bool {
         let at = index.0 as usize - 1;
         let had = |had: &Vec<Held>| had[group].sums.get(at) == Some(&sum);
-        self.has(group, index, sum) || self.had.iter().any(had)
+        self.has(group, index, sum)
+            || self.had.iter().any(had)
+            || self.durable[group].deleted.get(at) == Some(&sum)
+    }
+
+    /// Whether the replica is deleted, and had this block. One write may make both durable.
+    pub(super) fn had_before_deletion(&self, group: usize, index: Index) -> bool {
+        let held = &self.durable[group];
+        held.sums.is_empty() && held.deleted.len() as u64 >= index.0
+    }
+
+    /// The block that removed this node from the group, if any did.
+    pub(super) fn removed_at(&self, group: usize) -> (Term, Index) {
+        self.durable[group].tombstone.1
     }
 
     /// Index through which this disk has the group, whatever happens.
@@ -587,12 +655,24 @@ fn apply(groups: &[GroupId], held: &mut [Held], run: &Run) {
 
 fn try_apply(groups: &[GroupId], held: &mut [Held], run: &Run) -> Result<(), &'static str> {
     for item in &run.items {
-        let (Item::Block { group, .. } | Item::Hard { group, .. } | Item::Checkpoint { group, .. }) =
-            *item;
+        let (Item::Block { group, .. }
+        | Item::Tombstone { group, .. }
+        | Item::Hard { group, .. }
+        | Item::Checkpoint { group, .. }) = *item;
         let position = groups.iter().position(|known| *known == group);
         held[position.expect("a group of this cluster")].apply(*item)?;
     }
     Ok(())
+}
+
+/// The replica of each group, if there is one.
+fn by_group<'r>(
+    groups: &[GroupId],
+    rafts: impl Iterator<Item = &'r Raft> + Clone,
+) -> impl Iterator<Item = Option<&'r Raft>> {
+    groups
+        .iter()
+        .map(move |group| rafts.clone().find(|raft| raft.group() == *group))
 }
 
 #[cfg(test)]

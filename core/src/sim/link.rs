@@ -4,10 +4,10 @@
 use bytes::Bytes;
 
 use super::network::{Party, StreamId};
-use super::node::node_id;
+use super::node::party_of;
 use crate::frame::Lane;
 use crate::frame::link::LinkReplies;
-use crate::id::Nanos;
+use crate::id::{Nanos, NodeId};
 
 /// The lanes between nodes, by their numbers here.
 pub(super) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
@@ -27,6 +27,7 @@ pub(super) enum LinkState {
 /// One lane to one peer.
 #[derive(Debug)]
 pub(super) struct Link {
+    pub(super) id: NodeId,
     pub(super) peer: Party,
     pub(super) lane: Lane,
     pub(super) state: LinkState,
@@ -40,15 +41,16 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(now: Nanos, peer: Party, lane: Lane, pause_max: Nanos) -> Self {
+    pub(super) fn new(now: Nanos, id: NodeId, lane: Lane, pause_max: Nanos) -> Self {
         Self {
-            peer,
+            id,
+            peer: party_of(id),
             lane,
             state: LinkState::Waiting { until: now },
             since: now,
             pause: Nanos(pause_max.0 / PAUSE_MIN_PART),
             pause_max,
-            replies: LinkReplies::new(node_id(peer), None),
+            replies: LinkReplies::new(id, None),
             kept: Vec::new(),
         }
     }
@@ -84,7 +86,7 @@ impl Link {
         );
         self.since = now;
         self.state = LinkState::Up(stream);
-        self.replies = LinkReplies::new(node_id(self.peer), Some(now));
+        self.replies = LinkReplies::new(self.id, Some(now));
     }
 
     /// The connection, or the try to make one, is over. What stood for a while is redialled at once;

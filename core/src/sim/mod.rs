@@ -11,6 +11,7 @@
 //! | `swarm`, `shown`, `schedule` | what a seed is made of, and for people; which faults it has, and when |
 //! | `faults`, `cuts`, `damage`, `relay` | what goes wrong with processes and clocks, networks, disks; with a disk between two cuts |
 //! | `world`, `turn`, `wire`, `desks` | the heap of events; what loops, connections and clients do |
+//! | `operator` | changes of logs and members, through the catalog |
 //! | `misroute`, `sharded` | wrong addresses; several shards per node |
 //! | `node`, `link`, `clock`, `disk`, `network` | the machines, and what is between them |
 //! | `client`, `producer`, `reader`, `caller` | who uses the cluster |
@@ -43,6 +44,7 @@ mod marks;
 mod misroute;
 mod network;
 mod node;
+mod operator;
 mod oracle;
 mod patience;
 mod producer;
@@ -84,6 +86,7 @@ use world::World;
 use crate::id::Nanos;
 use crate::raft::Raft;
 use crate::shard::Shard;
+use crate::topology::CATALOG;
 
 /// Once nothing is wrong every producer must be acknowledged within so many election timeouts.
 const ACK_TIMEOUT_COUNT: u64 = 12;
@@ -98,6 +101,9 @@ const FAR_ACK_SPAN: Nanos = Nanos::from_millis(144_000);
 /// And every replica has everything by then. Where acknowledgements were slower than [`ACK_SPAN`], what is
 /// left of it then is counted from there.
 const HEAL_SPAN: Nanos = Nanos::from_millis(60_000);
+/// Every operation ends within this time after the faults, under load, on a fast network.
+const CHANGES_SPAN: Nanos = Nanos::from_millis(30_000);
+
 /// Some hundred appends take no longer than this.
 const QUOTA_SPAN: Nanos = Nanos::from_millis(120_000);
 /// A whole log is read, and what of it is damaged is mended, within so many of the times that nodes wait
@@ -156,6 +162,9 @@ fn play(world: &mut World<'_>) -> Report {
     let bursts = schedule::bursts(&world.swarm);
     let fault_span = world.swarm.fault_span;
     let mut heal_max = Nanos(0);
+    if world.swarm.has_changes() {
+        world.add_operator();
+    }
     world.begin();
     for (number, burst) in bursts.iter().enumerate() {
         run_until(world, burst.from);
@@ -227,6 +236,20 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     if is_long {
         world.take_down(&cut_off);
     }
+    if world.swarm.shape.catch_up_size == 1 {
+        // One block per chunk cannot overtake the producers.
+        rest(world);
+    }
+    let is_quick = quota == 0;
+    wait_for(
+        world,
+        if is_quick {
+            CHANGES_SPAN
+        } else {
+            Nanos(20 * CHANGES_SPAN.0)
+        },
+        Phase::Changes,
+    );
     if quota > 0 {
         // What is still appended before the next burst is only there to be in the way.
         let every = &mut world.swarm.append_every;
@@ -241,6 +264,7 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
         span = span.after(taken);
     }
     begun.judge(WHOLE_TIMEOUT_COUNT, world);
+    world.check_topology();
     span
 }
 
@@ -340,7 +364,19 @@ fn audit_span(world: &World<'_>) -> Nanos {
 
 fn begin_audit(world: &mut World<'_>) {
     for node in 0..world.swarm.node_count {
-        for (position, group) in world.groups.clone().into_iter().enumerate() {
+        let groups = match &world.operator {
+            None => world.groups.clone(),
+            Some(operator) => {
+                let held = operator
+                    .topology()
+                    .logs_of(world.nodes[node].id, world.shard);
+                held.map(|(group, _)| group)
+                    .filter(|group| *group != CATALOG)
+                    .collect()
+            }
+        };
+        for group in groups {
+            let position = world.oracle.group(group.0);
             if !world.nodes[node].is_out {
                 let auditor = Role::Reader(Reader::auditor(group, position));
                 world.add_client(auditor, Some(node));
@@ -351,8 +387,12 @@ fn begin_audit(world: &mut World<'_>) {
 
 fn finish_audit(world: &World<'_>) {
     world.oracle.check_faults(shards(world));
-    let group_count = world.groups.len();
-    let group_of = |producer: u64| (producer as usize - 1) % group_count;
+    let group_of = |id: u64| {
+        producers(world)
+            .find(|it| it.id == id)
+            .expect("a producer of this run")
+            .position
+    };
     for audit in readers(world).filter_map(Reader::finished) {
         audit.finish(&world.history, group_of);
     }
@@ -376,6 +416,8 @@ fn wait_for(world: &mut World<'_>, span_max: Nanos, phase: Phase) -> Nanos {
 /// What is waited for once nothing is wrong any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// Every operation has ended.
+    Changes,
     /// Every producer has an append acknowledged that it made since.
     Acks,
     /// That many appends are acknowledged in all.
@@ -393,6 +435,7 @@ enum Phase {
 impl Phase {
     fn is_over(self, world: &World<'_>) -> bool {
         match self {
+            Self::Changes => world.are_changes_done(),
             Self::Acks => producers(world).all(producer::Producer::has_fresh_ack),
             Self::Quota(count) => world.marks.acked >= count,
             Self::Answers => producers(world).all(producer::Producer::is_idle),
@@ -450,7 +493,20 @@ fn ailing(world: &World<'_>, phase: Phase) -> String {
             let (role, term) = (raft.role(), raft.term());
             let (commit, durable, last) = (raft.commit(), raft.durable(), raft.last());
             text += &format!("\n  node {node} {role:?} in {term}: {commit} {durable} {last}");
-            for peer in raft.voters() {
+            if let Some(log) = machine
+                .topology
+                .as_ref()
+                .and_then(|it| it.logs.get(&raft.group()))
+            {
+                text += &format!(
+                    " in {}, {:?}, {:?}, moving to {:?}",
+                    log.name,
+                    raft.doubt(),
+                    raft.configuration(),
+                    log.voters
+                );
+            }
+            for peer in raft.configuration().members() {
                 if let Some(progress) = raft.progress(*peer) {
                     let (matched, next, state) =
                         (progress.matched(), progress.next(), progress.state());

@@ -4,13 +4,15 @@
 //! the turn, and has the effects carried out. It decides nothing. Knows no other node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::clock::Clock;
 use super::disk::{Disk, Lost};
-use super::link::{LANES, Link};
+use super::link::Link;
 use super::network::{Chunk, Party, StreamId};
+use super::operator::Reports;
 use super::swarm::Swarm;
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
@@ -22,6 +24,7 @@ use crate::log::ring::Ring;
 use crate::raft::Raft;
 use crate::router::{Envelope, Router};
 use crate::shard::{Config, Effect, Effects, LoadId, LogName, SegmentWriteId, Shard, Voter};
+use crate::topology::Topology;
 
 /// The one cluster.
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5249_4e47_574f_4f44);
@@ -29,6 +32,8 @@ pub(super) const CLUSTER: ClusterId = ClusterId(0x5249_4e47_574f_4f44);
 /// Something that reached a process and waits for its next turn.
 #[derive(Debug)]
 pub(super) enum Arrival {
+    /// The node has stored a later topology.
+    Topology(Arc<Topology>),
     /// Bytes on an accepted connection.
     Bytes(ConnectionId, Chunk),
     /// An accepted connection ended.
@@ -76,6 +81,7 @@ pub(super) struct Accepted {
 /// One life of a node's process.
 #[derive(Debug)]
 pub(super) struct Process {
+    pub(super) reports: Reports,
     pub(super) shard: Shard,
     pub(super) router: Router,
     pub(super) effects: Effects,
@@ -105,17 +111,15 @@ impl Process {
         shard: Shard,
         router: Router,
         clock: Clock,
-        me: Party,
         swarm: &Swarm,
     ) -> Self {
-        let peers = (0..swarm.node_count).filter(|peer| *peer != me);
-        let lanes = |peer| LANES.map(|lane| Link::new(now, peer, lane, swarm.redial_span));
         Self {
+            reports: Reports::default(),
             shard,
             router,
             effects: Effects::default(),
             inbox: Vec::new(),
-            links: peers.flat_map(lanes).collect(),
+            links: Vec::new(),
             connections: BTreeMap::new(),
             next_connection: 0,
             closing: Vec::new(),
@@ -204,6 +208,9 @@ pub(super) enum Trap {
 /// A machine.
 #[derive(Debug)]
 pub(super) struct Node {
+    pub(super) id: NodeId,
+    /// The stored topology; `None` in a cluster without a catalog.
+    pub(super) topology: Option<Arc<Topology>>,
     pub(super) disk: Disk,
     /// Two nodes whose addresses it confuses.
     pub(super) swapped: Option<[Party; 2]>,
@@ -239,8 +246,10 @@ pub(super) struct Node {
 
 impl Node {
     /// A machine with an empty disk, its process not yet started.
-    pub(super) fn new(ring: &Ring) -> Self {
+    pub(super) fn new(id: NodeId, ring: &Ring) -> Self {
         Self {
+            id,
+            topology: None,
             disk: Disk::new(ring),
             swapped: None,
             life: 0,
@@ -275,7 +284,22 @@ pub(super) fn node_id(party: Party) -> NodeId {
 
 /// The number of a node, by its identity.
 pub(super) fn party_of(node: NodeId) -> Party {
-    usize::try_from(node.0 - 1).expect("identities are small here")
+    (node.0 % WIPE_STEP - 1) as usize
+}
+
+/// Added to a machine's id each time that it is wiped.
+const WIPE_STEP: u64 = 100;
+
+pub(super) fn next_id(old: NodeId) -> NodeId {
+    NodeId(old.0 + WIPE_STEP)
+}
+
+pub(super) fn voter(party: Party) -> Voter {
+    Voter {
+        id: node_id(party),
+        name: format!("node-{}", party + 1),
+        address: format!("node-{}:7401", party + 1),
+    }
 }
 
 /// What a node's process is told at its start.
@@ -285,11 +309,6 @@ pub(super) fn config(
     groups: &[crate::id::GroupId],
     seed: u64,
 ) -> Config {
-    let voter = |party: Party| Voter {
-        id: node_id(party),
-        name: format!("node-{}", party + 1),
-        address: format!("node-{}:7401", party + 1),
-    };
     let log = |group: &crate::id::GroupId| LogName {
         group: *group,
         name: format!("log-{}", group.0),

@@ -4,10 +4,12 @@
 //! ledger per disk. Each check looks only at what the step changed. A block's sum covers its header,
 //! its appends' sums and the sum of the block before it: equal sums mean equal logs up to there.
 
+mod frames;
+mod members;
+
 use std::collections::BTreeMap;
 
-use rkyv::util::AlignedVec;
-
+use self::members::Disks;
 use super::ledger::Ledger;
 use super::marks::Marks;
 use super::network::Party;
@@ -15,13 +17,9 @@ use super::node::node_id;
 use super::runs::{self, Appended, Content};
 use super::swarm::Swarm;
 use super::trims::Past;
-use crate::frame::Kind;
-use crate::frame::header::{FrameHeader, HEADER_SIZE};
-use crate::frame::message::Message;
 use crate::id::{GroupId, Index, NodeId, Term};
-use crate::limits::FRAME_ALIGN;
 use crate::log::{Base, Store};
-use crate::raft::{Faults, Raft, Role, invariants, quorum};
+use crate::raft::{Configuration, Faults, Raft, Role, invariants};
 use crate::shard::Shard;
 
 /// Steps between two whole checks of one replica's state, where not every step has one.
@@ -40,6 +38,8 @@ pub(super) struct Committed {
 /// One group as the cluster must see it.
 #[derive(Debug, Default)]
 struct Truth {
+    /// By the index and checksum of their blocks.
+    configurations: BTreeMap<(Index, u32), Configuration>,
     committed: Vec<Committed>,
     leaders: BTreeMap<Term, Party>,
     /// Who stood for election, in the latest term that anybody did, and whether another did too.
@@ -56,8 +56,14 @@ struct Truth {
 
 impl Truth {
     fn new(swarm: &Swarm) -> Self {
+        let all: Vec<_> = (0..swarm.node_count).map(node_id).collect();
         Self {
             past: Past::new(swarm),
+            configurations: [(
+                (Index(0), 0),
+                Configuration::new(&all, &[], &[]).expect("valid voters"),
+            )]
+            .into(),
             ..Self::default()
         }
     }
@@ -127,7 +133,8 @@ struct Replica {
 #[derive(Debug)]
 pub(super) struct Oracle {
     groups: Vec<GroupId>,
-    node_count: usize,
+    ids: Vec<NodeId>,
+    wiped: Vec<(NodeId, Ledger)>,
     check_every: u64,
     truths: Vec<Truth>,
     /// By group: who leads, as the last one to do so believes.
@@ -142,7 +149,8 @@ impl Oracle {
         let node_count = swarm.node_count;
         Self {
             groups: groups.to_vec(),
-            node_count,
+            ids: (0..node_count).map(node_id).collect(),
+            wiped: Vec::new(),
             check_every: if swarm.check_all { 1 } else { CHECK_EVERY },
             truths: groups.iter().map(|_| Truth::new(swarm)).collect(),
             leading: vec![None; groups.len()],
@@ -163,6 +171,15 @@ impl Oracle {
     /// Where a group begins, as its decided trims say.
     pub(super) fn past(&self, group: usize) -> &Past {
         &self.truths[group].past
+    }
+
+    /// Asserts that a leader with a valid lease has no successor.
+    pub(super) fn check_lease(&self, holder: &Raft) {
+        let leaders = &self.truths[self.group(holder.group().0)].leaders;
+        assert!(
+            leaders.keys().next_back() == Some(&holder.term()),
+            "a leader is elected while its predecessor holds a lease"
+        );
     }
 
     /// Offset after the last committed record of a group.
@@ -200,9 +217,10 @@ impl Oracle {
 
     /// A process begins: what it recovered is judged, what it had in memory is forgotten.
     pub(super) fn on_opened(&mut self, node: Party, shard: &Shard, marks: &mut Marks) {
-        self.ledgers[node].on_recovered(shard.rafts(), marks);
-        for (group, raft) in shard.rafts().enumerate() {
-            self.begin(node, group, raft);
+        self.ledgers[node].on_recovered(shard.stored_rafts(), marks);
+        self.replicas[node].fill_with(Replica::default);
+        for raft in shard.rafts() {
+            self.begin(node, self.group(raft.group().0), raft);
         }
         self.check(node, shard, marks);
     }
@@ -234,7 +252,13 @@ impl Oracle {
         if shard.is_open() {
             self.ledgers[node].mend(shard.rafts());
         }
-        for (group, raft) in shard.rafts().enumerate() {
+        for (replica, group) in self.replicas[node].iter_mut().zip(&self.groups) {
+            if replica.glance.is_some() && !shard.has_replica(*group) {
+                *replica = Replica::default();
+            }
+        }
+        for (at, raft) in shard.rafts().enumerate() {
+            let group = self.group(raft.group().0);
             if self.check_state(node, group, raft) {
                 shard.assert_bounded();
             }
@@ -245,7 +269,7 @@ impl Oracle {
                 durable: raft.durable(),
                 last: raft.last(),
                 last_sum: raft.tail().last_sum(),
-                start: shard.start_of(group),
+                start: shard.start_of(at),
                 is_open: shard.is_open(),
                 writes: self.ledgers[node].write_count(),
             };
@@ -256,6 +280,7 @@ impl Oracle {
             *before = Some(glance);
             let elections = marks.elections;
             self.check_replica(node, group, raft, marks);
+            self.check_members(node, group, raft);
             if marks.elections > elections {
                 marks.no_ops_under_pressure += u64::from(shard.is_journal_full());
             }
@@ -388,19 +413,23 @@ impl Oracle {
         marks.elections += 1;
         marks.rival_leaders += u64::from(self.leading[group].is_some_and(|leader| leader != node));
         self.leading[group] = Some(node);
+        let key = self.configuration_key(group, raft);
         let truth = &mut self.truths[group];
         let first = *truth.leaders.entry(term).or_insert(node);
         assert!(
             first == node,
             "two leaders of term {term}: {first} and {node}"
         );
-        let me = node_id(node);
-        let voted = |disk: &&Ledger| disk.has_voted(group, term, me);
-        let count = self.ledgers.iter().filter(voted).count();
-        assert!(
-            count >= quorum::size(self.node_count),
-            "elected in term {term}, and {count} disks have a vote for it"
-        );
+        let disks = Disks {
+            ids: &self.ids,
+            current: &self.ledgers,
+            wiped: &self.wiped,
+        };
+        if let Err(count) = disks.quorum(&truth.configurations[&key], |disk| {
+            disk.has_voted(group, term, self.ids[node])
+        }) {
+            panic!("elected in term {term}, and {count} disks have a vote for it");
+        }
         // A leader may hear of its votes so late that another was elected and has decided more.
         let before = truth.committed.partition_point(|block| block.term < term);
         let Some(last) = before.checked_sub(1).map(|at| truth.committed[at]) else {
@@ -418,6 +447,12 @@ impl Oracle {
 
     /// Commit agreement, and that a commit rests on a majority of disks.
     fn check_commit(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
+        let key = self.configuration_key(group, raft);
+        let disks = Disks {
+            ids: &self.ids,
+            current: &self.ledgers,
+            wiped: &self.wiped,
+        };
         let replica = &mut self.replicas[node][group];
         assert!(raft.commit() >= replica.commit, "a commit index goes back");
         let truth = &mut self.truths[group];
@@ -434,15 +469,11 @@ impl Oracle {
                 raft.is_leader(),
                 "who does not lead knows of a commit first"
             );
-            let holders = self
-                .ledgers
-                .iter()
-                .filter(|disk| disk.counts(group, Index(index), sum));
-            let (count, needed) = (holders.count(), quorum::size(self.node_count));
-            assert!(
-                count >= needed,
-                "block {index} is committed, and {count} disks have it"
-            );
+            if let Err(count) = disks.quorum(&truth.configurations[&key], |disk| {
+                disk.counts(group, Index(index), sum)
+            }) {
+                panic!("block {index} is committed, and {count} disks have it");
+            }
             let is_here = self.ledgers[node].has(group, Index(index), sum);
             marks.decided_ahead_of_disk += u64::from(!is_here);
             let entry = raft.tail().entry(Index(index)).expect("committed just now");
@@ -483,106 +514,7 @@ impl Oracle {
         true
     }
 
-    /// A frame leaves a node for a peer: what it promises must be on the disk by now.
-    pub(super) fn on_sent(&self, node: Party, to: NodeId, header: &FrameHeader, head: &[u8]) {
-        let promises = matches!(
-            header.kind,
-            Kind::VoteReply
-                | Kind::VoteRequest
-                | Kind::AppendEntries
-                | Kind::AppendEntriesAck
-                | Kind::HeartbeatAck
-        );
-        if !promises {
-            return;
-        }
-        let disk = &self.ledgers[node];
-        let body = &head[HEADER_SIZE..][..header.body_size as usize];
-        let mut aligned = AlignedVec::<FRAME_ALIGN>::new();
-        let is_aligned = body.as_ptr().addr().is_multiple_of(FRAME_ALIGN);
-        if !is_aligned {
-            aligned.extend_from_slice(body);
-        }
-        let body = if is_aligned { body } else { &aligned };
-        let Ok(message) = Message::read(header.kind, body) else {
-            panic!("a node sends what nobody can read")
-        };
-        match message {
-            Message::VoteReply(body) if body.pre == 0 && body.granted == 1 => {
-                let term = Term(body.term.to_native());
-                let group = self.group(body.group.to_native());
-                let hard = disk.hard(group);
-                assert!(
-                    disk.has_voted(group, term, to),
-                    "a vote for {to} in {term} leaves, durable is {hard:?}"
-                );
-            }
-            Message::VoteRequest(body) if body.pre == 0 => {
-                let term = Term(body.term.to_native());
-                let hard = disk.hard(self.group(body.group.to_native()));
-                assert!(
-                    hard.term >= term,
-                    "a candidacy leaves before it is durable: {hard:?}"
-                );
-            }
-            Message::AppendEntriesAck(body) if body.matched == 1 => {
-                let group = self.group(body.group.to_native());
-                let index = Index(body.index.to_native());
-                let hard = disk.hard(group);
-                // What waited in a term that is over by now was durable once, and may be cut since.
-                // It harms nobody: who leads a later term and lacks it was elected by others, and
-                // this node took no block of the older term after it voted.
-                let term = Term(body.term.to_native());
-                assert!(
-                    hard.term > term || self.is_durable(node, group, term, index),
-                    "{index} is acknowledged and not durable"
-                );
-                assert!(
-                    hard.term.0 >= body.term.to_native(),
-                    "a term is used and not durable"
-                );
-            }
-            Message::HeartbeatAck(body) => {
-                for ack in body.acks.iter() {
-                    let group = self.group(ack.group.to_native());
-                    let index = Index(ack.durable.to_native());
-                    let term = Term(ack.term.to_native());
-                    assert!(
-                        self.is_durable(node, group, term, index),
-                        "{index} is called durable and is not"
-                    );
-                }
-            }
-            Message::AppendEntries(body) => {
-                let term = Term(body.term.to_native());
-                let leader = self.truths[self.group(body.group.to_native())]
-                    .leaders
-                    .get(&term);
-                assert!(
-                    leader == Some(&node),
-                    "blocks leave in {term}, which their sender does not lead"
-                );
-            }
-            _ => {}
-        }
-    }
-
-    /// Whether a node's disk has all through `index`, as an answer in `term` says: the very blocks
-    /// that the node has now, unless it has gone on to another term since.
-    fn is_durable(&self, node: Party, group: usize, term: Term, index: Index) -> bool {
-        let (disk, replica) = (&self.ledgers[node], &self.replicas[node][group]);
-        let sum = index
-            .0
-            .checked_sub(1)
-            .and_then(|at| replica.sums.get(at as usize));
-        match sum {
-            // What lay below the base at the start is not known block by block.
-            Some(sum) if *sum != 0 && replica.term == term => disk.has(group, index, *sum),
-            _ => disk.index(group) >= index,
-        }
-    }
-
-    fn group(&self, group: u32) -> usize {
+    pub(super) fn group(&self, group: u32) -> usize {
         self.groups
             .iter()
             .position(|known| known.0 == group)
@@ -607,7 +539,8 @@ impl Oracle {
         let mut count = 0;
         for shard in shards {
             count += 1;
-            for (group, raft) in shard.rafts().enumerate() {
+            for raft in shard.rafts() {
+                let group = self.group(raft.group().0);
                 let end = Index(self.truths[group].committed.len() as u64);
                 if raft.commit() != end || raft.last() != end || raft.durable() != end {
                     return false;

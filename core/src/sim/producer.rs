@@ -44,11 +44,11 @@ struct Pending {
 /// One producer and its log.
 #[derive(Debug)]
 pub(super) struct Producer {
-    id: u64,
+    pub(super) id: u64,
     epoch: u32,
-    group: GroupId,
+    pub(super) group: GroupId,
     /// Position of the group among the logs.
-    position: usize,
+    pub(super) position: usize,
     next_number: usize,
     next_sequence: u64,
     pending: VecDeque<Pending>,
@@ -64,6 +64,8 @@ pub(super) struct Producer {
     fresh_acked: bool,
     fresh_from: u64,
     is_stopped: bool,
+    /// Its log is deleted.
+    is_abandoned: bool,
 }
 
 impl Producer {
@@ -84,6 +86,7 @@ impl Producer {
             fresh_acked: false,
             fresh_from: 0,
             is_stopped: false,
+            is_abandoned: false,
         }
     }
 
@@ -99,12 +102,17 @@ impl Producer {
 
     /// Whether an append made since was acknowledged.
     pub(super) fn has_fresh_ack(&self) -> bool {
-        self.fresh_acked
+        self.fresh_acked || self.is_abandoned
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.pending.clear();
+        (self.is_stopped, self.is_abandoned) = (true, true);
     }
 
     /// Makes appends again.
     pub(super) fn resume(&mut self, now: Nanos) {
-        self.is_stopped = false;
+        self.is_stopped = self.is_abandoned;
         self.append_at = now;
     }
 
@@ -390,6 +398,13 @@ impl Producer {
                 if at == 0 && self.setback_count > 3 {
                     line.turn_to(0);
                 }
+            }
+            // The node has yet to learn of a new log.
+            NotCommittedReason::UnknownLog
+                if self.position >= context.swarm.group_count as usize =>
+            {
+                line.turn_to(0);
+                self.set_back(line, 0, context);
             }
             NotCommittedReason::Fenced => panic!("the newest life of a producer is fenced"),
             reason => panic!(

@@ -237,6 +237,10 @@ impl Reader {
         };
         let pause = context.chance.about(every);
         self.read_at = context.now.after(pause);
+        if context.nodes.iter().any(|node| node.topology.is_some()) {
+            // The replica may have been deleted and created again.
+            (self.end_seen, self.start_seen) = (0, 0);
+        }
         let end = reply.end_offset.to_native();
         let committed = context.oracle.committed(self.position);
         let outcome = FetchOutcome::from_code(reply.outcome).expect("a known outcome");

@@ -12,6 +12,8 @@ const COPIES: u8 = 4;
 /// Detail of a block that is a trim, and of a checkpoint that restores.
 const TRIM: u8 = 3;
 const RESTORES: u8 = 1;
+/// Detail of a block that changes members.
+const CONFIGURATION: u8 = 2;
 
 /// What a sector of the persist record says was durable.
 pub(super) fn recorded(sector: &[u8]) -> Lsn {
@@ -22,6 +24,14 @@ pub(super) fn recorded(sector: &[u8]) -> Lsn {
 /// One item of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item {
+    /// The replica is deleted. Later files repeat the item.
+    Tombstone {
+        group: GroupId,
+        lsn: Lsn,
+        is_repeated: bool,
+        removed_at: (Term, Index),
+        next_segment: u32,
+    },
     Block {
         group: GroupId,
         index: Index,
@@ -126,6 +136,13 @@ pub(super) fn read(bytes: &[u8]) -> Run {
             }),
             // Of losses, and of the run before: no replica is made of these.
             4 | 5 => {}
+            6 => items.push(Item::Tombstone {
+                group,
+                lsn: Lsn(u64_at(item, 16)),
+                is_repeated: u64_at(item, 16) != lsn.0,
+                removed_at: (Term(u64_at(item, 32)), Index(u64_at(item, 24))),
+                next_segment: u32_at(item, 40),
+            }),
             kind => panic!("an item of kind {kind} was written"),
         }
         at += u32_at(item, 0) as usize;
@@ -148,7 +165,7 @@ pub(super) fn contents(bytes: &[u8]) -> Vec<Content> {
         let item = &bytes[at..];
         let size = u32_at(item, 0) as usize;
         let append_count = u32_at(item, 44);
-        if item[4] == 1 && append_count > 0 {
+        if item[4] == 1 && append_count > 0 && item[7] != CONFIGURATION {
             let is_trim = item[7] == TRIM;
             let payload_at = BLOCK_HEADER_SIZE + APPEND_HEADER_SIZE;
             contents.push(Content {

@@ -434,6 +434,15 @@ impl Swarm {
         Nanos((10 * round_trip).clamp(30 * MILLI, PATIENCE_MAX.0))
     }
 
+    /// Whether an operator changes logs and members, as in half of the seeds with faults. This type
+    /// cannot grow, so the operator counts as fault number 0.
+    pub(super) fn has_changes(&self) -> bool {
+        self.seed.is_multiple_of(2)
+            && self.node_count >= 3
+            && self.fault_count > 0
+            && !self.skipped.contains(&0)
+    }
+
     /// The read lease of every node; 0 unless the clocks are good enough.
     pub(super) fn read_lease(&self) -> Nanos {
         let is_on = self.drift <= 10 && self.clock_jump == 0 && self.seed % 3 == 2;

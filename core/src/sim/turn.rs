@@ -19,8 +19,6 @@ use crate::frame::{Kind, Lane, OwnedFrame};
 use crate::id::{ConnectionId, Nanos, NodeId};
 use crate::shard::{Effect, Input, Outgoing, SegmentWriteId, Shortage, Source};
 
-use super::node::{node_id, party_of};
-
 /// The process is gone: the rest of its turn does not happen.
 struct Crashed;
 
@@ -160,7 +158,6 @@ impl World<'_> {
             marks,
             now,
             trace,
-            groups,
             swarm,
             chance,
             is_hostile,
@@ -187,13 +184,13 @@ impl World<'_> {
         if marks.restores > restores && *is_hostile {
             trims::maybe_end_soon(process, swarm, chance);
         }
-        for (raft, group) in process.shard.rafts().zip(groups) {
+        for raft in process.shard.rafts() {
             trace.mix(
                 raft.term().0 << 40 ^ raft.commit().0 << 20 ^ u64::from(raft.tail().last_sum()),
             );
             if trace.is_read() {
                 let standing = Standing {
-                    group: *group,
+                    group: raft.group(),
                     term: raft.term(),
                     commit: raft.commit(),
                     last: raft.last(),
@@ -202,6 +199,13 @@ impl World<'_> {
             }
         }
         let is_burnt = process.burn();
+        if self.wild.read_lease() > Nanos(0) {
+            for it in nodes.iter().flat_map(|node| &node.process) {
+                it.shard
+                    .lease_holders(it.clock.local(*now))
+                    .for_each(|raft| oracle.check_lease(raft));
+            }
+        }
         self.maybe_mend(node);
         if is_burnt { Err(Crashed) } else { Ok(()) }
     }
@@ -216,9 +220,9 @@ impl World<'_> {
                     return Ok(());
                 };
                 link.on_connected(now, stream);
-                let (peer, lane) = (link.peer, link.lane);
+                let (peer, lane) = (link.id, link.lane);
                 let kept = std::mem::take(&mut link.kept);
-                let hello = self.process(node).shard.hello(node_id(peer), lane);
+                let hello = self.process(node).shard.hello(peer, lane);
                 for frame in std::iter::once(hello).chain(kept) {
                     self.send(stream, Way::Forth, frame);
                 }
@@ -226,7 +230,7 @@ impl World<'_> {
                 if lane == Lane::Bulk {
                     return Ok(());
                 }
-                self.step(node, Input::PeerConnected(node_id(peer)))
+                self.step(node, Input::PeerConnected(peer))
             }
             Arrival::Lost { stream, refused } => {
                 let now = self.now;
@@ -234,13 +238,13 @@ impl World<'_> {
                     return Ok(());
                 };
                 link.on_lost(now);
-                let (peer, lane) = (node_id(link.peer), link.lane);
+                let (peer, lane) = (link.id, link.lane);
                 self.close(stream, Way::Forth);
                 // Whether a peer is there is what heartbeats say, which travel on the control lane.
                 if lane != Lane::Control {
                     return Ok(());
                 }
-                self.redial_bulk(node, party_of(peer));
+                self.redial_bulk(node, peer);
                 self.step(
                     node,
                     match refused {
@@ -253,7 +257,7 @@ impl World<'_> {
                 let Some(link) = self.find_link(node, stream) else {
                     return Ok(());
                 };
-                let peer = node_id(link.peer);
+                let peer = link.id;
                 let Some((_, why)) = link.replies.push(&bytes) else {
                     return Ok(());
                 };
@@ -298,6 +302,18 @@ impl World<'_> {
                 self.perform_one(node, *effect);
                 Ok(())
             }
+            Arrival::Topology(topology) => {
+                self.trace.say(
+                    trace::Lane::Node(node),
+                    "topology",
+                    format_args!("revision {}", topology.revision),
+                );
+                self.checked(node, |now, it| {
+                    it.shard.set_topology(now, topology, &mut it.effects)
+                })?;
+                self.update_links(node);
+                Ok(())
+            }
             Arrival::Stop => self.step(node, Input::Stop),
             Arrival::PinsStored => self.step(node, Input::PinsStored),
             Arrival::PersistStored => self.step(node, Input::PersistStored),
@@ -319,10 +335,10 @@ impl World<'_> {
     }
 
     /// Nobody writes to bulk for long, so nobody hears that it ended with the peer's process.
-    fn redial_bulk(&mut self, node: Party, peer: Party) {
+    fn redial_bulk(&mut self, node: Party, peer: NodeId) {
         let now = self.now;
         let mut links = self.process(node).links.iter_mut();
-        let bulk = links.find(|link| link.peer == peer && link.lane == Lane::Bulk);
+        let bulk = links.find(|link| link.id == peer && link.lane == Lane::Bulk);
         if let Some(link) = bulk
             && let Some(stream) = link.stream()
         {
@@ -593,10 +609,10 @@ impl World<'_> {
 
     fn send_to_peer(&mut self, node: Party, to: NodeId, lane: Lane, frame: Outgoing) {
         self.check_sent(node, to, lane, &frame);
-        let peer = party_of(to);
+
         assert!(LANES.contains(&lane), "peers talk on their lanes");
         let mut links = self.process(node).links.iter_mut();
-        let Some(link) = links.find(|link| link.peer == peer && link.lane == lane) else {
+        let Some(link) = links.find(|link| link.id == to && link.lane == lane) else {
             return;
         };
         match link.stream() {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::client::ClientInput;
+use super::link::{LANES, Link, LinkState};
 use super::network::{End, Packet, Party, Sent, StreamId, Way};
 use super::node::Arrival;
 use super::swarm::Swarm;
@@ -49,6 +50,28 @@ impl World<'_> {
             } = self;
             let sent = network.end(self.now, id, way, false, swarm, chance);
             self.plan_look(id, way, sent);
+        }
+    }
+
+    /// Links a process to exactly the nodes that its shard names.
+    pub(super) fn update_links(&mut self, node: Party) {
+        let process = self.nodes[node].process.as_mut().expect("it runs");
+        let peers = process.shard.linked_nodes();
+        let dropped: Vec<_> = process
+            .links
+            .extract_if(.., |link| !peers.contains(&link.id))
+            .collect();
+        for peer in peers {
+            if process.links.iter().all(|link| link.id != *peer) {
+                process.links.extend(
+                    LANES.map(|lane| Link::new(self.now, *peer, lane, self.swarm.redial_span)),
+                );
+            }
+        }
+        for link in dropped {
+            if let LinkState::Dialling(stream) | LinkState::Up(stream) = link.state {
+                self.close(stream, Way::Forth);
+            }
         }
     }
 

@@ -17,7 +17,8 @@ use super::faults::Undo;
 use super::history::History;
 use super::marks::Marks;
 use super::network::{Network, Party, StreamId, Way};
-use super::node::{Arrival, Node, Trap};
+use super::node::{Arrival, Node, Trap, node_id};
+use super::operator::{NEW_LOG_COUNT, Operator};
 use super::oracle::Oracle;
 use super::producer::Producer;
 use super::reader::Reader;
@@ -29,10 +30,13 @@ use crate::id::{GroupId, Lsn, Nanos, ShardId};
 use crate::log::WriteId;
 use crate::placement::Placement;
 use crate::shard::{LoadId, SegmentWriteId, Source};
+use crate::topology::CATALOG;
 
 /// What comes due.
 #[derive(Debug)]
 pub(super) enum Event {
+    /// The operator and the catalog take a step.
+    Operate,
     /// A dial reaches the machine it is for.
     Dial { stream: StreamId },
     /// The answer to a dial is back: accepted, or refused.
@@ -156,13 +160,16 @@ pub(super) struct World<'s> {
     timers: Vec<Moment>,
     /// Which shard of every node this world runs; see `sharded`.
     pub(super) shard: ShardId,
-    placement: Placement,
+    pub(super) placement: Placement,
     pub(super) exports: VecDeque<(Party, Export)>,
     /// When each leadership transfer for balance began.
     pub(super) balance_moves: Vec<Nanos>,
     /// The groups of this shard.
     pub(super) groups: Vec<GroupId>,
     pub(super) nodes: Vec<Node>,
+    /// The other nodes join later.
+    pub(super) founder_count: usize,
+    pub(super) operator: Option<Operator>,
     pub(super) desks: Vec<Desk>,
     pub(super) network: Network,
     pub(super) oracle: Oracle,
@@ -197,9 +204,12 @@ impl<'s> World<'s> {
             Placement::even(shard_count.into(), groups.len()).expect("a valid shard count");
         groups.retain(|group| placement.shard_of(*group) == shard);
         let node_count = swarm.node_count;
-        let client_count = swarm.producer_count + swarm.reader_count;
+        let client_count = swarm.producer_count + swarm.reader_count + NEW_LOG_COUNT;
+        let first_new = all_groups(&swarm, shard_count).len() as u32 + 1;
+        let new = (first_new..).map(GroupId).take(NEW_LOG_COUNT);
+        let possible: Vec<_> = groups.iter().copied().chain(new).chain([CATALOG]).collect();
         // An auditor for each replica comes at the end.
-        let party_count = node_count + client_count + node_count * groups.len();
+        let party_count = node_count + client_count + node_count * (groups.len() + 1);
         Self {
             chance: Chance::new(swarm.seed),
             now: Nanos(0),
@@ -207,12 +217,14 @@ impl<'s> World<'s> {
             next_event: 0,
             timers: vec![Moment::NEVER; node_count],
             nodes: (0..node_count)
-                .map(|_| Node::new(&swarm.shape.ring))
+                .map(|node| Node::new(node_id(node), &swarm.shape.ring))
                 .collect(),
             desks: Vec::new(),
             network: Network::new(party_count),
-            oracle: Oracle::new(&groups, &swarm),
-            history: History::new(groups.len()),
+            oracle: Oracle::new(&possible, &swarm),
+            founder_count: node_count,
+            operator: None,
+            history: History::new(possible.len()),
             marks: Marks::default(),
             trace,
             is_hostile: false,
@@ -265,6 +277,7 @@ impl<'s> World<'s> {
             self.plan(fault.at, Event::Fault(*fault));
         }
         self.load(true);
+        self.schedule_operator();
     }
 
     /// Plans an event.
@@ -414,6 +427,7 @@ impl<'s> World<'s> {
                     self.arrive(node, life, Arrival::Loaded(load, bytes));
                 }
             }
+            Event::Operate => self.operate(),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.on_fault(fault),
             Event::Undo(undo) => self.on_undo(undo.0, undo.1),

@@ -48,17 +48,7 @@ impl Instrument {
             }
             // Caught by the model checker, in `core/tests/exhaustive/changes.rs`.
             Bug::UnsureSkipsLearners | Bug::UnsureTrustsOwnConfiguration => None,
-            Bug::NonVoterAckCounted
-            | Bug::ReplayLeavesOneVoter
-            | Bug::QuorumGrowsLate
-            | Bug::ChangeBeforeOwnCommit
-            | Bug::JointCommitChecksOneHalf
-            | Bug::SnapshotDropsJoint
-            | Bug::JointLeftRepeatedly
-            | Bug::TruncatedConfigurationKept
-            | Bug::DepartingLeaderCountsItself
-            | Bug::RecreatedReplicaVotes
-            | Bug::RemovedNodeRaisesTerm => Some(Self::Members),
+            Bug::RemovedNodeRaisesTerm => Some(Self::Members),
             Bug::StaleVoteCounted
             | Bug::VoteClearedOnStepDown
             | Bug::RefusedVoteStored

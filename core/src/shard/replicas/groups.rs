@@ -162,6 +162,11 @@ impl Groups {
         self.live().map(|(_, entry)| &entry.group)
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn iter_with_retired(&self) -> impl Iterator<Item = &Group> + Clone {
+        self.list.iter().map(|(_, entry)| &entry.group)
+    }
+
     pub(crate) fn slots(&self) -> Vec<Slot> {
         self.live().map(|(slot, _)| slot).collect()
     }

@@ -97,7 +97,7 @@ pub(crate) struct Balancer {
     /// The leadership epoch and eligible peers for which no move is needed. Saves an idle shard
     /// from scanning its logs.
     settled: Option<(u64, Vec<NodeId>)>,
-    /// Moves since the start.
+    /// Moves since the start, including those away from lossy links.
     pub(crate) move_count: u64,
 }
 

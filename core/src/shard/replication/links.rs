@@ -112,6 +112,7 @@ impl Replication<'_> {
             else {
                 continue;
             };
+            self.replication.balancer.move_count += u64::from(since.is_none());
             let since = *self
                 .replication
                 .links

@@ -14,6 +14,7 @@ use crate::sim::node::{Process, config};
 use crate::sim::sharded::Export;
 use crate::sim::trace::Lane;
 use crate::sim::trims;
+use crate::topology::Topology;
 
 /// The system's number for a disk that failed.
 const IO_ERROR: DiskFault = DiskFault { errno: 5 };
@@ -37,7 +38,14 @@ impl World<'_> {
         // Not from the run's chance: what a node draws must not hang on what else was drawn before.
         let seed = mixed(self.swarm.seed ^ mixed((node as u64) << 32 | u64::from(life)));
         let groups = all_groups(&self.swarm, self.placement.shard_count());
-        let mut config = config(node, self.swarm.node_count, &groups, seed);
+        let mut config = config(node, self.founder_count, &groups, seed);
+        let topology = machine.topology.clone().unwrap_or_else(|| {
+            Topology::fixed(&config.voters, &config.logs, &self.placement).into()
+        });
+        config.me = machine.id;
+        if config.voters.iter().all(|voter| voter.id != config.me) {
+            (config.voters, config.logs) = (Vec::new(), Vec::new());
+        }
         config.shard = self.shard;
         config.retention = trims::retention(&self.wild, &self.groups);
         let misread = self.misread(node);
@@ -72,10 +80,11 @@ impl World<'_> {
             }
             disk.read(source, position, size, chance)
         };
-        let opened = Shard::open_placed(
+        let opened = Shard::open_in(
             clock.local(self.now),
             config,
             &self.placement,
+            topology,
             swarm.shape,
             &mut read,
         );
@@ -102,9 +111,10 @@ impl World<'_> {
             .say(Lane::Node(node), "start", format_args!("life {life}"));
         self.oracle.on_opened(node, &shard, &mut self.marks);
         let router = Router::new(self.shard, self.placement.clone());
-        let mut process = Process::new(self.now, shard, router, clock, node, &self.swarm);
+        let mut process = Process::new(self.now, shard, router, clock, &self.swarm);
         process.fuse = self.nodes[node].next_fuse.take();
         self.nodes[node].process = Some(process);
+        self.update_links(node);
         self.plan_turn(node, self.now);
     }
 

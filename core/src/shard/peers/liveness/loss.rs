@@ -115,6 +115,7 @@ impl Liveness {
     pub(crate) fn troubled(&self, now: Nanos) -> Vec<u64> {
         let links = self.links.iter().filter(|(_, link)| {
             !link.is_heard(now)
+                || now.since(link.linked_at) < LOSSY_WINDOW
                 || link.losses.times[0].is_some_and(|at| now.since(at) < CLEAN_AFTER)
         });
         links
