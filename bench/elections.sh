@@ -49,7 +49,8 @@ nft 'add table bridge faults
     add chain bridge faults peers { type filter hook forward priority 0; }'
 
 now_ms() { echo $((${EPOCHREALTIME/[.,]/} / 1000)); }
-log_field() { { "$ringwood" status -o json 2>/dev/null || true; } | jq -r ".logs[0].$1"; }
+status() { "$ringwood" status -o json 2>/dev/null || true; }
+log_field() { status | jq -r ".logs[0].$1"; }
 heal() { nft flush chain bridge faults peers; }
 
 leader() {
@@ -86,12 +87,13 @@ start_load() {
 
 # Freezes the leader, and prints how long one `append` command then takes.
 fail_over() {
-    local pid started
+    local pid started timeouts
+    timeouts=$(status | jq -r '[.nodes[] | "\(.timeout_us / 1000 | floor) ms (\(.timeout_reason))"] | join(", ")')
     pid=${pids[$(leader)]}
     kill -STOP "$pid"
     started=$(now_ms)
     echo record | "$ringwood" append log-0 &>/dev/null
-    echo "$(($(now_ms) - started)) ms"
+    echo "$(($(now_ms) - started)) ms; timeouts were $timeouts"
 }
 
 loss() {

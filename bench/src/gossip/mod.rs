@@ -6,12 +6,15 @@ use std::{fmt, io};
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
-use ringwood_core::gossip::sim::{Cluster, Network, Stall, VirtualNetwork};
+use ringwood_core::gossip::sim::{Cluster, Network, Stall, Totals, VirtualNetwork};
 use ringwood_core::gossip::{PERIOD, State};
 use ringwood_core::id::Nanos;
 use serde::Serialize;
 
 use crate::environment::Environment;
+
+#[doc(hidden)]
+pub use udp::Loopback;
 
 const SECOND: Nanos = Nanos::from_millis(1_000);
 
@@ -51,13 +54,15 @@ pub struct Report {
     stalls: Stalls,
 }
 
+/// Idle load per member, and crash detection.
+#[doc(hidden)]
 #[derive(Debug, Serialize)]
-struct Detection {
-    idle_packets_per_period: f64,
-    idle_bytes_per_s: f64,
+pub struct Detection {
+    pub idle_packets_per_period: f64,
+    pub idle_bytes_per_s: f64,
     /// From each crash until 99 % of the others report the member dead.
-    crash_known_ms: Vec<Option<u64>>,
-    false_deaths: u64,
+    pub crash_known_ms: Vec<Option<u64>>,
+    pub false_deaths: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -84,7 +89,7 @@ struct Stalls {
 pub fn run(plan: Plan, progress: impl Fn(&str)) -> io::Result<Report> {
     let environment = Environment::look();
     let sockets = (!plan.virtual_time)
-        .then(|| udp::Loopback::bind(plan.members))
+        .then(|| Loopback::bind(plan.members))
         .transpose()?;
     let members = plan.members.min(UNSHARED_COUNT_MAX);
     // First, while the allocator has no freed memory to reuse.
@@ -92,8 +97,8 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> io::Result<Report> {
     let join = join(members, plan.seed);
     progress("idle load and crashes");
     let detection = match sockets {
-        Some(sockets) => detect(sockets, plan),
-        None => detect(VirtualNetwork::new(plan.seed), plan),
+        Some(sockets) => detect(joined(sockets, plan), plan),
+        None => detect(joined(VirtualNetwork::new(plan.seed), plan), plan),
     };
     progress("stalls");
     let stalls = Stalls {
@@ -139,21 +144,66 @@ fn join(members: usize, seed: u64) -> Join {
     }
 }
 
-fn detect(network: impl Network, plan: Plan) -> Detection {
+/// Members that run any gossip protocol, and know each other.
+#[doc(hidden)]
+pub trait Members {
+    fn now(&self) -> Nanos;
+    fn run(&mut self, span: Nanos);
+    fn crash(&mut self, member: usize);
+    /// How many running members consider this one dead.
+    fn count_seeing_dead(&self, member: usize) -> usize;
+    fn totals(&self) -> &Totals;
+}
+
+impl<N: Network> Members for Cluster<N> {
+    fn now(&self) -> Nanos {
+        self.now()
+    }
+
+    fn run(&mut self, span: Nanos) {
+        self.run(span);
+    }
+
+    fn crash(&mut self, member: usize) {
+        self.crash(member);
+    }
+
+    fn count_seeing_dead(&self, member: usize) -> usize {
+        self.count_seeing(member, State::Dead)
+    }
+
+    fn totals(&self) -> &Totals {
+        &self.totals
+    }
+}
+
+/// Members that run the shipped protocol.
+#[doc(hidden)]
+pub fn joined(network: impl Network, plan: Plan) -> impl Members {
     let mut cluster = Cluster::new(network, plan.members, plan.seed);
     cluster.start_joined();
+    cluster
+}
+
+/// Measures the idle load, then crashes members one after another.
+#[doc(hidden)]
+pub fn detect(mut cluster: impl Members, plan: Plan) -> Detection {
     cluster.run(IDLE_TIME);
     let rate = |total: u64, per: Nanos| {
         total as f64 / (plan.members as u64 * (IDLE_TIME.0 / per.0)) as f64
     };
-    let idle = cluster.totals.clone();
+    let idle = cluster.totals().clone();
     let survivor_count = plan.members - plan.crashes;
     let crash = |victim| {
         cluster.crash(victim);
-        let needed = (cluster.running().count() * 99).div_ceil(100);
-        let time = cluster.run_until(TIMEOUT, |all| {
-            all.count_seeing(victim, State::Dead) >= needed
-        });
+        let running_count: usize = plan.members - (victim + 1 - survivor_count);
+        let (needed, crashed_at) = ((running_count * 99).div_ceil(100), cluster.now());
+        while cluster.count_seeing_dead(victim) < needed
+            && cluster.now().since(crashed_at) < TIMEOUT
+        {
+            cluster.run(Nanos::from_millis(20));
+        }
+        let time = Some(cluster.now().since(crashed_at)).filter(|time| *time < TIMEOUT);
         cluster.run(SECOND);
         time.map(millis)
     };
@@ -162,7 +212,7 @@ fn detect(network: impl Network, plan: Plan) -> Detection {
         idle_bytes_per_s: rate(idle.bytes, SECOND),
         crash_known_ms: (survivor_count..plan.members).map(crash).collect(),
         false_deaths: cluster
-            .totals
+            .totals()
             .deaths
             .range(..survivor_count)
             .map(|(_, count)| count)

@@ -13,14 +13,16 @@ use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-pub(super) struct Loopback {
+/// The sockets of all members.
+pub struct Loopback {
     sockets: Vec<UdpSocket>,
     epoll: OwnedFd,
     ready: Vec<Event>,
 }
 
 impl Loopback {
-    pub(super) fn bind(count: usize) -> io::Result<Self> {
+    /// Opens a socket for each member.
+    pub fn bind(count: usize) -> io::Result<Self> {
         let mut limit = getrlimit(Resource::Nofile);
         limit.current = limit.maximum;
         // If the limit stays too low, a bind fails.
@@ -81,5 +83,11 @@ impl Network for Loopback {
                 return None;
             }
         }
+    }
+}
+
+impl std::fmt::Debug for Loopback {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(&self.sockets).finish()
     }
 }
