@@ -12,6 +12,10 @@ pub const FRAME_ALIGN: usize = 16;
 
 /// Largest record a user may append. Larger things belong in an object store.
 pub const RECORD_SIZE_MAX: usize = 1 << 20;
+/// Largest key of a record. It also counts against the size of the record.
+pub const KEY_SIZE_MAX: usize = 64 << 10;
+/// The same for all headers of a record, with 8 bytes for each.
+pub const HEADERS_SIZE_MAX: usize = 64 << 10;
 
 /// Largest payload of one append (all its records with their length prefixes).
 pub const APPEND_PAYLOAD_SIZE_MAX: usize = RECORD_SIZE_MAX + 4096;

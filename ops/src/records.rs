@@ -2,6 +2,7 @@
 //!
 //! Lines are slices of the read buffer and may contain any bytes. The final newline is optional.
 
+use ringwood_net::client::Message;
 mod json;
 mod printer;
 
@@ -69,7 +70,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
     }
 
     /// The next record, if it is available without reading.
-    pub(crate) fn take_ready(&mut self) -> Result<Option<Bytes>, LineError> {
+    pub(crate) fn take_ready(&mut self) -> Result<Option<Message>, LineError> {
         while let Some(line) = self.take_line()? {
             let number = self.line_count;
             let record = match self.format {
@@ -87,10 +88,10 @@ impl<R: AsyncRead + Unpin> Lines<R> {
                             "note: storing each line as it is; --input json decodes 'read -o json'",
                         );
                     }
-                    line
+                    Message::new(line)
                 }
             };
-            if record.len() > RECORD_SIZE_MAX {
+            if record.size() > RECORD_SIZE_MAX {
                 return Err(LineError::TooLong(number));
             }
             return Ok(Some(record));
@@ -239,7 +240,7 @@ mod tests {
             loop {
                 lines.fill().await?;
                 while let Some(line) = lines.take_ready()? {
-                    all.push(line);
+                    all.extend(line.value);
                 }
                 if lines.is_ended() {
                     return Ok(all);

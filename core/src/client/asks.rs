@@ -17,6 +17,7 @@ use crate::frame::client::{
 use crate::frame::code::{FetchOutcome, ReadMode, TransferOutcome, TrimOutcome};
 use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
+use crate::frame::v2::append::MODE_ATTRIBUTES;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
 /// A long wait at a log's end is asked for in pieces of this length, so that a node that is alive
@@ -320,6 +321,10 @@ impl Asks {
                         mode: match mode {
                             ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
                             _ => mode.code(),
+                        } | if post.is_v2(connection) {
+                            MODE_ATTRIBUTES
+                        } else {
+                            0
                         },
                     };
                     post.send(connection, &body, effects);

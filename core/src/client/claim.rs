@@ -123,7 +123,7 @@ impl Claim {
                 retry_after: Nanos(0),
                 detail: 0,
             },
-            Answer::NotCommitted { .. } | Answer::Unknown => answer,
+            Answer::NotCommitted { .. } | Answer::Unknown | Answer::Refused(_) => answer,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::AppendError;
 use super::asks::AskError;
 use super::fetched::Fetched;
 use super::outcome::Outcome;
@@ -78,7 +79,7 @@ pub enum Effect {
 /// Effects in order.
 #[derive(Debug, Default)]
 pub struct Effects {
-    list: VecDeque<Effect>,
+    list: VecDeque<(Effect, Option<Box<AppendError>>)>,
 }
 
 impl Effects {
@@ -90,6 +91,12 @@ impl Effects {
 
     /// The oldest effect that was not taken.
     pub fn take_next(&mut self) -> Option<Effect> {
+        Some(self.list.pop_front()?.0)
+    }
+
+    /// Also returns the details of an append's failure, if there are any.
+    #[doc(hidden)]
+    pub fn take_with_error(&mut self) -> Option<(Effect, Option<Box<AppendError>>)> {
         self.list.pop_front()
     }
 
@@ -100,6 +107,10 @@ impl Effects {
     }
 
     pub(super) fn push(&mut self, effect: Effect) {
-        self.list.push_back(effect);
+        self.list.push_back((effect, None));
+    }
+
+    pub(super) fn push_with_error(&mut self, effect: Effect, error: Option<AppendError>) {
+        self.list.push_back((effect, error.map(Box::new)));
     }
 }

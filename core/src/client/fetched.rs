@@ -7,7 +7,10 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::Message;
 use crate::id::{GroupId, Index, Offset};
+use crate::log::block::Block;
+use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader, blocks};
 
 /// What a fetch gave.
@@ -31,37 +34,92 @@ impl Fetched {
     /// If a block is not sound, by its sums or by its structure, is another log's, or is not where it
     /// was asked for.
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
-        let mut records = Vec::new();
-        let mut next = from;
-        let mut below = None;
+        let blocks = self.checked(group, from)?;
+        let records = blocks
+            .iter()
+            .flat_map(Block::records)
+            .filter(|(offset, _)| *offset >= from);
+        Ok(records
+            .map(|(offset, bytes)| Record {
+                offset,
+                bytes: self.blocks.slice_ref(bytes),
+            })
+            .collect())
+    }
+
+    /// Like [`records`](Self::records), with attributes and terms.
+    #[doc(hidden)]
+    pub fn messages(&self, group: GroupId, from: Offset) -> Result<Vec<StoredMessage>, BadBlocks> {
+        let mut messages = Vec::new();
+        for block in self.checked(group, from)? {
+            let (first, term) = (block.header().first_offset.0, block.header().term.0);
+            let all = block
+                .appends()
+                .flat_map(|append| append.messages())
+                .zip(first..)
+                .filter(|(_, offset)| *offset >= from.0);
+            messages.extend(all.map(|(message, offset)| StoredMessage {
+                offset,
+                term,
+                message: message.share(&self.blocks),
+            }));
+        }
+        Ok(messages)
+    }
+
+    /// For a search by time: the offsets of the block that holds `from`, and whether the log may have
+    /// reached `timestamp` by the end of that block.
+    #[doc(hidden)]
+    pub fn reaches(
+        &self,
+        group: GroupId,
+        from: Offset,
+        timestamp: i64,
+    ) -> Result<Option<(std::ops::Range<u64>, bool)>, BadBlocks> {
+        let blocks = self.checked(group, from)?;
+        let first = blocks
+            .iter()
+            .find(|block| block.header().next_offset() > from);
+        Ok(first.map(|block| {
+            (
+                block.header().first_offset.0..block.header().next_offset().0,
+                block.time_mark() >= time_mark(timestamp),
+            )
+        }))
+    }
+
+    /// The blocks with records, if they are valid and continue the log at `from`.
+    pub(super) fn checked(
+        &self,
+        group: GroupId,
+        from: Offset,
+    ) -> Result<Vec<Block<'_>>, BadBlocks> {
+        let (mut checked, mut expected, mut below) = (Vec::new(), from, None);
         for block in blocks(&self.blocks) {
             let block = block.map_err(BadBlocks::Unsound)?;
-            let found = block.header().group;
-            if found != group {
-                return Err(BadBlocks::Foreign { group: found });
+            let header = block.header();
+            if header.group != group {
+                return Err(BadBlocks::Foreign {
+                    group: header.group,
+                });
             }
-            for (offset, bytes) in block.records() {
-                if offset < from {
-                    below = Some(offset);
-                    continue;
-                }
-                if offset != next {
-                    return Err(BadBlocks::Misplaced {
-                        expected: next,
-                        found: offset,
-                    });
-                }
-                next = Offset(offset.0.saturating_add(1));
-                let bytes = self.blocks.slice_ref(bytes);
-                records.push(Record { offset, bytes });
+            if header.record_count == 0 {
+                continue;
             }
+            if header.next_offset() <= from {
+                below = Some(Offset(header.next_offset().0 - 1));
+                continue;
+            }
+            let found = header.first_offset.max(from);
+            if found != expected {
+                return Err(BadBlocks::Misplaced { expected, found });
+            }
+            expected = header.next_offset();
+            checked.push(block);
         }
         match below {
-            Some(found) if records.is_empty() => Err(BadBlocks::Misplaced {
-                expected: from,
-                found,
-            }),
-            _ => Ok(records),
+            Some(found) if checked.is_empty() => Err(BadBlocks::Misplaced { expected, found }),
+            _ => Ok(checked),
         }
     }
 
@@ -113,6 +171,18 @@ pub struct Record {
     pub offset: Offset,
     /// The bytes that were appended.
     pub bytes: Bytes,
+}
+
+/// A record that was read, with its attributes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredMessage {
+    /// Its offset.
+    pub offset: u64,
+    /// The term of the leader that wrote it.
+    pub term: u64,
+    /// Its value and attributes.
+    pub message: Message,
 }
 
 /// Why the blocks that came are not what was asked for. None of their records counts.

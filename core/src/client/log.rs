@@ -4,13 +4,16 @@
 //! sent to the leader; while there is none, or it is silent, other nodes are probed. Knows no
 //! bytes.
 
+use super::AppendError;
 use super::asks::{AskAdvice, AskError, Asks};
+use super::direct::Direct;
 use super::effects::Effects;
 use super::post::{Asked, Post};
 use super::produce::{Advice, Identity, Producer};
 use super::retry::{Jitter, Route, Word};
 use super::session::Session;
 use crate::frame::client::Fetch;
+use crate::frame::code::NotCommittedReason;
 use crate::frame::code::ReadMode;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 
@@ -32,6 +35,7 @@ pub(super) struct Log {
     group: GroupId,
     route: Route,
     pub(super) producer: Producer,
+    pub(super) direct: Direct,
     pub(super) asks: Asks,
     /// When the client's timer for this log goes off; never later than `next_timer`.
     pub(super) armed: Option<Nanos>,
@@ -44,12 +48,13 @@ impl Log {
             route: Route::new(),
             producer: Producer::new(group, identity),
             asks: Asks::default(),
+            direct: Direct::default(),
             armed: None,
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.producer.is_idle() && self.asks.is_empty()
+        self.producer.is_idle() && self.direct.is_idle() && self.asks.is_empty()
     }
 
     /// The term in which the leader was named.
@@ -70,7 +75,9 @@ impl Log {
         if let Some(connection) = connection {
             self.producer.aim_at(connection);
             self.asks.aim_at(connection);
+            self.direct.abandon_tries(|other| other != connection);
             self.producer.send(now, connection, cx.post, cx.effects);
+            self.direct.send(now, connection, cx.post, cx.effects);
         } else if let Some(leader) = leader {
             cx.session.want(now, leader, shard, cx.effects);
         }
@@ -97,6 +104,7 @@ impl Log {
 
     fn expire(&mut self, now: Nanos, cx: &mut Context<'_>) {
         self.producer.expire(now, cx.append_timeout, cx.effects);
+        self.direct.expire(now, cx.append_timeout, cx.effects);
         let reason = if !cx.session.has_open() {
             AskError::Unreachable
         } else if self.route.leader().is_none() {
@@ -108,7 +116,7 @@ impl Log {
     }
 
     fn needs_leader(&self) -> bool {
-        !self.producer.is_idle() || self.asks.wants_leader()
+        !self.producer.is_idle() || !self.direct.is_idle() || self.asks.wants_leader()
     }
 
     /// Whether others are to be asked who leads, or to be dialled at all.
@@ -123,7 +131,11 @@ impl Log {
     }
 
     fn silent_at(&self) -> Option<Nanos> {
-        let oldest = [self.producer.oldest_sent(), self.asks.oldest_due()];
+        let oldest = [
+            self.producer.oldest_sent(),
+            self.direct.oldest_sent(),
+            self.asks.oldest_due(),
+        ];
         let oldest = oldest.into_iter().flatten().min()?;
         Some(self.route.silent_at(oldest))
     }
@@ -189,6 +201,7 @@ impl Log {
     /// A connection has closed.
     pub(super) fn on_closed(&mut self, now: Nanos, connection: ConnectionId) {
         self.producer.on_closed(connection);
+        self.direct.abandon_tries(|other| other == connection);
         self.asks.on_closed(connection);
         self.route.on_probe_ended(connection);
         self.route.hurry(now);
@@ -197,6 +210,11 @@ impl Log {
     /// A node was asked who leads the log and says that there is none.
     pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
         self.producer.on_unknown(effects);
+        self.direct.fail_while(
+            |_| true,
+            AppendError::NotCommitted(NotCommittedReason::UnknownLog),
+            effects,
+        );
         self.asks.on_unknown(effects);
     }
 
@@ -216,6 +234,7 @@ impl Log {
     fn on_word(&mut self, now: Nanos, from: NodeId, term: Term, word: Word) {
         if self.route.on_word(now, from, term, word) {
             self.producer.resume();
+            self.direct.resend_at = Nanos(0);
         }
     }
 
@@ -235,6 +254,7 @@ impl Log {
             Advice::Doubt => {
                 let pause = self.route.doubt(now, jitter);
                 self.producer.pause_until(now.after(pause));
+                self.direct.resend_at = now.after(pause);
             }
             Advice::None => {}
         }
@@ -267,6 +287,11 @@ impl Log {
 
     pub(super) fn stop(&mut self, effects: &mut Effects) {
         self.producer.stop(effects);
+        self.direct.fail_while(
+            |_| true,
+            AppendError::NotCommitted(NotCommittedReason::Stopping),
+            effects,
+        );
         self.asks.stop(effects);
     }
 
@@ -295,6 +320,7 @@ impl Log {
             probe,
             self.producer.expires_at(append_timeout),
             self.producer.resumes_at(now),
+            self.direct.next_timer(now, append_timeout),
             self.asks.next_timer(now),
         ];
         timers.into_iter().flatten().min()

@@ -17,8 +17,10 @@
 //!                       session ---- addresses, connections, welcomes
 //! ```
 
+mod append_error;
 mod asks;
 mod claim;
+mod direct;
 mod effects;
 mod fetched;
 mod input;
@@ -26,6 +28,7 @@ mod log;
 mod outcome;
 mod post;
 mod produce;
+mod receipt;
 mod records;
 mod retry;
 mod sealed;
@@ -36,14 +39,20 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::log::block::message::Message;
+pub use append_error::{AppendError, check_batch};
 pub use asks::{AskError, FetchRequest};
+#[doc(hidden)]
+pub use direct::{Options, Sequencing};
 pub use effects::{Effect, Effects};
 #[doc(hidden)]
 pub use fetched::BlockMark;
+pub use fetched::StoredMessage;
 pub use fetched::{BadBlocks, Fetched, Record};
 pub use input::{Config, Input};
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
+pub use receipt::{InvalidReceipt, Receipt, Resolution};
 pub use records::{RecordTooLarge, Records, RecordsBuilder};
 pub use session::{ADDRESS_COUNT_MAX, Cluster, LinkFault, LogInfo, NodeInfo};
 pub use survey::{NodeReport, Wish};
@@ -54,8 +63,9 @@ use crate::frame::client::{ArchivedAppendReply, ArchivedFetchReply, Status};
 use crate::frame::code::FetchOutcome;
 use crate::frame::greeting::{Refused, Welcome};
 use crate::frame::header::ClusterTag;
-use crate::frame::message::{Body, Message};
+use crate::frame::message::{Body, Message as Wire};
 use crate::frame::payload::Payload;
+use crate::frame::v2::append::Operation;
 use crate::frame::v2::{self, Settings};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, RequestId, Term};
 use asks::{AskAdvice, Asks, Question};
@@ -133,7 +143,12 @@ impl Client {
     #[doc(hidden)]
     pub fn step_v2(&mut self, connection: ConnectionId, message: v2::Message) {
         match message {
-            v2::Message::Settings(settings) => self.session.on_settings(connection, settings),
+            v2::Message::Settings(settings) => {
+                if self.session.has(connection) {
+                    self.post.on_v2(connection);
+                }
+                self.session.on_settings(connection, settings);
+            }
             v2::Message::Changed(changed) => self
                 .session
                 .want_revision(changed.revision, Some(connection)),
@@ -261,18 +276,14 @@ impl Client {
                 token,
                 since,
                 records,
-            } => {
-                let waiting = Waiting {
-                    token,
-                    since,
-                    records,
-                };
-                let stops_on_failure = self.stops_on_failure;
-                let producer = &mut self.log(group).producer;
-                producer.stops_on_failure = stops_on_failure;
-                producer.push(waiting, effects);
-                self.drive(now, group, effects);
-            }
+            } => self.submit(
+                now,
+                group,
+                (token, since),
+                records,
+                Options::default(),
+                effects,
+            ),
             Input::Fetch {
                 group,
                 token,
@@ -302,6 +313,37 @@ impl Client {
         if self.stopped {
             self.stop(effects);
         }
+    }
+
+    /// Like [`Input::Append`], with options. [`Effects::take_with_error`] has the details of a failure.
+    #[doc(hidden)]
+    pub fn submit(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        (token, since): (u64, Nanos),
+        records: Records,
+        options: Options,
+        effects: &mut Effects,
+    ) {
+        let Options {
+            conditions,
+            sequencing,
+        } = options;
+        let waiting = Waiting {
+            token,
+            since,
+            records,
+            conditions,
+        };
+        let stops_on_failure = self.stops_on_failure;
+        let log = self.log(group);
+        log.producer.stops_on_failure = stops_on_failure;
+        match conditions.operation {
+            Operation::Append => log.producer.push(waiting, effects),
+            _ => log.direct.push(group, waiting, sequencing),
+        }
+        self.drive(now, group, effects);
     }
 
     fn on_question(
@@ -438,11 +480,11 @@ impl Client {
         }
         let message = frame.message().map_err(LinkFault::Garbled)?;
         match message {
-            Message::Welcome(welcome) => {
+            Wire::Welcome(welcome) => {
                 let welcome = Welcome::owned(welcome).map_err(LinkFault::Garbled)?;
                 return self.on_welcome(now, connection, welcome, effects);
             }
-            Message::Refused(refused) => {
+            Wire::Refused(refused) => {
                 let refused = Refused::owned(refused).map_err(LinkFault::Garbled)?;
                 return Err(read_refused(&refused));
             }
@@ -454,11 +496,11 @@ impl Client {
         };
         let answer = Answer { connection, from };
         let sense = match message {
-            Message::AppendReply(reply) => self.on_append_reply(now, answer, reply, effects),
-            Message::FetchReply(reply) => {
+            Wire::AppendReply(reply) => self.on_append_reply(now, answer, reply, effects),
+            Wire::FetchReply(reply) => {
                 self.on_fetch_reply(now, answer, reply, frame.payload(), effects)
             }
-            Message::TransferReply(reply) => {
+            Wire::TransferReply(reply) => {
                 let request = RequestId(reply.request.to_native());
                 let hint = hint(reply.leader.to_native());
                 let read = |asks: &mut Asks, token, effects: &mut Effects| {
@@ -466,7 +508,7 @@ impl Client {
                 };
                 self.on_ask_reply(now, answer, request, hint, effects, read)
             }
-            Message::TrimReply(reply) => {
+            Wire::TrimReply(reply) => {
                 let request = RequestId(reply.request.to_native());
                 let hint = hint(reply.leader.to_native());
                 let read = |asks: &mut Asks, token, effects: &mut Effects| {
@@ -474,7 +516,7 @@ impl Client {
                 };
                 self.on_ask_reply(now, answer, request, hint, effects, read)
             }
-            Message::Status(status) => {
+            Wire::Status(status) => {
                 let status = Status::owned(status).map_err(LinkFault::Garbled)?;
                 self.on_status(now, connection, status);
                 Some(())
@@ -516,13 +558,17 @@ impl Client {
         let request = RequestId(body.request.to_native());
         let asked = self.post.on_answer(now, answer.connection, request);
         let (group, name) = match asked {
-            Some(Asked::Append(group, name)) => (group, name),
+            Some(Asked::Append(group, name)) => (group, Some(name)),
+            Some(Asked::Direct(group)) => (group, None),
             Some(_) => return None,
             None => return Some(()),
         };
         let hint = hint(body.leader.to_native());
         let log = self.logs.get_mut(&group)?;
-        let advice = log.producer.on_reply(now, request, name, reply, effects);
+        let advice = match name {
+            Some(name) => log.producer.on_reply(now, request, name, reply, effects),
+            None => log.direct.on_reply(now, request, reply, effects),
+        };
         let jitter = &mut self.jitter;
         log.on_advice(now, answer.from, reply.term, hint, advice, jitter);
         self.drive(now, group, effects);
@@ -555,6 +601,7 @@ impl Client {
                 let log = self.logs.get_mut(&group)?;
                 log.on_probe(now, connection, from, term, word);
                 log.producer.on_probe_reply(now, body);
+                log.direct.end = log.direct.end.max(body.end_offset.to_native());
                 if outcome == FetchOutcome::UnknownLog {
                     log.on_unknown(effects);
                 }

@@ -4,6 +4,7 @@
 //! answer. Writes frames. Knows no meaning of a request.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,6 +12,7 @@ use super::effects::{Effect, Effects};
 use super::sealed::Name;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
+use crate::frame::v2::append::Conditions;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
@@ -22,6 +24,8 @@ const SCRATCH_SIZE: usize = 16 << 10;
 pub(super) enum Asked {
     /// An append of that name.
     Append(GroupId, Name),
+    /// A request that the client does not number.
+    Direct(GroupId),
     /// A fetch or a transfer with that number.
     Ask(GroupId, u64),
     /// Who leads the group.
@@ -38,6 +42,8 @@ pub(super) struct Post {
     writer: FrameWriter,
     scratch: BytesMut,
     next_request: u64,
+    /// The connections to nodes that speak wire version 2.
+    v2: BTreeSet<ConnectionId>,
     asked: BTreeMap<(ConnectionId, RequestId), Asked>,
     /// Connections that owe an answer, and since when nothing was heard of them.
     owing: BTreeMap<ConnectionId, Nanos>,
@@ -50,6 +56,7 @@ impl Post {
             writer: FrameWriter::new(ClusterTag::UNKNOWN),
             scratch: BytesMut::new(),
             next_request: 1,
+            v2: BTreeSet::new(),
             asked: BTreeMap::new(),
             owing: BTreeMap::new(),
         }
@@ -58,6 +65,14 @@ impl Post {
     /// From now on all frames carry this cluster's tag.
     pub(super) fn on_cluster(&mut self, tag: ClusterTag) {
         self.writer = FrameWriter::new(tag);
+    }
+
+    pub(super) fn on_v2(&mut self, connection: ConnectionId) {
+        self.v2.insert(connection);
+    }
+
+    pub(super) fn is_v2(&self, connection: ConnectionId) -> bool {
+        self.v2.contains(&connection)
     }
 
     /// A number for a request that is about to be sent.
@@ -78,6 +93,7 @@ impl Post {
         self.send_with_payload(
             connection,
             body,
+            &Conditions::NONE,
             PayloadClaim::default(),
             Vec::new(),
             effects,
@@ -89,6 +105,7 @@ impl Post {
         &mut self,
         connection: ConnectionId,
         body: &B,
+        conditions: &Conditions,
         claim: PayloadClaim,
         payload: Vec<Bytes>,
         effects: &mut Effects,
@@ -98,6 +115,9 @@ impl Post {
         }
         self.writer
             .write_with_payload(body, claim, &mut self.scratch);
+        if *conditions != Conditions::NONE {
+            conditions.extend(&mut self.scratch);
+        }
         effects.push(Effect::Send {
             connection,
             head: self.scratch.split().freeze(),
@@ -128,6 +148,7 @@ impl Post {
 
     /// A connection is gone: nothing is owed on it any more.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
+        self.v2.remove(&connection);
         let lost: Vec<_> = self.of(connection).collect();
         for request in lost {
             self.asked.remove(&(connection, request));

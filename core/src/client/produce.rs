@@ -7,19 +7,17 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-
 use super::claim::Claim;
 use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
 use super::post::{Asked, Post};
 use super::records::Waiting;
-use super::sealed::{Answer, Name, Reply, Sealed, Try};
+use super::sealed::{Answer, Name, Reply, Sealed};
+use super::{AppendError, Sequencing};
 use crate::bugs::{self, Bug};
-use crate::frame::client::{Append, ArchivedFetchReply};
+use crate::frame::client::ArchivedFetchReply;
 use crate::frame::code::NotCommittedReason as Reason;
-use crate::frame::sum::Sum;
-use crate::frame::writer::{PayloadClaim, padding};
+use crate::frame::v2::append::Conditions;
 use crate::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId, RequestId, Term};
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, PRODUCER_WINDOW};
 
@@ -36,8 +34,8 @@ pub const AGE_SPREAD_MAX: Nanos = Nanos::from_millis(1_000);
 const GAP_COUNT_MAX: u32 = 4 * PRODUCER_WINDOW as u32;
 
 /// Least and greatest wait after a refusal that names one.
-const RETRY_AFTER_MIN: Nanos = Nanos::from_micros(100);
-const RETRY_AFTER_MAX: Nanos = Nanos::from_millis(1_000);
+pub(super) const RETRY_AFTER_MIN: Nanos = Nanos::from_micros(100);
+pub(super) const RETRY_AFTER_MAX: Nanos = Nanos::from_millis(1_000);
 
 const _: () = assert!(SEALED_SIZE_SOFT_MAX <= APPEND_PAYLOAD_SIZE_MAX);
 
@@ -93,6 +91,8 @@ pub(super) struct Producer {
     ended: Option<Reason>,
     /// All of the log below this offset is committed.
     offset_min: u64,
+    /// The highest committed end that a probe has seen. It shortens the search for a receipt.
+    probed_end: u64,
     /// Highest term of a leader that acknowledged an append of ours: who leads in an earlier one may lack
     /// that append, whatever the term of its block.
     committed_term: Term,
@@ -125,6 +125,7 @@ impl Producer {
             broken: None,
             ended: None,
             offset_min: 0,
+            probed_end: 0,
             committed_term: Term(0),
             resend_at: Nanos(0),
             asks_for_room: false,
@@ -203,31 +204,12 @@ impl Producer {
                 epoch: self.epoch,
                 sequence: sealed.sequence,
             };
-            let request = post.ask(now, leader, Asked::Append(self.group, name));
-            let body = Append {
-                request: request.0,
-                producer: self.identity.producer.0,
-                sequence: sealed.sequence,
-                offset_min: sealed.offset_min,
-                group: self.group.0,
-                record_count: sealed.record_count,
-                epoch: self.epoch.0,
-            };
-            let mut payload: Vec<Bytes> = Vec::with_capacity(sealed.parts.len() + 1);
-            for part in &sealed.parts {
-                payload.extend_from_slice(part.records.chunks());
+            if sealed.conditions == Conditions::NONE || post.is_v2(leader) {
+                sealed.send(now, leader, Asked::Append(self.group, name), post, effects);
+            } else {
+                self.refuse_with(place, AppendError::NotUpgraded, effects);
+                self.settle(effects);
             }
-            let zeros = padding(sealed.payload.size as usize);
-            if !zeros.is_empty() {
-                payload.push(Bytes::from_static(zeros));
-            }
-            post.send_with_payload(leader, &body, sealed.payload, payload, effects);
-            sealed.was_sent = true;
-            sealed.current = Some(Try {
-                connection: leader,
-                request,
-                sent: now,
-            });
         }
     }
 
@@ -258,41 +240,43 @@ impl Producer {
         {
             return false;
         }
-        let Some(since) = self.queue.front().map(|waiting| waiting.since) else {
+        let Some(&Waiting {
+            since, conditions, ..
+        }) = self.queue.front()
+        else {
             return false;
         };
         let (mut size, mut count) = (0, 0);
-        let mut sum = Sum::new();
+
         let mut parts = Vec::new();
         while let Some(waiting) = self.queue.front() {
             let records = &waiting.records;
             let fits = size + records.size() <= SEALED_SIZE_SOFT_MAX
                 && count + records.record_count() as usize <= APPEND_RECORD_COUNT_MAX
-                && waiting.since.since(since) <= AGE_SPREAD_MAX;
+                && waiting.since.since(since) <= AGE_SPREAD_MAX
+                && waiting.conditions == conditions
+                && conditions.if_end.is_none();
             if !parts.is_empty() && !fits {
                 break;
             }
             size += records.size();
             count += records.record_count() as usize;
-            records.sum_into(&mut sum);
+
             parts.extend(self.queue.pop_front());
         }
         assert!(size <= APPEND_PAYLOAD_SIZE_MAX && count <= APPEND_RECORD_COUNT_MAX);
-        self.window.push_back(Sealed {
+        let first = Sequencing {
+            producer: self.identity.producer.0,
+            epoch: self.epoch.0,
             sequence: self.next_sequence,
-            record_count: count as u32,
-            payload: PayloadClaim {
-                size: size as u32,
-                sum: sum.value(),
-            },
+        };
+        self.window.push_back(Sealed::new(
+            self.group,
+            first,
             parts,
-            offset_min: self.offset_min,
-            since,
-            current: None,
-            was_sent: false,
-            in_doubt: false,
-            resolved: false,
-        });
+            self.offset_min,
+            self.probed_end,
+        ));
         self.next_sequence += count as u64;
         true
     }
@@ -301,6 +285,7 @@ impl Producer {
 
     /// Handles the reply to a probe, which may be the claim's request for the log's end.
     pub(super) fn on_probe_reply(&mut self, now: Nanos, reply: &ArchivedFetchReply) {
+        self.probed_end = self.probed_end.max(reply.end_offset.to_native());
         if let Some(pause) = self.claim.on_reply(reply) {
             self.pause_until(now.after(pause));
         }
@@ -371,6 +356,13 @@ impl Producer {
             }
             // An earlier try is in doubt already; the current one will tell.
             _ if !is_current => Advice::None,
+            // A deposed leader does not know where the log ends.
+            Answer::Refused(_) if reply.term < self.committed_term => Advice::Doubt,
+            Answer::Refused(error) => {
+                self.gap_count = 0;
+                self.refuse_with(place, error, effects);
+                Advice::Serves
+            }
             Answer::Unknown => {
                 sealed.in_doubt |= !bugs::is_on(Bug::UnknownTakenForNotStored);
                 Advice::Denies
@@ -506,17 +498,14 @@ impl Producer {
     }
 
     fn refuse_for_good(&mut self, place: usize, reason: Reason, effects: &mut Effects) {
+        self.refuse_with(place, AppendError::NotCommitted(reason), effects);
+    }
+
+    fn refuse_with(&mut self, place: usize, error: AppendError, effects: &mut Effects) {
         let sealed = &mut self.window[place];
         assert!(sealed.current.is_none(), "the refusal answered its try");
-        let absent = sealed.is_absent();
-        let sequence = sealed.sequence;
-        let outcome = if absent {
-            Outcome::NotCommitted(reason)
-        } else {
-            Outcome::Unknown
-        };
-        sealed.resolve(outcome, effects);
-        self.first_failure.get_or_insert(reason);
+        let (sequence, absent) = (sealed.sequence, sealed.refuse(error, effects));
+        self.first_failure = self.first_failure.or(error.reason());
         self.break_at(Broken { sequence, absent });
     }
 

@@ -6,9 +6,11 @@
 
 use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
+use super::Message;
 use crate::frame::sum::Sum;
+use crate::frame::v2::append::Conditions;
 use crate::id::Nanos;
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, RECORD_SIZE_MAX};
 use crate::log::block::RECORD_PREFIX_SIZE;
@@ -47,6 +49,14 @@ pub struct Records {
 }
 
 impl Records {
+    /// For an operation without records.
+    #[doc(hidden)]
+    pub const NONE: Self = Self {
+        chunks: Vec::new(),
+        size: 0,
+        record_count: 0,
+    };
+
     /// A single record.
     ///
     /// # Errors
@@ -130,8 +140,18 @@ impl RecordsBuilder {
             self.has_room(size),
             "records beyond the bounds of an append"
         );
-        self.open.put_u32_le(size as u32);
-        if size <= COPY_SIZE_MAX {
+        self.push_message(Message::new(record));
+        Ok(())
+    }
+
+    /// Frames a record that has passed `check_batch`, and for which there is room.
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_message(&mut self, message: Message) {
+        let size = message.size();
+        message.encode_prefix(&mut self.open);
+        let record = message.value.unwrap_or_default();
+        if record.len() <= COPY_SIZE_MAX {
             self.open.extend_from_slice(&record);
         } else {
             self.chunks.push(self.open.split().freeze());
@@ -139,7 +159,6 @@ impl RecordsBuilder {
         }
         self.size += RECORD_PREFIX_SIZE + size;
         self.record_count += 1;
-        Ok(())
     }
 
     /// The records framed.
@@ -171,6 +190,7 @@ pub(super) struct Waiting {
     /// When the first of them was handed over.
     pub(super) since: Nanos,
     pub(super) records: Records,
+    pub(super) conditions: Conditions,
 }
 
 #[cfg(test)]

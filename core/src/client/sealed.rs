@@ -4,11 +4,19 @@
 
 use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
+use super::post::{Asked, Post};
 use super::records::Waiting;
+use super::{AppendError, Receipt, Sequencing};
+use crate::frame::client::Append;
 use crate::frame::client::ArchivedAppendReply;
 use crate::frame::code::{self, Durability, NotCommittedReason};
+use crate::frame::sum::Sum;
+use crate::frame::v2::append::{Conditions, Reason};
 use crate::frame::writer::PayloadClaim;
+use crate::frame::writer::padding;
+use crate::id::GroupId;
 use crate::id::{ConnectionId, Epoch, Nanos, RequestId, Term};
+use bytes::Bytes;
 
 /// Where an append stands: stated in an answer's request, so that late answers find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +39,8 @@ pub(super) struct Sealed {
     pub(super) record_count: u32,
     pub(super) payload: PayloadClaim,
     pub(super) parts: Vec<Waiting>,
+    pub(super) conditions: Conditions,
+    pub(super) receipt: Receipt,
     /// No try of it stands below this offset.
     pub(super) offset_min: u64,
     /// When the oldest record was handed over.
@@ -45,12 +55,112 @@ pub(super) struct Sealed {
 }
 
 impl Sealed {
+    /// The parts have the same conditions. `known_end` is a committed end of the log.
+    pub(super) fn new(
+        group: GroupId,
+        first: Sequencing,
+        parts: Vec<Waiting>,
+        offset_min: u64,
+        known_end: u64,
+    ) -> Self {
+        let (mut sum, mut size, mut record_count) = (Sum::new(), 0, 0);
+        for part in &parts {
+            part.records.sum_into(&mut sum);
+            size += part.records.size() as u32;
+            record_count += part.records.record_count();
+        }
+        Self {
+            sequence: first.sequence,
+            record_count,
+            payload: PayloadClaim {
+                size,
+                sum: sum.value(),
+            },
+            conditions: parts[0].conditions,
+            receipt: Receipt {
+                group,
+                first,
+                count: record_count.into(),
+                from: offset_min.max(known_end),
+            },
+            offset_min,
+            since: parts[0].since,
+            parts,
+            current: None,
+            was_sent: false,
+            in_doubt: false,
+            resolved: false,
+        }
+    }
+
+    /// Starts an attempt.
+    pub(super) fn send(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        asked: Asked,
+        post: &mut Post,
+        effects: &mut Effects,
+    ) {
+        let request = post.ask(now, connection, asked);
+        let Sequencing {
+            producer,
+            epoch,
+            sequence,
+        } = self.receipt.first;
+        let body = Append {
+            request: request.0,
+            producer,
+            sequence,
+            offset_min: self.offset_min,
+            group: self.receipt.group.0,
+            record_count: self.record_count,
+            epoch,
+        };
+        let mut payload: Vec<Bytes> = Vec::with_capacity(self.parts.len() + 1);
+        for part in &self.parts {
+            payload.extend_from_slice(part.records.chunks());
+        }
+        let zeros = padding(self.payload.size as usize);
+        if !zeros.is_empty() {
+            payload.push(Bytes::from_static(zeros));
+        }
+        post.send_with_payload(
+            connection,
+            &body,
+            &self.conditions,
+            self.payload,
+            payload,
+            effects,
+        );
+        self.was_sent = true;
+        self.current = Some(Try {
+            connection,
+            request,
+            sent: now,
+        });
+    }
+
+    /// Ends with `error`, or as unknown if an attempt may be stored. Returns whether it is absent.
+    pub(super) fn refuse(&mut self, error: AppendError, effects: &mut Effects) -> bool {
+        let is_absent = self.is_absent() || error.is_final(self.conditions.if_end);
+        match is_absent {
+            true => self.finish(error.outcome(), Some(error), effects),
+            false => self.resolve(Outcome::Unknown, effects),
+        }
+        is_absent
+    }
+
     /// No log holds it or ever will by what was sent so far.
     pub(super) fn is_absent(&self) -> bool {
         !self.in_doubt && self.current.is_none()
     }
 
     pub(super) fn resolve(&mut self, outcome: Outcome, effects: &mut Effects) {
+        self.finish(outcome, None, effects);
+    }
+
+    fn finish(&mut self, outcome: Outcome, error: Option<AppendError>, effects: &mut Effects) {
         assert!(!self.resolved, "an append has one outcome");
         self.resolved = true;
         self.current = None;
@@ -58,11 +168,18 @@ impl Sealed {
         // Frees the payload, too: a resolved append may stay in the window for a while.
         for part in self.parts.drain(..) {
             let outcome = outcome.further(before);
-            effects.push(Effect::Appended {
-                token: part.token,
-                outcome,
-            });
-            before += u64::from(part.records.record_count());
+            let count = u64::from(part.records.record_count());
+            let unknown =
+                || AppendError::Unknown((count > 0).then(|| self.receipt.part(before, count)));
+            let error = error.or_else(|| (outcome == Outcome::Unknown).then(unknown));
+            effects.push_with_error(
+                Effect::Appended {
+                    token: part.token,
+                    outcome,
+                },
+                error,
+            );
+            before += count;
         }
     }
 }
@@ -87,6 +204,8 @@ pub(super) enum Answer {
         /// What the reason names: a sequence, an epoch, an offset.
         detail: u64,
     },
+    /// For a reason that wire version 2 added.
+    Refused(AppendError),
     Unknown,
 }
 
@@ -98,6 +217,12 @@ impl Reply {
                 offset: body.offset.to_native(),
                 durability: Durability::from_code(body.durability)?,
             },
+            code::Outcome::NotCommitted if body.reason >= Reason::StaleToken.code() => {
+                Answer::Refused(AppendError::of(
+                    Reason::from_code(body.reason)?,
+                    body.offset.to_native(),
+                ))
+            }
             code::Outcome::NotCommitted => Answer::NotCommitted {
                 reason: NotCommittedReason::from_code(body.reason)?,
                 retry_after: Nanos::from_micros(u64::from(body.retry_after_us.to_native())),

@@ -144,7 +144,13 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[doc(hidden)]
     pub fn next_any(&mut self) -> Result<Option<Received<'_>>, Refusal> {
         self.consume_lent();
-        let result = match self.collect() {
+        let collected = match self.collect() {
+            Err(Refusal::UnknownKind {
+                found: v2::append::KIND,
+            }) => self.collect_extended_append(),
+            collected => collected,
+        };
+        let result = match collected {
             Ok(Some(header)) => {
                 self.lent_size = header.frame_size();
                 return Ok(Some(Received::V1(self.front(header))));
@@ -154,6 +160,21 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             Err(refusal) => Err(refusal),
         };
         Ok(result.inspect_err(|_| self.abandon())?.map(Received::V2))
+    }
+
+    /// Continues with the front frame as an `Append` that has a longer body.
+    fn collect_extended_append(&mut self) -> Result<Option<FrameHeader>, Refusal> {
+        let kind = Kind::Append;
+        let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
+        self.policy.judge(&header)?;
+        self.gate.judge(kind)?;
+        if header.body_size as usize != v2::append::BODY_SIZE
+            || header.payload_size as usize > kind.payload_size_max()
+        {
+            return Err(Refusal::Malformed { kind });
+        }
+        self.header = Some(header);
+        self.collect()
     }
 
     /// Decodes the front frame once it is complete. Its header's checksum is already verified.

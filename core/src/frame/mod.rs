@@ -253,7 +253,12 @@ impl<'a> Frame<'a> {
     /// [`Refusal::Malformed`] if the body's structure is not its kind's. The assembler does not
     /// know of it: close the connection as for any other refusal.
     pub fn message(&self) -> Result<Message<'a>, Refusal> {
-        Message::read(self.header.kind, self.body)
+        let body = match self.header.kind {
+            // An extended append's conditions follow.
+            Kind::Append => &self.body[..size_of::<client::ArchivedAppend>()],
+            _ => self.body,
+        };
+        Message::read(self.header.kind, body)
     }
 
     /// The payload, in the slices it arrived in.

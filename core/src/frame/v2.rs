@@ -4,6 +4,7 @@
 //! released exhaustive enum, so these kinds have their own. They are rare control messages and are
 //! decoded into owned values. `docs/FORMAT.md` has the layouts.
 
+pub mod append;
 mod control;
 mod gossip;
 mod report;

@@ -12,7 +12,9 @@ use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::client::Wish;
 
+use crate::frame::code::NotCommittedReason;
 use crate::frame::message::Message;
+use crate::frame::v2::append::Reason;
 use crate::frame::{Frame, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
 use crate::topology::CATALOG;
@@ -214,7 +216,19 @@ impl Shard {
             };
             self.replication().challenge_leader(group);
             return match message {
-                Message::Append(body) => self.requests().on_append(slot, connection, body, frame),
+                Message::Append(body) => {
+                    if let Some(mut refusal) =
+                        self.requests().on_append(slot, connection, body, frame)
+                    {
+                        if refusal.reason == Reason::StaleToken.code()
+                            && !self.peers.is_v2_client(connection)
+                        {
+                            (refusal.reason, refusal.offset) =
+                                (NotCommittedReason::Fenced.code(), 0);
+                        }
+                        self.cx.reply(connection, &refusal);
+                    }
+                }
                 Message::Fetch(body) => self.requests().on_fetch(slot, connection, body),
                 Message::TrimRequest(body) => self.requests().on_trim(slot, connection, body),
                 Message::Transfer(body) => self.replication().on_transfer(connection, body),

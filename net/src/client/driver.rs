@@ -205,12 +205,14 @@ impl Driver {
                 let token = self.token();
                 let (fate, cost) = (batch.fate, batch.cost);
                 self.waiters.insert(token, Waiter::Batch { fate, cost });
-                self.step(Input::Append {
-                    group: queue.group,
-                    token,
-                    since: batch.since,
-                    records: batch.records,
-                });
+                self.core.submit(
+                    clock::now(),
+                    queue.group,
+                    (token, batch.since),
+                    batch.records,
+                    batch.options,
+                    &mut self.effects,
+                );
                 fed = true;
             }
             true
@@ -269,7 +271,7 @@ impl Driver {
     /// Performs what core wants. Returns whether it wanted anything.
     fn perform(&mut self) -> bool {
         let any = !self.effects.is_empty();
-        while let Some(effect) = self.effects.take_next() {
+        while let Some((effect, error)) = self.effects.take_with_error() {
             match effect {
                 Effect::Connect {
                     connection,
@@ -295,6 +297,9 @@ impl Driver {
                 Effect::Appended { token, outcome } => {
                     if let Some(Waiter::Batch { fate, cost }) = self.waiters.remove(&token) {
                         self.shared.on_settled(cost);
+                        if let Some(error) = error {
+                            fate.error.get_or_init(|| *error);
+                        }
                         fate.settle(outcome);
                     }
                 }

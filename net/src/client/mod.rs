@@ -19,6 +19,7 @@
 //! ```
 
 pub mod admin;
+mod batch;
 mod builder;
 mod calls;
 pub(crate) mod channel;
@@ -26,10 +27,12 @@ mod cluster_status;
 mod dial;
 mod driver;
 mod error;
+mod fetch_set;
 pub mod lease;
 mod link;
 mod pending;
 mod queue;
+mod search;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -45,19 +48,25 @@ use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::oneshot;
 
+pub use batch::{Batch, Committed, PendingBatch};
 pub use builder::ClientBuilder;
 pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
+pub use fetch_set::FetchSet;
 pub use pending::Pending;
 pub(crate) use queue::lock;
+pub use ringwood_core::client::{
+    AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
+};
 pub use ringwood_core::client::{
     Cluster as ClusterInfo, LinkFault, LogInfo, NodeInfo, NodeReport, Outcome,
 };
 pub use ringwood_core::frame::client::Status;
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
+pub use search::{Messages, ResolveError};
 pub use tail::Tail;
 
 use queue::{Command, Shared};
@@ -90,6 +99,8 @@ pub struct Fetched {
 #[derive(Clone, Debug)]
 pub struct Client {
     handle: Arc<Handle>,
+    /// The fencing token of appends through this handle; 0 for none.
+    token: u64,
 }
 
 #[derive(Debug)]
@@ -113,6 +124,7 @@ impl Client {
     fn new(shared: Arc<Shared>) -> Self {
         Self {
             handle: Arc::new(Handle { shared }),
+            token: 0,
         }
     }
 
@@ -148,7 +160,7 @@ impl Client {
     /// Queues a record, waiting only for queue space. Await the returned [`Pending`] for the
     /// outcome, or drop it. Cancel safe: nothing is appended if this future is dropped.
     pub async fn enqueue(&self, log: &str, record: impl Into<Bytes>) -> Pending {
-        self.shared().enqueue(log, record.into()).await
+        self.enqueue_message(log, Message::new(record)).await
     }
 
     // ---- reading

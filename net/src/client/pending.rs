@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use ringwood_core::client::AppendError;
 use ringwood_core::client::Outcome;
 
 /// A batch's outcome, set once.
@@ -13,6 +14,8 @@ use ringwood_core::client::Outcome;
 pub(super) struct Fate {
     /// The outcome of the first record; the others have consecutive offsets.
     outcome: OnceLock<Outcome>,
+    /// The details of a failure, set before the outcome.
+    pub(super) error: OnceLock<AppendError>,
     wakers: Mutex<Vec<Waker>>,
 }
 
@@ -40,7 +43,7 @@ pub struct Pending {
 
 #[derive(Debug)]
 enum State {
-    Settled(Outcome),
+    Refused(Box<AppendError>),
     Waiting {
         fate: Arc<Fate>,
         /// Place of the record in its batch.
@@ -51,9 +54,9 @@ enum State {
 }
 
 impl Pending {
-    pub(super) fn settled(outcome: Outcome) -> Self {
+    pub(super) fn refused(error: AppendError) -> Self {
         Self {
-            state: State::Settled(outcome),
+            state: State::Refused(Box::new(error)),
         }
     }
 
@@ -71,12 +74,36 @@ impl Pending {
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         match &self.state {
-            State::Settled(outcome) => Some(*outcome),
+            State::Refused(error) => Some(error.outcome()),
             State::Waiting { fate, place, .. } => {
                 let first = fate.outcome.get();
                 first.map(|first| first.further(*place))
             }
         }
+    }
+
+    /// The details of an outcome other than `Committed`, such as the receipt for an unknown one. Await
+    /// `&mut pending` first.
+    #[must_use]
+    pub fn error(&self) -> Option<AppendError> {
+        self.error_for(1)
+    }
+
+    /// The same for `count` records from this one on.
+    pub(super) fn error_for(&self, count: u64) -> Option<AppendError> {
+        let (fate, place) = match &self.state {
+            State::Refused(error) => return Some(**error),
+            State::Waiting { fate, place, .. } => (fate, *place),
+        };
+        Some(match (*fate.outcome.get()?, fate.error.get()) {
+            (Outcome::Committed { .. }, _) => return None,
+            (_, Some(AppendError::Unknown(receipt))) => {
+                AppendError::Unknown(receipt.map(|it| it.part(place, count)))
+            }
+            (_, Some(error)) => *error,
+            (Outcome::NotCommitted(reason), None) => AppendError::NotCommitted(reason),
+            (Outcome::Unknown, None) => AppendError::Unknown(None),
+        })
     }
 }
 

@@ -8,15 +8,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
-use bytes::Bytes;
 use ringwood_core::client::{
-    AGE_SPREAD_MAX, AskError, Cluster, FetchRequest, Fetched, NodeReport, Outcome, RecordTooLarge,
-    Records, RecordsBuilder, SEALED_SIZE_SOFT_MAX, Wish,
+    AGE_SPREAD_MAX, AskError, Cluster, FetchRequest, Fetched, NodeReport, Outcome, Records,
+    RecordsBuilder, SEALED_SIZE_SOFT_MAX, Wish,
 };
+use ringwood_core::client::{AppendError, Message, Options, check_batch};
 use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::frame::v2::Settings;
+use ringwood_core::frame::v2::append::Conditions;
+use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
-use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_core::limits::APPEND_RECORD_COUNT_MAX;
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 
@@ -26,7 +28,7 @@ use super::pending::{Fate, Pending};
 use crate::clock;
 
 /// What a record counts beside its bytes, so that empty ones are bounded too.
-const RECORD_COST: usize = 64;
+const RECORD_COST: usize = 60;
 
 /// Locks; a handle that panicked within a lock has left nothing half done that others rely on.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -37,6 +39,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 struct Filling {
     builder: RecordsBuilder,
+    options: Options,
     count: u64,
     cost: usize,
     since: Nanos,
@@ -47,6 +50,7 @@ struct Filling {
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) records: Records,
+    pub(super) options: Options,
     /// When its first record was handed over.
     pub(super) since: Nanos,
     /// What it counts against the bound on bytes.
@@ -63,7 +67,7 @@ struct Batches {
     /// A record was submitted.
     is_used: bool,
     /// An oversized record was refused, and no later record may be stored.
-    stopped_by: Option<RecordTooLarge>,
+    stopped_by: Option<AppendError>,
 }
 
 /// Records for one log that wait for room in its window.
@@ -81,21 +85,36 @@ impl LogQueue {
         }
     }
 
-    /// Adds a record. Returns what is to become of it, and whether the driver must be told.
-    fn push(&self, record: Bytes, cost: usize) -> Result<(Pending, bool), RecordTooLarge> {
+    /// Adds records of `size` bytes to one append. Returns the first one's outcome, and whether the driver must be told.
+    fn push(
+        &self,
+        messages: &mut [Message],
+        options: Options,
+        size: usize,
+        cost: usize,
+    ) -> Result<(Pending, bool), AppendError> {
         let now = clock::now();
         let mut batches = lock(&self.batches);
-        if let Some(error) = batches.stopped_by {
+        let is_own = options.conditions.operation == Operation::Append;
+        if let Some(error) = batches.stopped_by.filter(|_| is_own) {
             return Err(error);
         }
         let fits = |last: &Filling| {
-            last.builder.size() + record.len() <= SEALED_SIZE_SOFT_MAX
-                && last.builder.has_room(record.len())
+            is_own
+                && options.conditions.if_end.is_none()
+                && last.options.conditions
+                    == Conditions {
+                        has_attributes: last.options.conditions.has_attributes,
+                        ..options.conditions
+                    }
+                && last.builder.size() + size <= SEALED_SIZE_SOFT_MAX
+                && last.count as usize + messages.len() <= APPEND_RECORD_COUNT_MAX
                 && now.since(last.since) <= AGE_SPREAD_MAX
         };
         if !batches.list.back().is_some_and(fits) {
             batches.list.push_back(Filling {
                 builder: RecordsBuilder::new(),
+                options,
                 count: 0,
                 cost: 0,
                 since: now,
@@ -103,10 +122,13 @@ impl LogQueue {
             });
         }
         let last = batches.list.back_mut().expect("one was just added");
-        last.builder.push(record)?;
+        for message in &mut *messages {
+            last.builder.push_message(std::mem::take(message));
+        }
         let pending = Pending::waiting(Arc::clone(&last.fate), last.count);
-        last.count += 1;
+        last.count += messages.len() as u64;
         last.cost += cost;
+        last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
         let tell = !std::mem::replace(&mut batches.listed, true);
         Ok((pending, tell))
@@ -121,7 +143,12 @@ impl LogQueue {
         }
         let filled = filled?;
         Some(Batch {
-            records: filled.builder.finish(),
+            records: if filled.count > 0 {
+                filled.builder.finish()
+            } else {
+                Records::NONE
+            },
+            options: filled.options,
             since: filled.since,
             cost: filled.cost,
             fate: filled.fate,
@@ -213,22 +240,29 @@ impl Shared {
 
     // ---- the handles' side
 
-    /// Hands a record over, as soon as there is room for it.
-    pub(super) async fn enqueue(&self, log: &str, record: Bytes) -> Pending {
-        let refused = |reason| Pending::settled(Outcome::NotCommitted(reason));
-        if record.len() > RECORD_SIZE_MAX {
-            if self.stops_on_failure
-                && let Some(queue) = self.log(log)
-            {
-                lock(&queue.batches).stopped_by = Some(RecordTooLarge { size: record.len() });
+    /// Takes records for one append, as soon as there is room.
+    pub(super) async fn enqueue(
+        &self,
+        queue: Option<Arc<LogQueue>>,
+        messages: &mut [Message],
+        mut options: Options,
+    ) -> Pending {
+        let refused = |reason| Pending::refused(AppendError::NotCommitted(reason));
+        let size = match check_batch(messages) {
+            Ok(size) => size,
+            Err(error) => {
+                if let Some(queue) = queue.filter(|_| self.stops_on_failure) {
+                    lock(&queue.batches).stopped_by = Some(error);
+                }
+                return Pending::refused(error);
             }
-            return refused(NotCommittedReason::RecordTooLarge);
-        }
-        let Some(queue) = self.log(log) else {
+        };
+        let Some(queue) = queue else {
             return refused(NotCommittedReason::UnknownLog);
         };
+        options.conditions.has_attributes = messages.iter().any(Message::has_attributes);
         // A record larger than the bound waits until it is alone.
-        let cost = (record.len() + RECORD_COST).min(self.queue_bytes);
+        let cost = (size + RECORD_COST).min(self.queue_bytes);
         // Fits: a record is far below 4 GiB.
         let permits = cost as u32;
         match self.room.try_acquire_many(permits) {
@@ -239,16 +273,16 @@ impl Shared {
                 Err(_) => return refused(NotCommittedReason::Stopping),
             },
         }
-        match queue.push(record, cost) {
+        match queue.push(messages, options, size, cost) {
             Ok((pending, tell)) => {
                 if tell {
                     self.tell(|inbox| inbox.queues.push(queue));
                 }
                 pending
             }
-            Err(RecordTooLarge { .. }) => {
+            Err(error) => {
                 self.room.add_permits(cost);
-                refused(NotCommittedReason::RecordTooLarge)
+                Pending::refused(error)
             }
         }
     }

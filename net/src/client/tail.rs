@@ -10,8 +10,10 @@ use std::time::Duration;
 use ringwood_core::client::BlockMark;
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::GroupId;
+use ringwood_core::id::Offset;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 
+use super::StoredMessage;
 use super::{Asked, Client, FetchError, Fetched, Record};
 
 /// How long one fetch waits at the log's end. Bounds how late a leader that has frozen while
@@ -33,6 +35,8 @@ pub struct Tail {
     /// The highest committed end offset reported so far.
     end_offset: u64,
     fetched: VecDeque<Record>,
+    /// The blocks that those records came from.
+    blocks: Option<ringwood_core::client::Fetched>,
     /// The block that holds the record before `from`, if it could be read.
     last_block: Option<BlockMark>,
     step: Step,
@@ -57,6 +61,7 @@ enum Step {
 
 #[derive(Debug)]
 struct Batch {
+    blocks: ringwood_core::client::Fetched,
     fetched: Fetched,
     first_block: Option<BlockMark>,
     last_block: Option<BlockMark>,
@@ -71,6 +76,7 @@ impl Tail {
             from,
             end_offset: 0,
             fetched: VecDeque::new(),
+            blocks: None,
             last_block: None,
             step: Step::Start,
             asked: None,
@@ -108,6 +114,30 @@ impl Tail {
         Ok(std::mem::take(&mut self.fetched).into())
     }
 
+    /// Like [`next_batch`](Self::next_batch), with each record's attributes and term.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    pub async fn next_messages(&mut self) -> Result<Vec<StoredMessage>, FetchError> {
+        let records = self.next_batch().await?;
+        Ok(self.messages_of(&records))
+    }
+
+    /// The same records with their attributes. They must be from the last batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn messages_of(&self, records: &[Record]) -> Vec<StoredMessage> {
+        let (Some(blocks), Some(group), Some(first)) = (&self.blocks, self.group, records.first())
+        else {
+            return Vec::new();
+        };
+        let mut messages = blocks
+            .messages(group, Offset(first.offset))
+            .expect("the blocks were validated");
+        messages.truncate(records.len());
+        messages
+    }
+
     /// As [`next_batch`](Self::next_batch), but makes at most one request: the batch may be empty,
     /// and retryable errors are returned.
     #[doc(hidden)]
@@ -139,6 +169,7 @@ impl Tail {
                 fetched: asked.decode(&blocks)?,
                 first_block: blocks.marks(asked.from).next(),
                 last_block: blocks.marks(asked.from).last(),
+                blocks: blocks.clone(),
             })
         });
         self.asked = None;
@@ -203,6 +234,7 @@ impl Tail {
         }
         assert!(self.fetched.is_empty(), "the last batch was handed out");
         self.fetched = batch.fetched.records.into();
+        self.blocks = Some(batch.blocks);
         // Read ahead while the caller handles this batch.
         if self.from < self.end_offset {
             self.asked = Some(self.ask()?);

@@ -8,4 +8,5 @@ pub(crate) mod panics;
 pub(crate) mod refusal;
 pub(crate) mod signals;
 pub(crate) mod streams;
+pub(crate) mod time;
 pub(crate) mod units;

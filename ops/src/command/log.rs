@@ -23,6 +23,8 @@ enum Act {
     #[command(flatten)]
     Catalog(logs::Subcommand),
     Trim(Trim),
+    Fence(super::fence::Args),
+    Resolve(super::resolve::Args),
     AcceptLoss(accept_loss::Args),
 }
 
@@ -60,6 +62,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.act {
         Act::Catalog(subcommand) => logs::run(subcommand, global).await,
         Act::Trim(args) => trim(args, global).await,
+        Act::Fence(args) => super::fence::run(args, global).await,
+        Act::Resolve(args) => super::resolve::run(args, global).await,
         Act::AcceptLoss(args) => accept_loss::run(args, global).await,
     }
 }

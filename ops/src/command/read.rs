@@ -7,8 +7,10 @@ use ringwood_net::client::FetchError;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
+use crate::cli::output;
 use crate::cli::output::Reader;
 use crate::cli::signals;
+use crate::cli::time::parse_time;
 use crate::records::Printer;
 use crate::remote::connect;
 
@@ -27,6 +29,7 @@ use crate::remote::connect;
 Examples:
   ringwood read log-0 --from 0 --count 10
   ringwood read log-0 --from 990
+  ringwood read log-0 --since 15m
   ringwood read log-0 -o json >records.jsonl
   ringwood read log-0 --from 17 --count 1 --raw >record.bin"
 )]
@@ -38,6 +41,10 @@ pub(crate) struct Args {
     /// Offset of the first record [default: the oldest record kept]
     #[arg(long, value_name = "OFFSET")]
     from: Option<u64>,
+    /// Start at the first record whose timestamp is at least TIME: 2025-01-31T12:00:00Z, an age
+    /// such as 15m, or milliseconds since 1970
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = parse_time)]
+    since: Option<i64>,
 
     /// Maximum number of records [default: all]
     #[arg(long, value_name = "N")]
@@ -59,6 +66,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     connect::require_log(&client, &args.log)?;
     let mut from = args.from.unwrap_or(0);
     let fault = |error| connect::fetch_failure(&args.log, args.from.unwrap_or(0), error);
+    if let Some(time) = args.since {
+        let Some(offset) = client
+            .offset_at_time(&args.log, time)
+            .await
+            .map_err(fault)?
+        else {
+            output::message(
+                "no record has such a timestamp; records get one with 'append --timestamp'",
+            );
+            return Ok(Exit::Ok);
+        };
+        from = offset;
+    }
     let end = client.end_offset(&args.log).await.map_err(fault)?;
     if from > end {
         return Err(connect::beyond_end(&args.log, from, end));
@@ -91,7 +111,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         records.truncate((until - next) as usize);
         // Let the client send the read-ahead before printing blocks this thread.
         tokio::task::yield_now().await;
-        if printer.print(&records)? == Reader::Gone {
+        if printer.print(&tail, &records)? == Reader::Gone {
             return Ok(Exit::Ok);
         }
     }

@@ -4,6 +4,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::output::Reader;
 use crate::cli::signals;
+use crate::cli::time::parse_time;
 use crate::records::Printer;
 use crate::remote::connect;
 
@@ -32,6 +33,10 @@ pub(crate) struct Args {
     /// Offset of the first record [default: the log's end]
     #[arg(long, value_name = "OFFSET")]
     from: Option<u64>,
+    /// Start at the first record whose timestamp is at least TIME: 2025-01-31T12:00:00Z, an age
+    /// such as 15m, or milliseconds since 1970
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = parse_time)]
+    since: Option<i64>,
 
     /// Print the exact bytes, with no newline after a record
     #[arg(long)]
@@ -50,10 +55,18 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if from > end {
         return Err(connect::beyond_end(&args.log, from, end));
     }
+    let from = match args.since {
+        Some(time) => client
+            .offset_at_time(&args.log, time)
+            .await
+            .map_err(fault)?
+            .unwrap_or(end),
+        None => from,
+    };
     let mut tail = client.tail(&args.log, from);
     loop {
         let records = tail.next_batch().await.map_err(fault)?;
-        if printer.print(&records)? == Reader::Gone {
+        if printer.print(&tail, &records)? == Reader::Gone {
             return Ok(Exit::Ok);
         }
     }

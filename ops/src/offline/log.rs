@@ -20,6 +20,8 @@ pub(crate) struct Log {
     pub(crate) known: Option<Known>,
     /// The existing segments, in order.
     pub(crate) segments: Vec<Segment>,
+    /// The number of the first segment that this replica wrote.
+    pub(crate) origin: u32,
 }
 
 /// What the journal knows of a log.
@@ -68,6 +70,13 @@ impl Log {
         }
         groups.sort_unstable();
         groups.dedup();
+        // The next start deletes what is left of these.
+        groups.retain(|group| {
+            !directory
+                .topology
+                .as_ref()
+                .is_some_and(|it| it.is_upgraded && it.is_deleted(*group))
+        });
         groups
             .into_iter()
             .map(|group| Self::read(directory, recovered, group))
@@ -89,7 +98,12 @@ impl Log {
         });
         let checkpoint = known.as_ref().and_then(|known| known.checkpoint.as_ref());
         let mut segments: Vec<Segment> = Vec::new();
-        for number in directory.segments(group)? {
+        let origin = recovered.map_or(0, |it| it.journal.first_segment(group));
+        for number in directory
+            .segments(group)?
+            .into_iter()
+            .filter(|number| *number >= origin)
+        {
             let Some(file) = directory.segment(group, number) else {
                 continue;
             };
@@ -120,6 +134,7 @@ impl Log {
             name: directory.log_name(group),
             known,
             segments,
+            origin,
         })
     }
 
@@ -138,7 +153,7 @@ impl Log {
                 kept.into_iter().flatten().collect()
             }
             None => {
-                let before = |number: u32| number.checked_sub(1);
+                let before = |number: u32| (number > self.origin).then(|| number - 1);
                 let mut numbers: Vec<u32> = numbers
                     .flat_map(|number| before(number).into_iter().chain([number]))
                     .collect();

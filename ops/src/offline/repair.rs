@@ -238,7 +238,7 @@ impl Repairer<'_> {
         metadata: &Metadata,
         number: u32,
     ) -> Option<(SegmentHeader, Option<Vec<u8>>)> {
-        let (before, previous_size) = match number.checked_sub(1) {
+        let (before, previous_size) = match (number > log.origin).then(|| number - 1) {
             None => (Base::default(), 0),
             Some(previous) => {
                 let footer = metadata.footers.get(&previous)?;

@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_net::client::Message;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,44 @@ struct Encoded<'a> {
     text: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
+    /// The value is null, not merely empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    null: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Field>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<(Field, Option<Field>)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timestamp_ms: Option<i64>,
+}
+
+/// A key, or a header's name or value.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, expecting = "expected a string, or an object with `base64`")]
+enum Field {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl Field {
+    fn of(bytes: &Bytes) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Binary {
+                base64: BASE64_STANDARD.encode(bytes),
+            },
+        }
+    }
+
+    fn bytes(self) -> Result<Bytes, String> {
+        match self {
+            Self::Text(text) => Ok(text.into()),
+            Self::Binary { base64 } => BASE64_STANDARD
+                .decode(base64)
+                .map(Bytes::from)
+                .map_err(|error| format!("invalid base64 ({error})")),
+        }
+    }
 }
 
 /// Unknown fields are refused, because their data would not be stored.
@@ -32,18 +71,33 @@ struct Decoded {
     _offset: Option<IgnoredAny>,
     text: Option<String>,
     base64: Option<String>,
+    #[serde(default)]
+    null: bool,
+    key: Option<Field>,
+    #[serde(default)]
+    headers: Vec<(Field, Option<Field>)>,
+    timestamp_ms: Option<i64>,
 }
 
 /// One line of JSON without a newline: `text` if the record is UTF-8, otherwise `base64`.
-pub(super) fn encode(offset: u64, record: &[u8]) -> String {
+pub(super) fn encode(offset: u64, message: &Message) -> String {
+    let record = message.value.as_deref().unwrap_or_default();
     let text = str::from_utf8(record).ok();
     let line = Encoded {
         schema: SCHEMA,
         offset: Wide(offset),
         text,
         base64: text.is_none().then(|| BASE64_STANDARD.encode(record)),
+        null: message.value.is_none().then_some(true),
+        key: message.key.as_ref().map(Field::of),
+        headers: message
+            .headers
+            .iter()
+            .map(|(name, value)| (Field::of(name), value.as_ref().map(Field::of)))
+            .collect(),
+        timestamp_ms: message.timestamp,
     };
-    serde_json::to_string(&line).expect("all fields are strings")
+    serde_json::to_string(&line).expect("all keys are strings")
 }
 
 /// Removes a byte order mark and surrounding whitespace.
@@ -54,7 +108,7 @@ pub(super) fn trim(line: &[u8]) -> &[u8] {
 }
 
 /// Returns the record in a line, or what is wrong with the line.
-pub(super) fn decode(line: &[u8]) -> Result<Bytes, String> {
+pub(super) fn decode(line: &[u8]) -> Result<Message, String> {
     let line = trim(line);
     match line {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
@@ -69,14 +123,22 @@ pub(super) fn decode(line: &[u8]) -> Result<Bytes, String> {
     if let Some(schema) = fields.schema.filter(|schema| schema != SCHEMA) {
         return Err(format!("the schema is {schema:?}, expected {SCHEMA:?}"));
     }
-    match (fields.text, fields.base64) {
-        (Some(text), None) => Ok(text.into()),
-        (None, Some(base64)) => BASE64_STANDARD
-            .decode(base64)
-            .map(Bytes::from)
-            .map_err(|error| format!("invalid base64 ({error})")),
-        _ => Err("expected exactly one of the fields `text` and `base64`".into()),
+    let mut message = Message::default();
+    message.value = match (fields.text, fields.base64) {
+        (text, None) if fields.null && text.as_ref().is_none_or(String::is_empty) => None,
+        _ if fields.null => return Err("a null record cannot have a value".into()),
+        (Some(text), None) => Some(text.into()),
+        (None, Some(base64)) => Some(Field::Binary { base64 }.bytes()?),
+        _ => return Err("expected exactly one of the fields `text` and `base64`".into()),
+    };
+    message.key = fields.key.map(Field::bytes).transpose()?;
+    message.timestamp = fields.timestamp_ms;
+    for (name, value) in fields.headers {
+        message
+            .headers
+            .push((name.bytes()?, value.map(Field::bytes).transpose()?));
     }
+    Ok(message)
 }
 
 /// Whether a line is the output of `read -o json`.
@@ -96,9 +158,17 @@ mod tests {
             let record: Vec<u8> = (0..random.usize(..40))
                 .map(|_| random.u8(..=most))
                 .collect();
+            let mut record = Message::new(record);
+            if random.bool() {
+                let field = record.value.take_if(|_| random.bool());
+                record
+                    .headers
+                    .push((field.clone().unwrap_or_default(), field.clone()));
+                (record.key, record.timestamp) = (field, Some(random.i64(..)));
+            }
             let line = encode(random.u64(..), &record).into_bytes();
             assert!(!line.contains(&b'\n') && is_encoded(&line));
-            assert_eq!(decode(&line), Ok(record.into()));
+            assert_eq!(decode(&line), Ok(record));
             assert!(decode(&line[..random.usize(..line.len())]).is_err());
         }
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal};
 
 use ringwood_net::client::Record;
+use ringwood_net::client::{Message, Tail};
 
 use super::json;
 use crate::cli::exit::{Exit, Failure};
@@ -34,10 +35,22 @@ impl Printer {
         })
     }
 
-    /// Writes and flushes the records. Blocks for as long as stdout is full.
-    pub(crate) fn print(&mut self, records: &[Record]) -> Result<Reader, Failure> {
-        for record in records {
-            if self.out.write(&render(record, self.output, self.escapes))? == Reader::Gone {
+    /// Writes and flushes records of the tail's last batch. Blocks for as long as stdout is full.
+    pub(crate) fn print(&mut self, tail: &Tail, records: &[Record]) -> Result<Reader, Failure> {
+        let messages = if self.output == Output::Json {
+            tail.messages_of(records)
+        } else {
+            Vec::new()
+        };
+        for (at, record) in records.iter().enumerate() {
+            let line = match messages.get(at) {
+                Some(stored) => Cow::Owned(
+                    render_json(stored.offset, &stored.message, self.escapes).into_bytes(),
+                ),
+                None if self.escapes => Cow::Owned(render_escaped(&record.bytes).into_bytes()),
+                None => Cow::Borrowed(&record.bytes[..]),
+            };
+            if self.out.write(&line)? == Reader::Gone {
                 return Ok(Reader::Gone);
             }
         }
@@ -45,22 +58,21 @@ impl Printer {
     }
 }
 
-fn render(record: &Record, output: Output, escapes: bool) -> Cow<'_, [u8]> {
-    let line = match (output, escapes) {
-        (Output::Table, false) => return Cow::Borrowed(&record.bytes),
-        (Output::Table, true) => escape(&record.bytes, |c| match c {
-            '\t' => c.to_string(),
-            ..='\x7f' => (c as u8).escape_ascii().to_string(),
-            _ => c.escape_unicode().to_string(),
-        }),
-        (Output::Json, false) => json::encode(record.offset, &record.bytes),
+fn render_escaped(value: &[u8]) -> String {
+    escape(value, |c| match c {
+        '\t' => c.to_string(),
+        ..='\x7f' => (c as u8).escape_ascii().to_string(),
+        _ => c.escape_unicode().to_string(),
+    })
+}
+
+fn render_json(offset: u64, message: &Message, escapes: bool) -> String {
+    let line = json::encode(offset, message);
+    match escapes {
         // JSON itself leaves DEL and the C1 controls unescaped.
-        (Output::Json, true) => {
-            let line = json::encode(record.offset, &record.bytes);
-            escape(line.as_bytes(), |c| format!("\\u{:04x}", u32::from(c)))
-        }
-    };
-    Cow::Owned(line.into_bytes())
+        true => escape(line.as_bytes(), |c| format!("\\u{:04x}", u32::from(c))),
+        false => line,
+    }
 }
 
 /// Replaces control characters using `control`, and bytes that are not UTF-8 with `\xNN`.
@@ -90,7 +102,10 @@ mod tests {
                 offset: 3,
                 bytes: bytes.into(),
             };
-            String::from_utf8(render(&record, output, true).into_owned()).expect("text")
+            match output {
+                Output::Table => render_escaped(&record.bytes),
+                Output::Json => render_json(record.offset, &record.bytes.into(), true),
+            }
         };
         let text = "é\t\x1b[2J\r\n\x7f\u{9b}".as_bytes();
         assert_eq!(shown(text, Output::Table), "é\t\\x1b[2J\\r\\n\\x7f\\u{9b}");

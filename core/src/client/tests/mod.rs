@@ -19,6 +19,7 @@ use crate::frame::client::{
 };
 use crate::frame::code::{self, Durability, NotCommittedReason as Reason, ReadMode};
 use crate::frame::greeting::{Hello, LogName, NodeAddress};
+use crate::frame::message::Message;
 use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
 use crate::id::{ClusterId, Epoch, Offset, ProducerId};
 

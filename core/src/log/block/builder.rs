@@ -6,10 +6,13 @@
 use bytes::{BufMut, BytesMut};
 
 use super::fields::pad;
+use super::fields::put_u32;
+use super::item::SUM_AT;
 use super::{
     APPEND_HEADER_SIZE, AppendHeader, BLOCK_ALIGN, BLOCK_HEADER_SIZE, BlockError, BlockHeader,
-    BlockKind, append_size, block_sum, records,
+    BlockKind, append_size, block_sum,
 };
+use super::{TIME_AT, check_records};
 use crate::frame::sum::Sum;
 use crate::id::{GroupId, Index, Offset, Term};
 use crate::limits::{BLOCK_APPEND_COUNT_MAX, BLOCK_SIZE_MAX};
@@ -41,6 +44,10 @@ pub struct BlockBuilder {
     at: usize,
     record_count: u32,
     append_count: u32,
+    /// See `Block::time_mark`. Appends raise it.
+    pub(crate) time_mark: u32,
+    /// Whether the next append may have attributes.
+    pub(crate) allows_attributes: bool,
 }
 
 impl BlockBuilder {
@@ -64,6 +71,8 @@ impl BlockBuilder {
             at,
             record_count: 0,
             append_count: 0,
+            time_mark: 0,
+            allows_attributes: false,
         }
     }
 
@@ -153,7 +162,8 @@ impl BlockBuilder {
         }
         if self.start.kind == BlockKind::Records {
             // A matching checksum does not imply valid record framing.
-            records(&run[start..], header.record_count)?;
+            let mark = check_records(&run[start..], header.record_count, self.allows_attributes)?;
+            self.time_mark = self.time_mark.max(mark);
         }
         pad(run, BLOCK_ALIGN);
         self.record_count += header.record_count;
@@ -187,8 +197,11 @@ impl BlockBuilder {
             commit: self.start.commit,
         };
         let appends = &run[self.at + BLOCK_HEADER_SIZE..];
-        header.sum = block_sum(&header.write(), appends, self.append_count);
-        run[self.at..self.at + BLOCK_HEADER_SIZE].copy_from_slice(&header.write());
+        let mut bytes = header.write();
+        put_u32(&mut bytes, TIME_AT, self.time_mark);
+        header.sum = block_sum(&bytes, appends, self.append_count);
+        put_u32(&mut bytes, SUM_AT, header.sum);
+        run[self.at..self.at + BLOCK_HEADER_SIZE].copy_from_slice(&bytes);
         assert!(
             header.size as usize <= BLOCK_SIZE_MAX,
             "a block within its bound"

@@ -7,7 +7,7 @@
 //!  16               24              32               40
 //!  | index          | term          | first offset   |
 //!  40             44             48             52         56         64
-//!  | record count | append count | previous sum | zero     | commit   |
+//!  | record count | append count | previous sum | time     | commit   |
 //!  then for every append, padded with zeros to a multiple of 16:
 //!  0             4              8          16         24      28             32
 //!  | payload sum | payload size | producer | sequence | epoch | record count | payload ...
@@ -20,10 +20,15 @@
 pub mod builder;
 pub(super) mod fields;
 pub(super) mod item;
+pub(crate) mod message;
+mod payload;
 
 use std::fmt;
 
-use bytes::BufMut;
+use bytes::BytesMut;
+
+use payload::check_records;
+pub use payload::{Records, records, write_record};
 
 use self::fields::{all_zero, put_u32, put_u64, round_up, u32_at, u64_at};
 use self::item::{ItemError, ItemHeader, ItemKind, SUM_AT};
@@ -32,7 +37,6 @@ use crate::frame::sum::{Sum, crc32c};
 use crate::id::{Epoch, GroupId, Index, Offset, ProducerId, Sequence, Term};
 use crate::limits::{
     APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, BLOCK_APPEND_COUNT_MAX, BLOCK_SIZE_MAX,
-    RECORD_SIZE_MAX,
 };
 
 /// Bytes of the header every journal item begins with.
@@ -54,8 +58,8 @@ const FIRST_OFFSET_AT: usize = TERM_AT + 8;
 const RECORD_COUNT_AT: usize = FIRST_OFFSET_AT + 8;
 const APPEND_COUNT_AT: usize = RECORD_COUNT_AT + 4;
 const PREVIOUS_SUM_AT: usize = APPEND_COUNT_AT + 4;
-const RESERVED_AT: usize = PREVIOUS_SUM_AT + 4;
-const COMMIT_AT: usize = RESERVED_AT + 4;
+const TIME_AT: usize = PREVIOUS_SUM_AT + 4;
+const COMMIT_AT: usize = TIME_AT + 4;
 const _: () = assert!(COMMIT_AT + 8 == BLOCK_HEADER_SIZE);
 
 /// The type of a block.
@@ -96,7 +100,7 @@ pub enum BlockError {
     PayloadSize,
     /// Payload checksum mismatch.
     PayloadSum,
-    /// A record larger than [`RECORD_SIZE_MAX`].
+    /// A record larger than [`crate::limits::RECORD_SIZE_MAX`].
     RecordSize,
     /// The records' length prefixes do not add up to the payload.
     Framing,
@@ -196,7 +200,7 @@ impl BlockHeader {
         if bytes.len() < BLOCK_HEADER_SIZE {
             return Err(BlockError::Truncated);
         }
-        if !all_zero(&bytes[RESERVED_AT..COMMIT_AT]) {
+        if kind != BlockKind::Records && !all_zero(&bytes[TIME_AT..COMMIT_AT]) {
             return Err(BlockError::Reserved);
         }
         let header = Self {
@@ -405,7 +409,11 @@ impl<'a> Block<'a> {
                 return Err(BlockError::PayloadSum);
             }
             if header.kind == BlockKind::Records {
-                records(append.payload, append.header.record_count)?;
+                check_records(
+                    append.payload,
+                    append.header.record_count,
+                    block.time_mark() > 0,
+                )?;
             }
         }
         // A trim cannot pass the end of the log.
@@ -439,6 +447,55 @@ impl<'a> Block<'a> {
         let is_trim = self.header.kind == BlockKind::Trim;
         let append = self.appends().next().filter(|_| is_trim)?;
         Some(Offset(u64_at(append.payload, 0)))
+    }
+
+    /// The log's highest timestamp through this block, in seconds. It is 0 in a block without records,
+    /// and until the log has a record with attributes.
+    pub(crate) fn time_mark(&self) -> u32 {
+        u32_at(self.bytes, TIME_AT)
+    }
+
+    /// Appends a copy without attributes, which clients of 0.1.0 can read. Its checksum differs.
+    pub(crate) fn write_plain(&self, out: &mut BytesMut) {
+        if self.time_mark() == 0 {
+            return out.extend_from_slice(self.bytes);
+        }
+        out.reserve(self.bytes.len());
+        let BlockHeader {
+            group,
+            kind,
+            index,
+            term,
+            first_offset,
+            previous_sum,
+            commit,
+            ..
+        } = self.header;
+        let start = builder::BlockStart {
+            group,
+            kind,
+            index,
+            term,
+            first_offset,
+            previous_sum,
+            commit,
+        };
+        let (mut builder, mut payload) = (builder::BlockBuilder::begin(out, start), Vec::new());
+        for append in self.appends() {
+            payload.clear();
+            append
+                .values()
+                .for_each(|value| write_record(&mut payload, value));
+            let header = AppendHeader {
+                payload_sum: crc32c(&payload),
+                payload_size: payload.len() as u32,
+                ..append.header
+            };
+            builder
+                .push(out, &header, [&payload[..]].into_iter())
+                .expect("the values are valid records");
+        }
+        builder.finish(out).expect("the block has an append");
     }
 
     /// Returns the header if the block checksum matches, even if the payloads are corrupt.
@@ -480,14 +537,11 @@ impl<'a> Block<'a> {
         })
     }
 
-    /// Its records in order, each with its offset.
+    /// The values of its records in order, each with its offset.
     pub fn records(&self) -> impl Iterator<Item = (Offset, &'a [u8])> + use<'a> {
         let first = self.header.first_offset.0;
         self.appends()
-            .flat_map(|append| Records {
-                rest: append.payload,
-                left: append.header.record_count,
-            })
+            .flat_map(Append::values)
             .enumerate()
             .map(move |(position, record)| (Offset(first + position as u64), record))
     }
@@ -581,65 +635,4 @@ impl<'a> Iterator for Blocks<'a> {
         };
         Some(block)
     }
-}
-
-/// Iterator over the records of a validated payload.
-#[derive(Clone, Debug)]
-pub struct Records<'a> {
-    rest: &'a [u8],
-    left: u32,
-}
-
-/// Checks that `payload` is exactly `record_count` length-prefixed records.
-///
-/// # Errors
-/// [`BlockError::RecordSize`], [`BlockError::Framing`] or [`BlockError::RecordCount`].
-pub fn records(payload: &[u8], record_count: u32) -> Result<Records<'_>, BlockError> {
-    let mut rest = payload;
-    for _ in 0..record_count {
-        if rest.len() < RECORD_PREFIX_SIZE {
-            return Err(BlockError::RecordCount);
-        }
-        let size = u32_at(rest, 0) as usize;
-        if size > RECORD_SIZE_MAX {
-            return Err(BlockError::RecordSize);
-        }
-        let Some(next) = rest.get(RECORD_PREFIX_SIZE + size..) else {
-            return Err(BlockError::Framing);
-        };
-        rest = next;
-    }
-    if !rest.is_empty() {
-        return Err(BlockError::Framing);
-    }
-    Ok(Records {
-        rest: payload,
-        left: record_count,
-    })
-}
-
-impl<'a> Iterator for Records<'a> {
-    type Item = &'a [u8];
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        let size = u32_at(self.rest, 0) as usize;
-        let (record, rest) = self.rest[RECORD_PREFIX_SIZE..].split_at(size);
-        self.rest = rest;
-        Some(record)
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left as usize, Some(self.left as usize))
-    }
-}
-
-/// Puts one record into a payload. `record` is at most [`RECORD_SIZE_MAX`] bytes.
-pub fn write_record(out: &mut impl BufMut, record: &[u8]) {
-    assert!(
-        record.len() <= RECORD_SIZE_MAX,
-        "the record exceeds the size limit"
-    );
-    out.put_u32_le(record.len() as u32);
-    out.put_slice(record);
 }

@@ -287,6 +287,10 @@ impl Journal {
         self.block.as_ref()
     }
 
+    pub(crate) fn open_block_mut(&mut self) -> Option<&mut BlockBuilder> {
+        self.block.as_mut()
+    }
+
     /// Whether the block under construction may take an append of `payload_size` bytes.
     #[must_use]
     pub fn append_fits(&self, payload_size: usize) -> bool {

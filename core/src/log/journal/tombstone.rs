@@ -121,3 +121,29 @@ impl Journal {
         self.groups.keys().copied()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_layout_is_stable_and_every_bit_is_checked() {
+        let tombstone = Tombstone {
+            lsn: Lsn(4096),
+            index: Index(9),
+            term: Term(4),
+            next_segment: 3,
+        };
+        let golden = [48, 0x0001_0006, 0xbc83_b502, 7, 4096, 0, 9, 0, 4, 0, 3, 0]
+            .map(u32::to_le_bytes)
+            .concat();
+        let read = |bytes: &[u8]| Tombstone::check(&ItemHeader::read(bytes)?, bytes);
+        assert_eq!(tombstone.encode(GroupId(7)), golden[..]);
+        assert_eq!(read(&golden), Ok(tombstone));
+        for bit in 0..8 * TOMBSTONE_SIZE {
+            let mut changed = golden.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(&changed).is_err());
+        }
+    }
+}

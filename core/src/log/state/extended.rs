@@ -124,3 +124,121 @@ fn number<T: TryFrom<u128>>(bytes: &mut &[u8]) -> Option<T> {
     }
     None
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::id::NodeId;
+    use crate::limits::LOG_STATE_SIZE_MAX;
+    use crate::log::block::AppendHeader;
+    use crate::log::producers::{ProducerRefusal, Producers, Verdict};
+    use crate::log::state::configuration::Configuration;
+    use crate::log::state::log_state::Change;
+
+    const AT: (Index, Term) = (Index(9), Term(4));
+
+    fn note(producers: &mut Producers, id: u64, sequence: u64, record_count: u32, offset: u64) {
+        let header = AppendHeader {
+            payload_sum: 0x0403_0201,
+            payload_size: 0,
+            producer: ProducerId(id),
+            sequence: Sequence(sequence),
+            epoch: Epoch(u32::MAX),
+            record_count,
+        };
+        producers.note(AT.0, AT.1, &header, Offset(offset));
+    }
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    #[test]
+    fn the_layouts_are_stable_and_damage_is_refused_or_harmless() {
+        let configuration = Configuration::new(&[NodeId(1)], &[NodeId(2)], &[]).unwrap();
+        let members = Change::Members(Arc::new(Members {
+            index: Index(8),
+            term: Term(3),
+            epoch: 7,
+            configuration,
+        }));
+        let lists = "0700000000000000 010100000000000000 010200000000000000 00".replace(' ', "");
+        assert_eq!(hex(&members.payload()), format!("01{lists}"));
+        assert_eq!(hex(&Change::Fence(35).payload()), "022300000000000000");
+        let end = Change::EndEpoch {
+            producer: ProducerId(5),
+            epoch: Epoch(6),
+            term: AT.1,
+            end: Offset(0),
+        };
+        assert_eq!(hex(&end.payload()), "03050000000000000006000000");
+        let mut producers = Producers::default();
+        for change in [members, Change::Fence(35), Change::Time(300)] {
+            producers.note_change(Index(8), change);
+        }
+        note(&mut producers, 5, 0, 2, 10);
+        note(&mut producers, 5, 2, 1, 13);
+        producers.extend(LOG_PRODUCER_COUNT_MAX);
+        let (bytes, count) = producers.latest().encode(AT.0, AT.1);
+        let golden = format!(
+            "02 23 ac02 08 03 {lists} 00 01 0500000000000000 ffffffff0f 00 02 0a0201020304 030101020304"
+        );
+        assert_eq!((hex(&bytes), count), (golden.replace(' ', ""), 0));
+        let read = |bytes: &[u8]| decode(&mut &bytes[1..], AT.0, AT.1);
+        assert_eq!(read(&bytes).as_ref(), Some(producers.latest()));
+        for (at, byte) in
+            (1..bytes.len()).flat_map(|at| [0, 1, 9, 0x80, 0xff].map(|byte| (at, byte)))
+        {
+            assert_eq!(read(&bytes[..at]), None);
+            let mut changed = bytes.clone();
+            changed[at] = byte;
+            if let Some(table) = read(&changed) {
+                assert_eq!(read(&table.encode(AT.0, AT.1).0), Some(table));
+            }
+        }
+    }
+
+    #[test]
+    fn the_largest_table_fits_a_flush() {
+        let mut producers = Producers::default();
+        producers.extend(LOG_PRODUCER_COUNT_MAX);
+        for id in 0..LOG_PRODUCER_COUNT_MAX as u64 {
+            for at in 0..PRODUCER_WINDOW as u64 {
+                note(
+                    &mut producers,
+                    id,
+                    (1 << 63) + (at << 16),
+                    1 << 16,
+                    u64::MAX - at,
+                );
+            }
+        }
+        let size = producers.latest().encode(AT.0, AT.1).0.len();
+        assert!((LOG_STATE_SIZE_MAX - 4096..LOG_STATE_SIZE_MAX - 512).contains(&size));
+    }
+
+    #[test]
+    fn an_evicted_producer_is_not_taken_for_a_new_one_in_a_larger_table() {
+        for is_extended in [false, true] {
+            let mut producers = Producers::default();
+            if is_extended {
+                producers.extend(30)
+            } else {
+                producers.limit(30)
+            }
+            (0..40).for_each(|id| note(&mut producers, id, 0, 1, id));
+            let (bytes, count) = producers.latest().encode(AT.0, AT.1);
+            let (mut table, _) = ProducerTable::decode(&bytes, count as usize, AT.0, AT.1).unwrap();
+            table.extend(LOG_PRODUCER_COUNT_MAX);
+            let verdicts = [9, 10].map(|min| {
+                table.judge(ProducerId(9), Epoch(u32::MAX), Sequence(0), 1, Offset(min))
+            });
+            assert_eq!(
+                verdicts,
+                [Verdict::Refuse(ProducerRefusal::Forgotten), Verdict::Accept]
+            );
+        }
+    }
+}

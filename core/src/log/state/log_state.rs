@@ -8,12 +8,14 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use super::configuration::Configuration;
+use crate::id::{Epoch, Offset, ProducerId};
 use crate::id::{Index, NodeId, Term};
 use crate::log::block::{Block, BlockKind};
 
 /// The first byte of a configuration block's payload.
 const TAG_MEMBERS: u8 = 1;
 const TAG_FENCE: u8 = 2;
+const TAG_END_EPOCH: u8 = 3;
 
 /// A log's state as of one index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +24,7 @@ pub(crate) struct LogState {
     pub(crate) members: Option<Arc<Members>>,
     /// The highest fencing token; 0 if there is none.
     pub(crate) fence: u64,
-    /// The highest record timestamp, in seconds and rounded up; 0 if there is none.
+    /// The time mark of the last block with records.
     pub(crate) time: u32,
 }
 
@@ -41,6 +43,15 @@ pub(crate) struct Members {
 pub(crate) enum Change {
     Members(Arc<Members>),
     Fence(u64),
+    /// From the header of a block with records.
+    Time(u32),
+    /// The producer can no longer append in this epoch. `term` and `end` are the block's.
+    EndEpoch {
+        producer: ProducerId,
+        epoch: Epoch,
+        term: Term,
+        end: Offset,
+    },
 }
 
 impl LogState {
@@ -48,6 +59,8 @@ impl LogState {
         match change {
             Change::Members(members) => self.members = Some(Arc::clone(members)),
             Change::Fence(token) => self.fence = self.fence.max(*token),
+            Change::Time(mark) => self.time = self.time.max(*mark),
+            Change::EndEpoch { .. } => {}
         }
     }
 
@@ -100,12 +113,18 @@ impl Change {
     pub(crate) fn of(block: &Block<'_>) -> Option<Self> {
         let header = block.header();
         if header.kind != BlockKind::Configuration {
-            return None;
+            return (block.time_mark() > 0).then(|| Self::Time(block.time_mark()));
         }
         let mut bytes = block.appends().next()?.payload;
         let change = match bytes.try_get_u8().ok()? {
             TAG_MEMBERS => Self::Members(Members::decode(&mut bytes, header.index, header.term)?),
             TAG_FENCE => Self::Fence(bytes.try_get_u64_le().ok()?),
+            TAG_END_EPOCH => Self::EndEpoch {
+                producer: ProducerId(bytes.try_get_u64_le().ok()?),
+                epoch: Epoch(bytes.try_get_u32_le().ok()?),
+                term: header.term,
+                end: header.first_offset,
+            },
             _ => return None,
         };
         bytes.is_empty().then_some(change)
@@ -123,6 +142,14 @@ impl Change {
                 out.put_u8(TAG_FENCE);
                 out.put_u64_le(*token);
             }
+            Self::EndEpoch {
+                producer, epoch, ..
+            } => {
+                out.put_u8(TAG_END_EPOCH);
+                out.put_u64_le(producer.0);
+                out.put_u32_le(epoch.0);
+            }
+            Self::Time(_) => unreachable!("the time is in block headers"),
         }
         out
     }

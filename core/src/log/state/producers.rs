@@ -22,6 +22,9 @@ pub use super::producer_table::{ProducerRefusal, ProducerTable, Verdict};
 use crate::id::{Epoch, Index, Offset, ProducerId, Sequence, Term};
 use crate::log::block::{AppendHeader, Block};
 
+/// No append starts at or after this sequence.
+pub(crate) const SEQUENCE_END: Sequence = Sequence(1 << 63);
+
 /// The producers of a group, from its last checkpoint to the end of its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
@@ -81,6 +84,16 @@ impl Producers {
         &self.latest.state
     }
 
+    /// The fencing token as of the commit index.
+    pub(crate) fn committed_fence(&self) -> u64 {
+        let mut changes = self.changes.iter().rev();
+        let token = changes.find_map(|(at, change)| match change {
+            Change::Fence(token) if *at <= self.committed => Some(*token),
+            _ => None,
+        });
+        token.unwrap_or(self.base.state.fence)
+    }
+
     /// The members at the base, unless they are the founders, and all later ones.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Members> {
         let later = self.changes.iter().filter_map(|(_, change)| match change {
@@ -100,6 +113,27 @@ impl Producers {
 
     /// Records the change that the block at `index` makes.
     pub(crate) fn note_change(&mut self, index: Index, change: Change) {
+        match change {
+            Change::Time(mark) if mark <= self.state().time => return,
+            // Every real sequence then lies before the deduplication window.
+            Change::EndEpoch {
+                producer,
+                epoch,
+                term,
+                end,
+            } => {
+                let header = AppendHeader {
+                    payload_sum: 0,
+                    payload_size: 0,
+                    producer,
+                    sequence: SEQUENCE_END,
+                    epoch,
+                    record_count: 1,
+                };
+                self.note(index, term, &header, end);
+            }
+            _ => {}
+        }
         self.latest.change(&change);
         self.changes.push_back((index, change));
     }
@@ -229,7 +263,6 @@ impl Producers {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
 
     use super::*;
     use crate::limits::{PRODUCER_COUNT_MAX, PRODUCER_WINDOW};
@@ -537,9 +570,7 @@ mod tests {
             );
         }
         let table = producers.snapshot_at(Index(20));
-        let mut bytes = BytesMut::new();
-        table.encode(Index(20), Term(9), &mut bytes);
-        assert_eq!(bytes.len(), table.encoded_size());
+        let (bytes, _) = table.encode(Index(20), Term(9));
         let decode = |bytes: &[u8]| ProducerTable::decode(bytes, table.len(), Index(20), Term(9));
         assert_eq!(decode(&bytes), Ok((table.clone(), bytes.len())));
         for size in 0..bytes.len() {

@@ -36,6 +36,7 @@ pub(crate) struct FetchRequest {
     /// The end of the long poll.
     pub(crate) deadline: Nanos,
     pub(crate) mode: ReadMode,
+    pub(crate) reads_attributes: bool,
 }
 
 /// A peer's checksum of a block, its query for ours, or both.

@@ -9,19 +9,22 @@ use crate::bugs::{self, Bug};
 use crate::frame::Frame;
 use crate::frame::client::{AppendReply, ArchivedAppend};
 use crate::frame::code::{Durability, NotCommittedReason, Outcome};
+use crate::frame::v2::append::{Conditions, Operation, Reason};
 use crate::id::{
     ConnectionId, Epoch, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
 };
 use crate::log::block::{AppendHeader, BlockError, BlockKind};
+use crate::log::producers::SEQUENCE_END;
 use crate::log::producers::{ProducerRefusal, Verdict};
+use crate::log::state::log_state::Change;
 use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
 use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
 
 #[derive(Clone, Copy, Debug)]
-struct AppendRefusal {
-    reason: NotCommittedReason,
+pub(super) struct AppendRefusal {
+    reason: u8,
     leader: Option<NodeId>,
     retry_after_us: u32,
     /// Depends on the reason: the expected sequence, the newest epoch or the end offset.
@@ -31,14 +34,31 @@ struct AppendRefusal {
 impl AppendRefusal {
     fn of(reason: NotCommittedReason) -> Self {
         Self {
-            reason,
+            reason: reason.code(),
             leader: None,
             retry_after_us: 0,
             detail: 0,
         }
     }
 
-    fn overloaded() -> Self {
+    pub(super) fn extended(reason: Reason, detail: u64) -> Self {
+        Self {
+            reason: reason.code(),
+            leader: None,
+            retry_after_us: 0,
+            detail,
+        }
+    }
+
+    /// The answer depends on a block that is about to commit.
+    pub(super) fn undecided() -> Self {
+        Self {
+            retry_after_us: RETRY_AFTER_US / 10,
+            ..Self::overloaded()
+        }
+    }
+
+    pub(super) fn overloaded() -> Self {
         Self {
             retry_after_us: RETRY_AFTER_US,
             ..Self::of(NotCommittedReason::Overloaded)
@@ -47,29 +67,28 @@ impl AppendRefusal {
 }
 
 impl Requests<'_> {
+    /// Returns the reply if the append is refused.
     pub(crate) fn on_append(
         &mut self,
         slot: Slot,
         connection: ConnectionId,
         body: &ArchivedAppend,
         frame: &Frame<'_>,
-    ) {
+    ) -> Option<AppendReply> {
         let request = RequestId(body.request.to_native());
-        if let Err(refusal) = self.append(slot, connection, request, body, frame) {
-            // The term lets a client recognise a stale leader.
-            let term = self.replicas.groups[slot].raft.term().0;
-            let reply = AppendReply {
-                request: request.0,
-                offset: refusal.detail,
-                term,
-                leader: refusal.leader.unwrap_or_default().0,
-                retry_after_us: refusal.retry_after_us,
-                outcome: Outcome::NotCommitted.code(),
-                reason: refusal.reason.code(),
-                durability: 0,
-            };
-            self.cx.reply(connection, &reply);
-        }
+        let refusal = self.append(slot, connection, request, body, frame).err()?;
+        // The term lets a client recognise a stale leader.
+        let term = self.replicas.groups[slot].raft.term().0;
+        Some(AppendReply {
+            request: request.0,
+            offset: refusal.detail,
+            term,
+            leader: refusal.leader.unwrap_or_default().0,
+            retry_after_us: refusal.retry_after_us,
+            outcome: Outcome::NotCommitted.code(),
+            reason: refusal.reason,
+            durability: 0,
+        })
     }
 
     fn append(
@@ -89,12 +108,16 @@ impl Requests<'_> {
             record_count: body.record_count.to_native(),
         };
 
+        let conditions =
+            &Conditions::of(frame).ok_or(AppendRefusal::of(NotCommittedReason::Malformed))?;
+        let is_control = matches!(conditions.operation, Operation::Fence | Operation::EndEpoch);
         match header.judge() {
-            Ok(()) => {}
+            Ok(()) if !is_control => {}
+            _ if is_control && (header.payload_size, header.record_count) == (0, 0) => {}
             Err(BlockError::PayloadSize) => {
                 return Err(AppendRefusal::of(NotCommittedReason::RecordTooLarge));
             }
-            Err(_) => return Err(AppendRefusal::of(NotCommittedReason::Malformed)),
+            _ => return Err(AppendRefusal::of(NotCommittedReason::Malformed)),
         }
         let group = &self.replicas.groups[slot];
         if group.is_stopped() {
@@ -115,6 +138,39 @@ impl Requests<'_> {
             ProposeRefusal::Full => AppendRefusal::overloaded(),
         })?;
         self.check_share(group)?;
+        if is_control || conditions.token > 0 || conditions.has_attributes {
+            self.check_upgraded()?;
+        }
+        let ack = Ack {
+            connection,
+            request,
+            ..Ack::default()
+        };
+        match is_control {
+            true => self.control(slot, &header, conditions, ack),
+            false => self.deduplicate(
+                slot,
+                header,
+                Offset(body.offset_min.to_native()),
+                conditions,
+                frame,
+                ack,
+            ),
+        }
+    }
+
+    /// Retries are recognised before any condition is checked, so a committed one gets its offset.
+    fn deduplicate(
+        &mut self,
+        slot: Slot,
+        header: AppendHeader,
+        offset_min: Offset,
+        conditions: &Conditions,
+        frame: &Frame<'_>,
+        ack: Ack,
+    ) -> Result<(), AppendRefusal> {
+        let (group, connection) = (&self.replicas.groups[slot], ack.connection);
+        let is_sequenced = conditions.operation != Operation::Append;
         let AppendHeader {
             producer,
             epoch,
@@ -122,22 +178,36 @@ impl Requests<'_> {
             record_count,
             ..
         } = header;
-        let offset_min = Offset(body.offset_min.to_native());
-        let verdict = group
-            .producers
-            .judge(producer, epoch, sequence, record_count, offset_min);
-        let ack = Ack {
-            connection,
-            request,
-            ..Ack::default()
-        };
+
+        let mut verdict =
+            group
+                .producers
+                .judge(producer, epoch, sequence, record_count, offset_min);
+        if conditions.operation == Operation::Resumed
+            && verdict == Verdict::Refuse(ProducerRefusal::Unknown)
+        {
+            verdict = group
+                .producers
+                .judge(producer, epoch, Sequence(0), record_count, offset_min);
+        }
+
         let sender = Sender {
             connection,
             producer,
             epoch,
         };
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
+        let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
         match verdict {
+            Verdict::Duplicate { .. }
+                if is_sequenced && group.producers.has_other_payload(&header) =>
+            {
+                Err(conflict)
+            }
+            Verdict::Refuse(ProducerRefusal::Reshaped) if is_sequenced => Err(conflict),
+            Verdict::Refuse(ProducerRefusal::Unknown) if is_sequenced => {
+                Err(AppendRefusal::extended(Reason::UnknownProducer, 0))
+            }
             // Not a retry: a second client uses the same producer id and epoch.
             Verdict::Duplicate { .. } if group.producers.has_other_payload(&header) => {
                 self.requests.logs[slot].retried.add_conflict(sender);
@@ -150,7 +220,7 @@ impl Requests<'_> {
                 if sequence == Sequence(0) {
                     self.requests.logs[slot].readmissions.revoke(producer);
                 }
-                self.put_append(slot, &header, frame, ack)
+                self.put_append(slot, &header, conditions, frame, ack)
             }
             Verdict::Duplicate {
                 index,
@@ -177,7 +247,7 @@ impl Requests<'_> {
                     .readmissions
                     .take(sender, offset_min)
                 {
-                    return self.put_append(slot, &header, frame, ack);
+                    return self.put_append(slot, &header, conditions, frame, ack);
                 }
                 // Any later append gets an offset at or after the committed end.
                 let end = group.end_offset();
@@ -206,9 +276,14 @@ impl Requests<'_> {
         &mut self,
         slot: Slot,
         header: &AppendHeader,
+        conditions: &Conditions,
         frame: &Frame<'_>,
         ack: Ack,
     ) -> Result<(), AppendRefusal> {
+        if header.sequence >= SEQUENCE_END {
+            return Err(AppendRefusal::of(NotCommittedReason::Malformed));
+        }
+        self.apply_conditions(slot, conditions)?;
         // The backlog can change only after the open block is closed.
         let is_open = self.replicas.open_slot() == Some(slot);
         if !is_open && self.storage().is_backed_up(slot) {
@@ -227,7 +302,13 @@ impl Requests<'_> {
                 return Err(self.journal_full());
             }
         }
-        let block = self.replicas.journal.open_block().expect("opened just now");
+        let block = self
+            .replicas
+            .journal
+            .open_block_mut()
+            .expect("opened just now");
+        block.time_mark = self.replicas.groups[slot].producers.state().time;
+        block.allows_attributes = conditions.has_attributes;
         let first_offset = block.next_offset();
         let chunks = frame.payload().chunks();
         if self.replicas.journal.push_append(header, chunks).is_err() {
@@ -238,6 +319,13 @@ impl Requests<'_> {
         group
             .producers
             .note(index, group.raft.term(), header, first_offset);
+        if conditions.has_attributes
+            && let Some(block) = self.replicas.journal.open_block()
+        {
+            group
+                .producers
+                .note_change(index, Change::Time(block.time_mark));
+        }
         self.requests.logs[slot].acks.push_back(Ack {
             index,
             offset: first_offset,
@@ -246,7 +334,7 @@ impl Requests<'_> {
         Ok(())
     }
 
-    fn journal_full(&self) -> AppendRefusal {
+    pub(super) fn journal_full(&self) -> AppendRefusal {
         if self.storage.shortage() == Some(Shortage::Space) {
             AppendRefusal {
                 retry_after_us: RETRY_AFTER_US,
@@ -276,6 +364,7 @@ impl Requests<'_> {
         }
         let log = &mut self.requests.logs[slot];
         log.readmissions.clear();
+        log.control = Index(0);
         let acks: Vec<Ack> = log.acks.drain(..).chain(log.retried.take_all()).collect();
         for ack in acks {
             let reply = AppendReply {

@@ -8,10 +8,12 @@ use crate::bugs::{self, Bug};
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
 use crate::frame::v2::LEASE_READ_MODE;
+use crate::frame::v2::append::MODE_ATTRIBUTES;
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::shard::Effect;
 use crate::shard::common::Slot;
+use crate::shard::common::valid_blocks;
 use crate::shard::reader::{FetchRequest, Found, Job, Purpose, ReadResult, Want};
 
 impl Requests<'_> {
@@ -25,7 +27,9 @@ impl Requests<'_> {
             size_max: body.size_max.to_native().min(FETCH_SIZE_MAX),
             deadline: now.after(wait),
             // An unknown mode gets the strongest guarantee.
-            mode: ReadMode::from_code(body.mode).unwrap_or(ReadMode::Linearizable),
+            mode: ReadMode::from_code(body.mode & !MODE_ATTRIBUTES)
+                .unwrap_or(ReadMode::Linearizable),
+            reads_attributes: body.mode & MODE_ATTRIBUTES != 0,
         };
 
         if request.mode != ReadMode::Linearizable || bugs::is_on(Bug::ReadWithoutQuorum) {
@@ -44,7 +48,8 @@ impl Requests<'_> {
         self.requests.next_read += 1;
         let id = self.requests.next_read;
         let group = &mut self.replicas.groups[slot];
-        let uses_lease = body.mode == LEASE_READ_MODE && self.cx.read_lease > Nanos(0);
+        let uses_lease =
+            body.mode & !MODE_ATTRIBUTES == LEASE_READ_MODE && self.cx.read_lease > Nanos(0);
         let renews = uses_lease
             && group
                 .lease
@@ -174,13 +179,18 @@ impl Requests<'_> {
         self.requests.fetched_size += size;
         // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
         // stalled readers could otherwise hold the memory that appends need.
-        let payload = if found.memory_size <= size + size / 2 {
-            found.slices
-        } else {
-            let mut copy = BytesMut::with_capacity(size);
-            found.slices.iter().for_each(|slice| copy.put_slice(slice));
-            InlineVec::from_iter([copy.freeze()])
-        };
+        let payload =
+            if !request.reads_attributes && self.replicas.groups[slot].producers.state().time > 0 {
+                let mut plain = BytesMut::with_capacity(size);
+                valid_blocks(&found.slices).for_each(|block| block.write_plain(&mut plain));
+                InlineVec::from_iter([plain.freeze()])
+            } else if found.memory_size <= size + size / 2 {
+                found.slices
+            } else {
+                let mut copy = BytesMut::with_capacity(size);
+                found.slices.iter().for_each(|slice| copy.put_slice(slice));
+                InlineVec::from_iter([copy.freeze()])
+            };
         let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
         let busy = self.fetch_reply(slot, request, FetchOutcome::Busy);
         self.cx.effects.push(Effect::Reply {

@@ -5,6 +5,7 @@
 mod absent;
 mod append;
 mod capacity;
+mod conditions;
 mod expiry;
 mod fetch;
 mod readmission;
@@ -43,6 +44,8 @@ struct Waiters {
     reading: BTreeMap<u64, FetchRequest>,
     trimming: Vec<TrimWait>,
     expiry: Expiry,
+    /// The last block without records that this leader wrote for a client.
+    control: Index,
     /// The end offset at the last eviction of idle producers.
     swept_end: Offset,
 }

@@ -7,6 +7,7 @@ mod bench;
 mod chunked;
 mod cluster;
 mod cut;
+mod fenced;
 mod forged;
 mod forgotten;
 mod heads;

@@ -1,15 +1,17 @@
 //! `append`: pipelines records into a log, and reports which are stored, refused or unknown. The
 //! client handles batching and retries.
 
+mod options;
 mod tally;
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ringwood_core::limits::RECORD_SIZE_MAX;
-use ringwood_net::client::{Client, NotCommittedReason, Outcome, Pending};
+use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX};
+use ringwood_net::client::{AppendError, Durability, Message};
+use ringwood_net::client::{Client, Outcome, Pending};
 use tokio::io::Stdin;
 use tokio::time::{Instant, sleep_until};
 
@@ -18,6 +20,8 @@ use crate::cli::flags::{Global, parse_name};
 use crate::cli::output::{self, Output};
 use crate::cli::signals::Stop;
 use crate::cli::units::{parse_size, show_size};
+use crate::command::append::options::Options;
+use crate::command::fence::append_failure;
 use crate::records::{Format, Generated, LineError, Lines};
 use crate::remote::connect;
 use tally::Tally;
@@ -47,6 +51,8 @@ Examples:
   ringwood append log-0 --count 100000 --size 256
   ringwood append log-0 -o json <records.txt | jq -r .last
   ringwood append log-0 --skip 5000 <records.txt
+  echo hello | ringwood append log-0 --fence 35 --if-end 1000
+  echo hello | ringwood append log-0 --key user-7 --header source=web --timestamp now
   ringwood read log-0 -o json | ringwood append log-1 --input json"
 )]
 pub(crate) struct Args {
@@ -71,6 +77,8 @@ pub(crate) struct Args {
     /// Skip the first N input records, to resume an earlier run
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip: u64,
+    #[command(flatten)]
+    options: Options,
 }
 
 impl Args {
@@ -117,7 +125,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     };
     connect::require_log(&client, &args.log)?;
     let appender = Appender {
-        client: &client,
+        client: &client.with_token(args.options.fence.unwrap_or(0)),
+        options: &args.options,
         log: &args.log,
         source,
         pending: VecDeque::new(),
@@ -125,7 +134,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         ending: None,
         give_up_at: None,
     };
-    let (tally, ending) = appender.run(&mut stop).await;
+    let (tally, ending) = match args.options.is_atomic() {
+        true => appender.run_atomic(&mut stop).await,
+        false => appender.run(&mut stop).await,
+    };
     let summary = tally.summary(&args.log);
     let _ = match global.output {
         Output::Json => output::print_json(&summary)?,
@@ -151,10 +163,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             Ok(Exit::Interrupted)
         }
         Ending::Source(error) => Err(source_failure(&error, &tally.resume())),
-        Ending::Refused(reason) => {
+        Ending::Refused(AppendError::NotCommitted(reason)) => {
             let reached = connect::is_any_reachable(&client).await;
             Err(tally.refused_failure(reason, waited, reached))
         }
+        Ending::Refused(error) => Err(append_failure(&tally.refused_prefix(), error)),
     }
 }
 
@@ -166,7 +179,7 @@ enum Source {
 
 /// The result of polling a source.
 enum Ready {
-    Record(Bytes),
+    Record(Message),
     /// No record is buffered, but more may arrive.
     Wait,
     End,
@@ -180,7 +193,10 @@ impl Source {
                 None if lines.is_ended() => Ready::End,
                 None => Ready::Wait,
             },
-            Self::Generated(generated) => generated.next().map_or(Ready::End, Ready::Record),
+            Self::Generated(generated) => generated
+                .next()
+                .map(Message::new)
+                .map_or(Ready::End, Ready::Record),
         })
     }
 
@@ -201,7 +217,7 @@ enum Ending {
     /// The input is invalid or unreadable.
     Source(LineError),
     /// A record was refused, and later ones must not overtake it.
-    Refused(NotCommittedReason),
+    Refused(AppendError),
     /// A record was stored below an earlier one, so the log has lost acknowledged records.
     Rewound,
 }
@@ -209,6 +225,7 @@ enum Ending {
 struct Appender<'a> {
     client: &'a Client,
     log: &'a str,
+    options: &'a Options,
     source: Source,
     /// In input order, which is also completion order.
     pending: VecDeque<Pending>,
@@ -235,8 +252,8 @@ impl Appender<'_> {
             let give_up_at = self.give_up_at;
             tokio::select! {
                 biased;
-                outcome = next_outcome(&mut self.pending), if !self.pending.is_empty() => {
-                    self.note(outcome);
+                (outcome, error) = next_outcome(&mut self.pending), if !self.pending.is_empty() => {
+                    self.note(outcome, error);
                 }
                 _ = stop.requested() => self.interrupt(),
                 () = at(give_up_at) => {
@@ -259,7 +276,7 @@ impl Appender<'_> {
                 Ok(Ready::Record(record)) => tokio::select! {
                     biased;
                     // Waits while the client's queue is full.
-                    pending = self.client.enqueue(self.log, record) => {
+                    pending = self.client.enqueue_message(self.log, self.options.add_attributes(record)) => {
                         self.pending.push_back(pending);
                     }
                     _ = stop.requested() => self.interrupt(),
@@ -272,16 +289,70 @@ impl Appender<'_> {
         false
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    /// Appends the whole source as one batch.
+    async fn run_atomic(mut self, stop: &mut Stop) -> (Tally, Ending) {
+        let messages = tokio::select! {
+            messages = self.read_batch() => messages.map_err(Ending::Source),
+            _ = stop.requested() => Err(Ending::Interrupted),
+        };
+        let messages = match messages {
+            Ok(messages) => messages,
+            Err(ending) => return (self.tally, ending),
+        };
+        let count = messages.len();
+        let result = tokio::select! {
+            result = self.client.append_batch(self.log, self.options.batch(messages)) => Some(result),
+            _ = stop.requested() => None,
+        };
+        let (outcome, ending) = match result {
+            Some(Ok(it)) => (
+                Outcome::Committed {
+                    offset: it.offset,
+                    term: it.term,
+                    durability: Durability::Quorum,
+                },
+                Ending::Done,
+            ),
+            Some(Err(AppendError::Unknown(receipt))) => {
+                self.tally.note_receipt(receipt);
+                (Outcome::Unknown, Ending::Done)
+            }
+            Some(Err(error)) => (error.outcome(), Ending::Refused(error)),
+            None => (Outcome::Unknown, Ending::Interrupted),
+        };
+        (0..count as u64).for_each(|place| self.tally.note(outcome.further(place)));
+        (self.tally, ending)
+    }
+
+    /// Reads the source to its end, or until the batch is certain to be refused as too large.
+    async fn read_batch(&mut self) -> Result<Vec<Message>, LineError> {
+        let (mut messages, mut size) = (Vec::new(), 0);
+        while size <= APPEND_PAYLOAD_SIZE_MAX && messages.len() <= APPEND_RECORD_COUNT_MAX {
+            match self.source.take_ready()? {
+                Ready::Record(message) => {
+                    size += message.size();
+                    messages.push(self.options.add_attributes(message));
+                }
+                Ready::Wait => self.source.fill().await?,
+                Ready::End => break,
+            }
+        }
+        Ok(messages)
+    }
+
+    fn note(&mut self, outcome: Outcome, error: Option<AppendError>) {
         if self.tally.is_behind(outcome) {
             self.ending = Some(Ending::Rewound);
         }
         self.tally.note(outcome);
-        match outcome {
-            Outcome::Committed { .. } => {}
-            Outcome::NotCommitted(reason) => self.end(Ending::Refused(reason)),
+        match error {
+            None => {}
             // Stop here: this record could still be stored after a later one.
-            Outcome::Unknown => self.end(Ending::Done),
+            Some(AppendError::Unknown(receipt)) => {
+                self.tally.note_receipt(receipt);
+                self.end(Ending::Done);
+            }
+            Some(error) => self.end(Ending::Refused(error)),
         }
     }
 
@@ -310,13 +381,12 @@ async fn at(instant: Option<Instant>) {
     }
 }
 
-async fn next_outcome(pending: &mut VecDeque<Pending>) -> Outcome {
+async fn next_outcome(pending: &mut VecDeque<Pending>) -> (Outcome, Option<AppendError>) {
     let outcome = pending
         .front_mut()
         .expect("asked only when something is pending")
         .await;
-    pending.pop_front();
-    outcome
+    (outcome, pending.pop_front().and_then(|it| it.error()))
 }
 
 fn source_failure(error: &LineError, resume: &str) -> Failure {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringwood_net::client::Receipt;
 use ringwood_net::client::{Durability, NotCommittedReason, Outcome};
 use serde::Serialize;
 
@@ -22,6 +23,8 @@ pub(crate) struct Tally {
     skipped: u64,
     /// Length of the input prefix that is skipped or known to be stored.
     stored: u64,
+    /// Covers a prefix of the unknown records.
+    receipt: Option<Receipt>,
 }
 
 impl Tally {
@@ -76,6 +79,28 @@ impl Tally {
         self.unknown += count as u64;
     }
 
+    pub(crate) fn note_receipt(&mut self, next: Option<Receipt>) {
+        self.receipt = self
+            .receipt
+            .zip(next)
+            .and_then(|(known, next)| known.join(next))
+            .or(self.receipt)
+            .or(next);
+    }
+
+    /// The receipt for all unknown records, if they directly follow the stored ones.
+    fn receipt(&self) -> Option<Receipt> {
+        self.receipt
+            .filter(|it| it.count() == self.unknown && self.stored == self.skipped + self.count)
+    }
+
+    pub(crate) fn refused_prefix(&self) -> String {
+        match self.stored {
+            0 => "nothing was appended".into(),
+            stored => format!("nothing was appended after input record {stored}"),
+        }
+    }
+
     pub(crate) fn has_unknown(&self) -> bool {
         self.unknown > 0
     }
@@ -92,6 +117,7 @@ impl Tally {
             unknown: Wide(self.unknown),
             refused: Wide(self.refused),
             resume_skip: Wide(self.stored),
+            receipt: self.receipt().map(|it| it.to_string()),
         }
     }
 
@@ -101,6 +127,9 @@ impl Tally {
             "{} may or may not be stored in {log}: {why}",
             records(self.unknown)
         );
+        if let Some(receipt) = self.receipt() {
+            return Failure::new(Exit::Unknown, cause).fix(format!("'ringwood log resolve {log} {receipt}' says how many are; to resume, add that number to --skip {}", self.stored));
+        }
         let place = match self.last.map(|last| last + 1) {
             Some(next) => format!("from offset {next} on ('ringwood read {log} --from {next}')"),
             None => format!("at the log's end ('ringwood read {log}')"),
@@ -197,6 +226,9 @@ pub(crate) struct Summary<'a> {
     refused: Wide,
     /// The `--skip` value that resumes after the last acknowledged record.
     resume_skip: Wide,
+    /// For `log resolve`, if records are unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    receipt: Option<String>,
 }
 
 impl Summary<'_> {

@@ -127,6 +127,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=256))]
     producers: usize,
+    /// Append with this fencing token; the logs then refuse appends without one
+    #[arg(long, value_name = "TOKEN", conflicts_with = "floor")]
+    fence: Option<u64>,
 
     /// Number of concurrent readers, each reading one of the logs, 0 to 256
     #[arg(long, value_name = "N", default_value = "0")]
@@ -272,6 +275,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     while clients.len() < args.producers {
         clients.push(connect::open(global).await?);
     }
+    let clients = clients
+        .iter()
+        .map(|it| it.with_token(args.fence.unwrap_or(0)))
+        .collect();
     let bench = Bench {
         target: ClusterTarget::new(clients, args.log.clone()),
         environment,

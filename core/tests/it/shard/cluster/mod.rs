@@ -2,6 +2,7 @@
 
 mod client;
 mod disk;
+pub(super) mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(super) struct Cluster {
     /// The voters that each log gets once they all hold a replica.
     targets: BTreeMap<GroupId, (u64, Vec<NodeId>)>,
     replies: Vec<Bytes>,
+    /// What the nodes have sent on the connections of real clients.
+    remote: BTreeMap<ConnectionId, Vec<Bytes>>,
     last_request: u64,
     random: u64,
 }
@@ -102,6 +105,7 @@ impl Cluster {
             voters,
             targets: BTreeMap::new(),
             replies: Vec::new(),
+            remote: BTreeMap::new(),
             last_request: 0,
             random: seed,
         };
@@ -382,7 +386,14 @@ impl Cluster {
                     frame,
                     ..
                 } => self.replies.push(joined(frame)),
-                Effect::Reply { .. } | Effect::Close(_) | Effect::Notice(_) => {}
+                Effect::Reply {
+                    connection, frame, ..
+                } => {
+                    if let Some(frames) = self.remote.get_mut(&connection) {
+                        frames.push(joined(frame));
+                    }
+                }
+                Effect::Close(_) | Effect::Notice(_) => {}
                 effect => self.nodes[node].disk.pending.push_back(effect),
             }
         }

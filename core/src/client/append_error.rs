@@ -1,0 +1,170 @@
+//! The detailed result of an append that did not commit.
+
+use std::fmt;
+
+use super::{Message, Outcome, Receipt};
+use crate::frame::code::NotCommittedReason;
+use crate::frame::v2::append::Reason;
+use crate::limits::{
+    APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX,
+    RECORD_SIZE_MAX,
+};
+use crate::log::block::RECORD_PREFIX_SIZE;
+
+/// Why an append is not known to be committed. Except after `Unknown`, it stored nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AppendError {
+    /// The log has committed a higher fencing token.
+    StaleToken {
+        /// The log's token.
+        current: u64,
+    },
+    /// The log does not end at the required offset.
+    EndMismatch {
+        /// The offset after the last committed record.
+        end_offset: u64,
+    },
+    /// Earlier records of the producer are missing.
+    SequenceGap {
+        /// The sequence that would be accepted.
+        expected: u64,
+    },
+    /// The producer has appended with a higher epoch.
+    StaleEpoch {
+        /// That epoch.
+        newest: u32,
+    },
+    /// The sequence precedes the producer's last eight appends, or its epoch was ended.
+    SequenceTooOld,
+    /// Different records, or a batch with different boundaries, are stored under the sequence.
+    SequenceConflict,
+    /// The producer is new or was evicted, and the sequence is not 0.
+    UnknownProducer,
+    /// The cluster has not been upgraded from 0.1.0.
+    NotUpgraded,
+    /// The batch has no record.
+    EmptyBatch,
+    /// The batch has too many bytes or records for one append.
+    BatchTooLarge,
+    /// A record's key is too large.
+    KeyTooLarge,
+    /// A record's headers are too large.
+    HeadersTooLarge,
+    /// Any reason that a plain append can have.
+    NotCommitted(NotCommittedReason),
+    /// It may have been stored, or still may be. There is no receipt for a request without records,
+    /// which can simply be repeated.
+    Unknown(Option<Receipt>),
+}
+
+impl AppendError {
+    pub(super) fn of(reason: Reason, detail: u64) -> Self {
+        match reason {
+            Reason::StaleToken => Self::StaleToken { current: detail },
+            Reason::EndMismatch => Self::EndMismatch { end_offset: detail },
+            Reason::NotUpgraded => Self::NotUpgraded,
+            Reason::SequenceConflict => Self::SequenceConflict,
+            Reason::UnknownProducer => Self::UnknownProducer,
+        }
+    }
+
+    /// Whether the refusal also rules out earlier attempts that got no answer.
+    pub(super) fn is_final(&self, if_end: Option<u64>) -> bool {
+        match *self {
+            Self::StaleToken { .. } => true,
+            Self::EndMismatch { end_offset } => Some(end_offset) > if_end,
+            _ => false,
+        }
+    }
+
+    /// The nearest outcome of a plain append.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        self.reason()
+            .map_or(Outcome::Unknown, Outcome::NotCommitted)
+    }
+
+    pub(super) fn reason(&self) -> Option<NotCommittedReason> {
+        Some(match *self {
+            Self::StaleToken { .. } | Self::EndMismatch { .. } | Self::StaleEpoch { .. } => {
+                NotCommittedReason::Fenced
+            }
+            Self::SequenceGap { .. } | Self::UnknownProducer => NotCommittedReason::SequenceGap,
+            Self::SequenceTooOld | Self::SequenceConflict => NotCommittedReason::WindowPassed,
+            Self::NotUpgraded | Self::EmptyBatch => NotCommittedReason::Malformed,
+            Self::BatchTooLarge | Self::KeyTooLarge | Self::HeadersTooLarge => {
+                NotCommittedReason::RecordTooLarge
+            }
+            Self::NotCommitted(reason) => reason,
+            Self::Unknown(_) => return None,
+        })
+    }
+}
+
+/// Checks that the messages fit in one append, and returns the size of its payload.
+#[doc(hidden)]
+pub fn check_batch(messages: &[Message]) -> Result<usize, AppendError> {
+    let mut size = 0;
+    for message in messages {
+        if message
+            .key
+            .as_ref()
+            .is_some_and(|key| key.len() > KEY_SIZE_MAX)
+        {
+            return Err(AppendError::KeyTooLarge);
+        }
+        if message.headers_size() > HEADERS_SIZE_MAX {
+            return Err(AppendError::HeadersTooLarge);
+        }
+        if message.size() > RECORD_SIZE_MAX {
+            return Err(AppendError::NotCommitted(
+                NotCommittedReason::RecordTooLarge,
+            ));
+        }
+        size += RECORD_PREFIX_SIZE + message.size();
+    }
+    match size <= APPEND_PAYLOAD_SIZE_MAX && messages.len() <= APPEND_RECORD_COUNT_MAX {
+        true => Ok(size),
+        false => Err(AppendError::BatchTooLarge),
+    }
+}
+
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StaleToken { current } => write!(f, "the log is fenced with token {current}"),
+            Self::EndMismatch { end_offset } => write!(f, "the log ends at offset {end_offset}"),
+            Self::SequenceGap { expected } => {
+                write!(f, "the producer's next sequence is {expected}")
+            }
+            Self::StaleEpoch { newest } => write!(f, "the producer has moved on to epoch {newest}"),
+            Self::SequenceTooOld => {
+                f.write_str("the sequence is too old to be recognised as a retry")
+            }
+            Self::SequenceConflict => {
+                f.write_str("different records are stored under this sequence")
+            }
+            Self::UnknownProducer => {
+                f.write_str("the log does not know this producer, so its sequence must be 0")
+            }
+            Self::NotUpgraded => f.write_str("the cluster has not been upgraded from 0.1.0"),
+            Self::EmptyBatch => f.write_str("the batch has no record"),
+            Self::BatchTooLarge => write!(
+                f,
+                "a batch holds at most {APPEND_PAYLOAD_SIZE_MAX} bytes and {APPEND_RECORD_COUNT_MAX} records"
+            ),
+            Self::KeyTooLarge => write!(f, "a key exceeds the limit of {KEY_SIZE_MAX} bytes"),
+            Self::HeadersTooLarge => write!(
+                f,
+                "a record's headers exceed the limit of {HEADERS_SIZE_MAX} bytes"
+            ),
+            Self::NotCommitted(reason) => write!(f, "not committed: {reason}"),
+            Self::Unknown(_) => {
+                f.write_str("the request was not confirmed, and may have taken effect")
+            }
+        }
+    }
+}
+
+impl std::error::Error for AppendError {}

@@ -1,0 +1,237 @@
+//! Requests that the client does not number: batches under the caller's producer, and operations
+//! without records. They are sent in order and retried unchanged.
+
+use std::collections::VecDeque;
+
+use super::post::{Asked, Post};
+use super::produce::{Advice, RETRY_AFTER_MAX, RETRY_AFTER_MIN};
+use super::records::Waiting;
+use super::sealed::{Answer, Reply, Sealed};
+use super::{AppendError, Effects, Outcome};
+use crate::frame::code::NotCommittedReason as Reason;
+use crate::frame::v2::append::Conditions;
+use crate::id::{ConnectionId, GroupId, Nanos, RequestId, Term};
+use crate::limits::PRODUCER_WINDOW;
+
+/// Requests in flight to one log, of all producers. Every step scans them.
+const WINDOW: usize = 128;
+
+/// The producer, epoch and sequence of an append's first record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sequencing {
+    /// The producer's id.
+    pub producer: u64,
+    /// Its epoch.
+    pub epoch: u32,
+    /// The record's sequence.
+    pub sequence: u64,
+}
+
+/// How records are appended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The operation and its conditions.
+    pub conditions: Conditions,
+    /// Ignored for an append under the client's own producer.
+    pub sequencing: Sequencing,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Direct {
+    /// The first is unresolved.
+    list: VecDeque<Sealed>,
+    /// The highest committed end that any node has reported.
+    pub(super) end: u64,
+    /// A leader of an earlier term may lack acknowledged appends.
+    committed_term: Term,
+    pub(super) resend_at: Nanos,
+    /// Reported for requests that time out.
+    last_reason: Option<Reason>,
+}
+
+impl Direct {
+    pub(super) fn is_idle(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub(super) fn push(&mut self, group: GroupId, waiting: Waiting, first: Sequencing) {
+        self.list
+            .push_back(Sealed::new(group, first, vec![waiting], 0, 0));
+    }
+
+    pub(super) fn abandon_tries(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {
+        for sealed in self.list.iter_mut().take(WINDOW) {
+            sealed.in_doubt |= sealed
+                .current
+                .take_if(|it| is_lost(it.connection))
+                .is_some();
+        }
+    }
+
+    /// The earlier requests of the same producer, nearest first.
+    fn before(&self, at: usize) -> impl Iterator<Item = &Sealed> {
+        let producer = self.list[at].receipt.first.producer;
+        self.list
+            .range(..at)
+            .rev()
+            .filter(move |it| it.receipt.first.producer == producer)
+    }
+
+    pub(super) fn send(
+        &mut self,
+        now: Nanos,
+        leader: ConnectionId,
+        post: &mut Post,
+        effects: &mut Effects,
+    ) {
+        if now < self.resend_at || self.is_idle() {
+            return;
+        }
+        if !post.is_v2(leader) {
+            return self.fail_while(|_| true, AppendError::NotUpgraded, effects);
+        }
+        for at in 0..self.list.len().min(WINDOW) {
+            if self.list[at].resolved
+                || self.list[at].current.is_some()
+                || self.before(at).nth(PRODUCER_WINDOW - 1).is_some()
+            {
+                continue;
+            }
+            let sealed = &mut self.list[at];
+            if !sealed.in_doubt {
+                (sealed.offset_min, sealed.receipt.from) = (self.end, self.end);
+            }
+            sealed.send(
+                now,
+                leader,
+                Asked::Direct(sealed.receipt.group),
+                post,
+                effects,
+            );
+        }
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        now: Nanos,
+        request: RequestId,
+        reply: Reply,
+        effects: &mut Effects,
+    ) -> Advice {
+        let is_answered =
+            |sealed: &mut Sealed| sealed.current.take_if(|it| it.request == request).is_some();
+        let Some(at) = self.list.iter_mut().take(WINDOW).position(is_answered) else {
+            return Advice::None;
+        };
+        let follows_unresolved = self.before(at).any(|it| !it.resolved);
+        let sealed = &mut self.list[at];
+        let error = match reply.answer {
+            Answer::Committed { offset, durability } => {
+                if sealed.record_count > 0 {
+                    self.end = self.end.max(offset);
+                }
+                (self.committed_term, self.last_reason) =
+                    (self.committed_term.max(reply.term), None);
+                sealed.resolve(
+                    Outcome::Committed {
+                        offset,
+                        term: reply.term.0,
+                        durability,
+                    },
+                    effects,
+                );
+                self.pop_resolved();
+                return Advice::Serves;
+            }
+            Answer::Unknown => {
+                sealed.in_doubt = true;
+                return Advice::Denies;
+            }
+            Answer::Refused(error) => error,
+            Answer::NotCommitted {
+                reason,
+                retry_after,
+                detail,
+            } => {
+                let mut retry = |advice| {
+                    self.last_reason = Some(reason);
+                    advice
+                };
+                match reason {
+                    Reason::NotLeader => return retry(Advice::Denies),
+                    Reason::Transferring | Reason::Stopping | Reason::DiskFull => {
+                        return retry(Advice::Doubt);
+                    }
+                    Reason::Forgotten if sealed.in_doubt => AppendError::UnknownProducer,
+                    Reason::Overloaded | Reason::Forgotten => {
+                        self.end = self.end.max(detail);
+                        self.resend_at =
+                            now.after(retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX));
+                        return retry(Advice::Serves);
+                    }
+                    Reason::SequenceGap => AppendError::SequenceGap { expected: detail },
+                    Reason::Fenced => AppendError::StaleEpoch {
+                        newest: detail as u32,
+                    },
+                    Reason::WindowPassed => AppendError::SequenceTooOld,
+                    Reason::UnknownLog | Reason::RecordTooLarge | Reason::Malformed => {
+                        AppendError::NotCommitted(reason)
+                    }
+                }
+            }
+        };
+        if let AppendError::SequenceGap { .. }
+        | AppendError::UnknownProducer
+        | AppendError::EndMismatch { .. } = error
+        {
+            if reply.term < self.committed_term {
+                return Advice::Doubt;
+            }
+            if follows_unresolved {
+                self.resend_at = self.resend_at.max(now.after(RETRY_AFTER_MIN));
+                return Advice::None;
+            }
+        }
+        sealed.refuse(error, effects);
+        self.pop_resolved();
+        Advice::None
+    }
+
+    fn pop_resolved(&mut self) {
+        while self.list.pop_front_if(|it| it.resolved).is_some() {}
+    }
+
+    /// Ends requests from the oldest on, given the time when each was submitted.
+    pub(super) fn fail_while(
+        &mut self,
+        is_over: impl Fn(Nanos) -> bool,
+        error: AppendError,
+        effects: &mut Effects,
+    ) {
+        while let Some(mut sealed) = self.list.pop_front_if(|it| is_over(it.since)) {
+            sealed.refuse(error, effects);
+            self.pop_resolved();
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
+        let error = AppendError::NotCommitted(self.last_reason.unwrap_or(Reason::NotLeader));
+        self.fail_while(|since| since.after(timeout) <= now, error, effects);
+    }
+
+    pub(super) fn next_timer(&self, now: Nanos, timeout: Nanos) -> Option<Nanos> {
+        let expiry = self.list.front()?.since.after(timeout);
+        Some(if self.resend_at > now {
+            expiry.min(self.resend_at)
+        } else {
+            expiry
+        })
+    }
+
+    pub(super) fn oldest_sent(&self) -> Option<Nanos> {
+        self.list
+            .iter()
+            .take(WINDOW)
+            .find_map(|it| Some(it.current?.sent))
+    }
+}

@@ -1,0 +1,163 @@
+//! The extended append: an `Append` whose body ends with [`Conditions`].
+//!
+//! It is the one version 2 kind with a payload. The assembler presents it as an `Append`, so it takes
+//! the same path as one, without a copy. The answer is an `AppendReply`.
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use crate::frame::client::ArchivedAppend;
+use crate::frame::code::codes;
+use crate::frame::header::{FrameHeader, HEADER_SIZE};
+use crate::frame::sum::crc32c;
+use crate::frame::{Frame, Kind};
+
+pub(in crate::frame) const KIND: u8 = 81;
+pub(in crate::frame) const CONDITIONS_SIZE: usize = 32;
+pub(in crate::frame) const BODY_SIZE: usize = size_of::<ArchivedAppend>() + CONDITIONS_SIZE;
+
+/// Set in `Fetch::mode` by a client that reads record attributes.
+pub const MODE_ATTRIBUTES: u8 = 0x80;
+
+codes! {
+    /// What an extended append does.
+    Operation(u8) {
+        /// Appends under the client's own producer.
+        Append = 0 "append",
+        /// Appends under the caller's producer, with more specific refusals.
+        Sequenced = 1 "sequenced",
+        /// The same, but an unknown producer may start at any sequence.
+        Resumed = 2 "resumed",
+        /// Raises the fencing token. The reply's offset is the log's token.
+        Fence = 3 "fence",
+        /// Ends the producer's epoch. The reply's offset is the log's end.
+        EndEpoch = 4 "end_epoch",
+    }
+}
+
+codes! {
+    /// More values of `AppendReply::reason`, for version 2 clients only.
+    Reason(u8) {
+        /// The reply's offset is the log's committed token.
+        StaleToken = 64 "stale_token",
+        /// The reply's offset is the log's committed end.
+        EndMismatch = 65 "end_mismatch",
+        /// The cluster still writes the formats of 0.1.0.
+        NotUpgraded = 66 "not_upgraded",
+        /// Other records are stored under this sequence.
+        SequenceConflict = 67 "sequence_conflict",
+        /// The producer is new or was evicted, and the sequence is not 0.
+        UnknownProducer = 68 "unknown_producer",
+    }
+}
+
+/// What an extended append adds to an `Append`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Conditions {
+    /// The fencing token; 0 for none.
+    pub token: u64,
+    /// The only offset at which the append may start.
+    pub if_end: Option<u64>,
+    /// What to do.
+    pub operation: Operation,
+    /// Records may have attributes.
+    pub has_attributes: bool,
+}
+
+impl Default for Conditions {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
+impl Conditions {
+    /// Those of a version 1 append.
+    pub const NONE: Self = Self {
+        token: 0,
+        if_end: None,
+        operation: Operation::Append,
+        has_attributes: false,
+    };
+
+    /// Turns the header and body of an `Append` frame into those of an extended one.
+    pub fn extend(&self, head: &mut BytesMut) {
+        let mut header = FrameHeader::read_as(
+            Kind::Append,
+            head.first_chunk().expect("a frame has a header"),
+        );
+        head.put_u64_le(self.token);
+        head.put_u64_le(self.if_end.unwrap_or(0));
+        head.put_u8(self.operation.code());
+        head.put_u8(u8::from(self.if_end.is_some()) | u8::from(self.has_attributes) << 1);
+        head.put_bytes(0, 14);
+        (header.body_size, header.body_sum) = (BODY_SIZE as u32, crc32c(&head[HEADER_SIZE..]));
+        head[..HEADER_SIZE].copy_from_slice(&header.write_as(KIND));
+    }
+
+    /// The conditions of an `Append` frame; `None` if they are invalid.
+    pub(crate) fn of(frame: &Frame<'_>) -> Option<Self> {
+        let mut bytes = &frame.body[size_of::<ArchivedAppend>()..];
+        if bytes.is_empty() {
+            return Some(Self::NONE);
+        }
+        let (token, end) = (bytes.get_u64_le(), bytes.get_u64_le());
+        let (operation, flags) = (Operation::from_code(bytes.get_u8())?, bytes.get_u8());
+        let conditions = Self {
+            token,
+            if_end: (flags & 1 != 0).then_some(end),
+            operation,
+            has_attributes: flags & 2 != 0,
+        };
+        (flags < 4 && bytes == [0; 14]).then_some(conditions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::Gate;
+    use crate::frame::assembler::{Assembler, TagPolicy};
+    use crate::frame::client::Append;
+    use crate::frame::header::ClusterTag;
+    use crate::frame::message::Message;
+    use crate::frame::v2::Received;
+    use crate::frame::writer::FrameWriter;
+    use crate::id::ClusterId;
+
+    #[test]
+    fn conditions_follow_the_body_and_survive_any_split() {
+        let tag = ClusterTag::of(ClusterId(1));
+        let conditions = Conditions {
+            token: 35,
+            if_end: Some(9),
+            operation: Operation::Sequenced,
+            has_attributes: true,
+        };
+        let mut bytes = BytesMut::new();
+        FrameWriter::new(tag).write(
+            &Append {
+                group: 7,
+                ..Append::default()
+            },
+            &mut bytes,
+        );
+        conditions.extend(&mut bytes);
+        assert_eq!(
+            (bytes[9], &bytes[80..]),
+            (81, &[35, 9, 0x0301, 0].map(u64::to_le_bytes).concat()[..])
+        );
+        for at in 1..bytes.len() {
+            let mut assembler = Assembler::new(TagPolicy::Exact(tag));
+            assembler.push(&bytes[..at]);
+            assert!(matches!(assembler.next_any(), Ok(None)));
+            assembler.push(&bytes[at..]);
+            let Ok(Some(Received::V1(frame))) = assembler.next_any() else {
+                panic!("no frame")
+            };
+            assert!(matches!(frame.message(), Ok(Message::Append(body)) if body.group == 7));
+            assert_eq!(Conditions::of(&frame), Some(conditions));
+            assembler.set_gate(Gate::Hello);
+            assembler.push(&bytes[..]);
+            assert!(assembler.next_any().is_err());
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Fencing tokens, appends that depend on the log's end, and ending a producer's epoch.
+//!
+//! An append is accepted against the end of the leader's log, so it commits only after the state that
+//! it relied on. It is refused only against committed state, so the refusal covers all its attempts.
+
+use super::Requests;
+use super::append::AppendRefusal;
+use super::retries::Ack;
+use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::id::{Index, Offset};
+use crate::log::block::AppendHeader;
+use crate::log::producers::{ProducerRefusal, Verdict};
+use crate::log::state::log_state::Change;
+use crate::shard::common::Slot;
+use crate::topology::CATALOG;
+
+impl Requests<'_> {
+    /// A cluster with a catalog is about to be upgraded, so its clients retry.
+    pub(super) fn check_upgraded(&self) -> Result<(), AppendRefusal> {
+        match self.cx.topology.is_upgraded {
+            true => Ok(()),
+            false if self.cx.topology.logs.contains_key(&CATALOG) => {
+                Err(AppendRefusal::overloaded())
+            }
+            false => Err(AppendRefusal::extended(Reason::NotUpgraded, 0)),
+        }
+    }
+
+    /// Checks a new append's conditions, and raises the log's token to the append's.
+    pub(super) fn apply_conditions(
+        &mut self,
+        slot: Slot,
+        conditions: &Conditions,
+    ) -> Result<(), AppendRefusal> {
+        let group = &self.replicas.groups[slot];
+        let fence = group.producers.state().fence;
+        if conditions.token < fence {
+            return Err(match group.producers.committed_fence() {
+                committed if conditions.token < committed => {
+                    AppendRefusal::extended(Reason::StaleToken, committed)
+                }
+                _ => AppendRefusal::undecided(),
+            });
+        }
+        if let Some(wanted) = conditions.if_end.map(Offset) {
+            let open = self
+                .replicas
+                .journal
+                .open_block()
+                .filter(|block| block.start().group == group.id);
+            let end = open.map_or(group.tail().next_offset(), |block| block.next_offset());
+            if (group.end_offset()..end).contains(&wanted) {
+                return Err(AppendRefusal::undecided());
+            }
+            if wanted != end {
+                return Err(AppendRefusal::extended(
+                    Reason::EndMismatch,
+                    group.end_offset().0,
+                ));
+            }
+        }
+        if conditions.token > fence {
+            self.put_control(slot, Change::Fence(conditions.token))?;
+        }
+        Ok(())
+    }
+
+    /// Handles an operation without records. It always commits a block, so its answer is current.
+    pub(super) fn control(
+        &mut self,
+        slot: Slot,
+        header: &AppendHeader,
+        conditions: &Conditions,
+        ack: Ack,
+    ) -> Result<(), AppendRefusal> {
+        self.replicas().close_block();
+        let group = &self.replicas.groups[slot];
+        let (fence, term, end) = (
+            group.producers.state().fence,
+            group.raft.term(),
+            group.tail().next_offset(),
+        );
+        let AppendHeader {
+            producer,
+            epoch,
+            sequence,
+            ..
+        } = *header;
+        let (change, offset) = if conditions.operation == Operation::Fence {
+            let token = fence.max(conditions.token);
+            (Change::Fence(token), Offset(token))
+        } else if let Verdict::Refuse(ProducerRefusal::Fenced { .. }) =
+            group.producers.judge(producer, epoch, sequence, 1, end)
+        {
+            // A later epoch has ended it already.
+            (Change::Fence(fence), end)
+        } else {
+            self.requests.logs[slot].readmissions.revoke(producer);
+            (
+                Change::EndEpoch {
+                    producer,
+                    epoch,
+                    term,
+                    end,
+                },
+                end,
+            )
+        };
+        let index = self.put_control(slot, change)?;
+        self.requests.logs[slot].acks.push_back(Ack {
+            index,
+            offset,
+            ..ack
+        });
+        Ok(())
+    }
+
+    /// One at a time, because followers store these blocks in their journal's reserve.
+    fn put_control(&mut self, slot: Slot, change: Change) -> Result<Index, AppendRefusal> {
+        if self.requests.logs[slot].control > self.replicas.groups[slot].raft.commit() {
+            return Err(AppendRefusal::undecided());
+        }
+        if self.replicas.journal.pressure().size_free == 0 || self.storage().is_backed_up(slot) {
+            return Err(self.journal_full());
+        }
+        self.replicas().close_block();
+        let entry = self
+            .replicas()
+            .put_change(slot, change)
+            .ok_or(self.journal_full())?;
+        let group = &mut self.replicas.groups[slot];
+        group.is_dirty = true;
+        self.requests.logs[slot].control = group.raft.propose(entry);
+        Ok(self.requests.logs[slot].control)
+    }
+}

@@ -1,0 +1,174 @@
+//! Runs the real client against the test cluster, over connections that break and deliver late.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ringwood_core::client::{
+    AppendError, Client, Config, Effect, Effects, Identity, Input, LinkFault, Options, Records,
+};
+use ringwood_core::frame::v2::Received;
+use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId};
+
+use super::{Cluster, assemble};
+
+struct Link {
+    node: usize,
+    /// The connection's id at the node.
+    id: ConnectionId,
+    unsent: Vec<Bytes>,
+    /// The client has seen it close, but what it had sent can still arrive.
+    is_broken: bool,
+}
+
+pub(crate) struct Remote {
+    client: Client,
+    effects: Effects,
+    links: BTreeMap<ConnectionId, Link>,
+    /// The offset or error of each request that has ended.
+    pub(crate) results: BTreeMap<u64, Result<u64, AppendError>>,
+}
+
+impl Remote {
+    pub(crate) fn new(producer: u64, append_timeout: Nanos) -> Self {
+        let identity = Identity {
+            producer: ProducerId(producer),
+            epoch: Epoch(0),
+            epoch_max: Epoch(u32::MAX),
+            is_named: false,
+        };
+        let mut client = Client::new(Config {
+            addresses: vec!["n0:1".into()],
+            identity,
+            append_timeout,
+            request_timeout: append_timeout,
+            seed: producer,
+        });
+        client.enable_v2();
+        Self {
+            client,
+            effects: Effects::new(),
+            links: BTreeMap::new(),
+            results: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn submit(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        request: u64,
+        records: Records,
+        options: Options,
+    ) {
+        self.client.submit(
+            now,
+            group,
+            (request, now),
+            records,
+            options,
+            &mut self.effects,
+        );
+    }
+
+    pub(crate) fn disconnect(&mut self, now: Nanos) {
+        for (&connection, link) in self.links.iter_mut().filter(|(_, link)| !link.is_broken) {
+            link.is_broken = true;
+            self.client.step(
+                now,
+                Input::Closed {
+                    connection,
+                    fault: LinkFault::Closed,
+                },
+                &mut self.effects,
+            );
+        }
+    }
+
+    /// Delivers what broken connections still hold.
+    pub(crate) fn deliver_late(&mut self, cluster: &mut Cluster) {
+        for (_, link) in self.links.extract_if(.., |_, link| link.is_broken) {
+            cluster.nodes[link.node]
+                .inbox
+                .extend(link.unsent.into_iter().map(|frame| (link.id, frame)));
+        }
+    }
+
+    pub(crate) fn turn(&mut self, cluster: &mut Cluster) {
+        let Self {
+            client,
+            effects,
+            links,
+            results,
+        } = self;
+        let now = cluster.now;
+        for (&connection, link) in links.iter_mut().filter(|(_, link)| !link.is_broken) {
+            cluster.nodes[link.node]
+                .inbox
+                .extend(link.unsent.drain(..).map(|frame| (link.id, frame)));
+            for mut assembler in cluster
+                .remote
+                .entry(link.id)
+                .or_default()
+                .drain(..)
+                .map(assemble)
+            {
+                while let Some(received) = assembler.next_any().expect("a valid frame") {
+                    match received {
+                        Received::V1(frame) => {
+                            client.step(now, Input::Received { connection, frame }, effects)
+                        }
+                        Received::V2(message) => client.step_v2(connection, message),
+                    }
+                }
+            }
+        }
+        client.step(now, Input::Tick, effects);
+        while let Some((effect, error)) = effects.take_with_error() {
+            match effect {
+                Effect::Connect {
+                    connection,
+                    address,
+                } => {
+                    let (node, id) = (
+                        usize::from(address.as_bytes()[1] - b'0'),
+                        ConnectionId(1_000 + cluster.remote.len() as u64),
+                    );
+                    cluster.remote.insert(id, Vec::new());
+                    links.insert(
+                        connection,
+                        Link {
+                            node,
+                            id,
+                            unsent: Vec::new(),
+                            is_broken: false,
+                        },
+                    );
+                    client.step(now, Input::Connected { connection }, effects);
+                }
+                Effect::Send {
+                    connection,
+                    head,
+                    payload,
+                } => {
+                    if let Some(link) = links.get_mut(&connection) {
+                        link.unsent
+                            .push([&head[..], &payload.concat()].concat().into());
+                    }
+                }
+                Effect::Appended { token, outcome } => {
+                    let result = match (outcome, error) {
+                        (_, Some(error)) => Err(*error),
+                        (ringwood_core::client::Outcome::NotCommitted(reason), None) => {
+                            Err(AppendError::NotCommitted(reason))
+                        }
+                        (outcome, None) => {
+                            Ok(outcome.offset().expect("an unknown outcome has details"))
+                        }
+                    };
+                    assert!(results.insert(token, result).is_none());
+                }
+                _ => {}
+            }
+        }
+    }
+}

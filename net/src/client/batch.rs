@@ -1,0 +1,184 @@
+//! Fenced, conditional and atomic appends.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use ringwood_core::client::{Options, Sequencing};
+use ringwood_core::frame::v2::append::Operation;
+
+use super::{AppendError, Client, Message, Outcome, Pending};
+
+/// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Batch {
+    messages: Vec<Message>,
+    options: Options,
+    starts_anywhere: bool,
+}
+
+impl Batch {
+    /// A batch of [`Message`]s or plain values.
+    pub fn new(messages: impl IntoIterator<Item: Into<Message>>) -> Self {
+        Self {
+            messages: messages.into_iter().map(Into::into).collect(),
+            options: Options::default(),
+            starts_anywhere: false,
+        }
+    }
+
+    /// Commits only if the first record gets this offset.
+    pub fn if_end(mut self, offset: u64) -> Self {
+        self.options.conditions.if_end = Some(offset);
+        self
+    }
+
+    /// Appends under the caller's producer instead of the client's, so that any client can retry the
+    /// batch and get its first offset. That works for the producer's last eight batches.
+    ///
+    /// `sequence` counts records from 0 in each epoch, and a higher epoch fences a lower one. The batches
+    /// of one producer are stored in the order of their sequences.
+    pub fn sequenced(mut self, producer: u64, epoch: u32, sequence: u64) -> Self {
+        self.options.conditions.operation = Operation::Sequenced;
+        self.options.sequencing = Sequencing {
+            producer,
+            epoch,
+            sequence,
+        };
+        self
+    }
+
+    /// With [`sequenced`](Self::sequenced): if the log does not know the producer, it accepts any
+    /// sequence. Use it for one batch after [`AppendError::UnknownProducer`]. A batch that was stored
+    /// before the producer's eviction is stored again.
+    pub fn start_anywhere(mut self) -> Self {
+        self.starts_anywhere = true;
+        self
+    }
+}
+
+/// A batch that is durable on a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Committed {
+    /// The offset of its first record.
+    pub offset: u64,
+    /// The term of the leader that acknowledged it.
+    pub term: u64,
+}
+
+/// A future for a batch's result. Dropping it does not cancel the append.
+#[derive(Debug)]
+#[must_use = "the result says whether the batch is in the log"]
+pub struct PendingBatch {
+    pub(super) first: Pending,
+    pub(super) count: u64,
+}
+
+impl Future for PendingBatch {
+    type Output = Result<Committed, AppendError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(Pin::new(&mut self.first).poll(cx)) {
+            Outcome::Committed { offset, term, .. } => Ok(Committed { offset, term }),
+            _ => Err(self.first.error_for(self.count).expect("it has failed")),
+        })
+    }
+}
+
+impl Client {
+    /// A clone whose appends carry a fencing token; 0 means none. Once a log has committed a token, it
+    /// refuses lower ones for good, with `Fenced` or [`AppendError::StaleToken`].
+    #[must_use]
+    pub fn with_token(&self, token: u64) -> Self {
+        Self {
+            token,
+            ..self.clone()
+        }
+    }
+
+    /// Raises a log's fencing token without a record. On success, no append with a lower token can
+    /// commit after the log's present end.
+    ///
+    /// # Errors
+    /// [`AppendError::StaleToken`] if the log's token is higher. Token 0 changes nothing, and so reads
+    /// the current one.
+    pub async fn fence(&self, log: &str, token: u64) -> Result<(), AppendError> {
+        let mut options = Options::default();
+        (options.conditions.operation, options.conditions.token) = (Operation::Fence, token);
+        let first = self
+            .shared()
+            .enqueue(self.shared().log(log), &mut [], options)
+            .await;
+        let current = PendingBatch { first, count: 0 }.await?.offset;
+        if current > token {
+            Err(AppendError::StaleToken { current })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Like [`enqueue`](Self::enqueue), for a record with attributes.
+    pub async fn enqueue_message(&self, log: &str, message: Message) -> Pending {
+        let mut options = Options::default();
+        options.conditions.token = self.token;
+        self.shared()
+            .enqueue(self.shared().log(log), &mut [message], options)
+            .await
+    }
+
+    /// Appends a batch and waits for its result.
+    ///
+    /// # Errors
+    /// See [`AppendError`]. Retries until the append timeout.
+    pub async fn append_batch(&self, log: &str, batch: Batch) -> Result<Committed, AppendError> {
+        self.enqueue_batch(log, batch).await.await
+    }
+
+    /// Queues a batch, waiting only for queue space, so that several can be in flight. Cancel safe.
+    pub async fn enqueue_batch(&self, log: &str, batch: Batch) -> PendingBatch {
+        let Batch {
+            mut messages,
+            mut options,
+            starts_anywhere,
+        } = batch;
+        options.conditions.token = self.token;
+        if starts_anywhere && options.conditions.operation == Operation::Sequenced {
+            options.conditions.operation = Operation::Resumed;
+        }
+        let first = match messages.is_empty() {
+            true => Pending::refused(AppendError::EmptyBatch),
+            false => {
+                self.shared()
+                    .enqueue(self.shared().log(log), &mut messages, options)
+                    .await
+            }
+        };
+        PendingBatch {
+            first,
+            count: messages.len() as u64,
+        }
+    }
+
+    /// The sequence that the log's leader expects next from a producer in this epoch.
+    ///
+    /// # Errors
+    /// [`AppendError::UnknownProducer`], [`AppendError::StaleEpoch`], or a timeout.
+    pub async fn next_sequence(
+        &self,
+        log: &str,
+        producer: u64,
+        epoch: u32,
+    ) -> Result<u64, AppendError> {
+        // No producer reaches this sequence, so it is always refused. The repetition is for a lost reply.
+        let ask = || self.append_batch(log, Batch::new([""]).sequenced(producer, epoch, u64::MAX));
+        let result = match ask().await {
+            Err(AppendError::Unknown(_)) => ask().await,
+            result => result,
+        };
+        match result.err().unwrap_or(AppendError::SequenceConflict) {
+            AppendError::SequenceGap { expected } => Ok(expected),
+            error => Err(error),
+        }
+    }
+}

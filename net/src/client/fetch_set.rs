@@ -1,0 +1,136 @@
+//! One fetch that waits on many logs.
+//!
+//! The logs have different leaders, so each has its own long poll. The polls outlive a call, and an
+//! idle log therefore costs the same however often a busy one ends the wait.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use ringwood_core::id::GroupId;
+
+use super::{Asked, Client, FetchError, Messages, ReadMode};
+
+/// How long a poll stays open after its log has left the set.
+const WAIT: Duration = Duration::from_secs(1);
+
+/// Logs with a read position each. See [`Client::fetch_set`].
+#[derive(Debug)]
+pub struct FetchSet {
+    client: Client,
+    size_max: u32,
+    logs: BTreeMap<String, Position>,
+}
+
+#[derive(Debug)]
+struct Position {
+    group: Option<GroupId>,
+    from: u64,
+    mode: ReadMode,
+    asked: Option<Asked>,
+}
+
+impl Client {
+    /// An empty set, which reads about `size_max` bytes of each log at a time.
+    #[must_use]
+    pub fn fetch_set(&self, size_max: u32) -> FetchSet {
+        FetchSet {
+            client: self.clone(),
+            size_max,
+            logs: BTreeMap::new(),
+        }
+    }
+}
+
+impl FetchSet {
+    /// Adds a log, or changes its position. Seeking to the current position costs nothing.
+    pub fn seek(&mut self, log: &str, from: u64) {
+        if self.position(log) != Some(from) {
+            self.logs.insert(
+                log.to_owned(),
+                Position {
+                    group: self.client.group(log),
+                    from,
+                    mode: ReadMode::Committed,
+                    asked: None,
+                },
+            );
+        }
+    }
+
+    /// The offset of the next record of a log in the set.
+    #[must_use]
+    pub fn position(&self, log: &str) -> Option<u64> {
+        Some(self.logs.get(log)?.from)
+    }
+
+    /// Keeps only the selected logs.
+    pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
+        self.logs.retain(|log, _| keep(log));
+    }
+
+    /// Waits until any log has committed records or an error, and returns all that have. Their positions
+    /// advance. A log leaves the set after an error that is not retryable.
+    ///
+    /// The result is empty after `wait`, which includes the round trip. Cancel safe.
+    pub async fn fetch(&mut self, wait: Duration) -> Vec<(String, Result<Messages, FetchError>)> {
+        let any = poll_fn(|cx| {
+            let mut results = Vec::new();
+            self.logs.retain(|log, position| {
+                let Poll::Ready(result) = position.poll(&self.client, self.size_max, cx) else {
+                    return true;
+                };
+                let stays = result.as_ref().err().is_none_or(FetchError::is_retryable);
+                results.push((log.clone(), result));
+                stays
+            });
+            if results.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(results)
+            }
+        });
+        // Tokio's budget would otherwise starve the last logs of a large set.
+        tokio::time::timeout(wait, tokio::task::unconstrained(any))
+            .await
+            .unwrap_or_default()
+    }
+}
+
+impl Position {
+    fn poll(
+        &mut self,
+        client: &Client,
+        size_max: u32,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Messages, FetchError>> {
+        loop {
+            let asked = match &mut self.asked {
+                Some(asked) => asked,
+                None => self
+                    .asked
+                    .insert(client.ask_for(self.group, self.from, size_max, WAIT, self.mode)?),
+            };
+            let blocks = ready!(pin!(asked.blocks()).poll(cx));
+            let result = blocks.and_then(|blocks| asked.messages(&blocks));
+            self.asked = None;
+            match (
+                std::mem::replace(&mut self.mode, ReadMode::Committed),
+                result,
+            ) {
+                // A new leader may not know the committed end yet.
+                (ReadMode::Committed, Err(FetchError::BeyondEnd { .. })) => {
+                    self.mode = ReadMode::Linearizable
+                }
+                (_, Ok(read)) if read.messages.is_empty() => {}
+                (_, result) => {
+                    return Poll::Ready(
+                        result.inspect(|read| self.from += read.messages.len() as u64),
+                    );
+                }
+            }
+        }
+    }
+}
