@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn members_find_each_other_over_real_sockets() {
-        let mut cluster = Cluster::new(udp::Loopback::bind(10).unwrap(), 10, 1);
+        let mut cluster = Cluster::new(Loopback::bind(10).unwrap(), 10, 1);
         (0..10).for_each(|member| cluster.start(member));
         assert!(
             cluster

@@ -4,161 +4,17 @@
 //! recover exactly that, or that and some of the runs behind it, in order: nothing less, nothing
 //! else. What a shard claims to have durably is judged by this, never by its own word.
 
+mod held;
+
 use std::collections::VecDeque;
 
+use self::held::Held;
 use super::marks::Marks;
 use super::runs::{Item, Run};
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
 use crate::log::ring::Ring;
 use crate::log::{HardState, WriteId};
 use crate::raft::Raft;
-
-/// One group as a disk has it.
-#[derive(Clone, Debug, Default)]
-struct Held {
-    hard: HardState,
-    /// Every vote that it ever had. Never forgotten, whatever the disk does: a vote counts for whoever
-    /// has it, however late.
-    votes: Vec<HardState>,
-    /// Sum of every block, the first of index 1.
-    sums: Vec<u32>,
-    /// Segments below this number were given up.
-    first_segment: u32,
-    /// A restart would find that something may be missing.
-    is_doubted: bool,
-    /// The latest tombstone's LSN, and the block that it names.
-    tombstone: (Lsn, (Term, Index)),
-    /// The checksums of the last deleted replica, whose acknowledgements may still be in flight.
-    deleted: Vec<u32>,
-}
-
-impl Held {
-    /// What an item makes of it; or why that cannot be.
-    fn apply(&mut self, item: Item) -> Result<(), &'static str> {
-        if let Item::Checkpoint { first_segment, .. } = item {
-            self.first_segment = self.first_segment.max(first_segment);
-        }
-        match item {
-            Item::Tombstone {
-                lsn,
-                is_repeated,
-                removed_at,
-                next_segment,
-                ..
-            } => {
-                if !is_repeated || lsn > self.tombstone.0 {
-                    if !self.sums.is_empty() {
-                        self.deleted = std::mem::take(&mut self.sums);
-                    }
-                    (self.tombstone, self.first_segment) = ((lsn, removed_at), next_segment);
-                }
-            }
-            Item::Block { index, sum, .. } => {
-                let at = usize::try_from(index.0 - 1).expect("small logs");
-                if at > self.sums.len() {
-                    return Err("a block leaves a hole behind it");
-                }
-                self.sums.truncate(at);
-                self.sums.push(sum);
-            }
-            Item::Hard {
-                hard, is_doubted, ..
-            } => {
-                if hard.term < self.hard.term {
-                    return Err("a durable term goes back");
-                }
-                let is_kept = hard.term > self.hard.term
-                    || self.hard.vote.is_none()
-                    || hard.vote == self.hard.vote;
-                if !is_kept {
-                    return Err("a durable vote is moved or taken back");
-                }
-                (self.hard, self.is_doubted) = (hard, is_doubted);
-                self.remember(hard);
-            }
-            Item::Checkpoint {
-                index,
-                sum,
-                restores: true,
-                ..
-            } => {
-                // Sums below are nobody's any more: all of it is decided, and given up.
-                let last = usize::try_from(index.0).expect("small logs");
-                assert!(last > 0, "a log begins anew behind some block");
-                self.sums = vec![0; last];
-                self.sums[last - 1] = sum;
-            }
-            Item::Checkpoint {
-                index,
-                sum,
-                is_bare,
-                ..
-            } => {
-                let through = usize::try_from(index.0).expect("small logs");
-                if is_bare && through > self.sums.len() {
-                    // What it lacked is given up. What is left behind that is believed, see `mend`.
-                    self.sums = vec![0; through];
-                    self.sums[through - 1] = sum;
-                }
-                if through > self.sums.len() {
-                    return Err("a checkpoint speaks of blocks unheard of");
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn remember(&mut self, hard: HardState) {
-        // Said again and again, in every file of the journal.
-        if hard.vote.is_some() && self.votes.last() != Some(&hard) {
-            self.votes.push(hard);
-        }
-    }
-
-    /// A group as it came back, on a disk that had `was`.
-    fn of(raft: &Raft, was: &Self) -> Self {
-        let tail = raft.tail();
-        let base = tail.base().index.0 as usize;
-        let mut sums = was.sums[..base.min(was.sums.len())].to_vec();
-        sums.resize(base, 0);
-        // Of those below the tail the last one is known.
-        if let Some(last) = sums.last_mut().filter(|sum| **sum == 0) {
-            *last = tail.base().sum;
-        }
-        let durable = tail.entries().filter(|(index, _)| *index <= raft.durable());
-        sums.extend(durable.map(|(_, entry)| entry.sum));
-        Self {
-            hard: raft.hard_state(),
-            votes: was.votes.clone(),
-            sums,
-            first_segment: was.first_segment,
-            tombstone: was.tombstone,
-            deleted: was.deleted.clone(),
-            is_doubted: raft.doubt().is_any(),
-        }
-    }
-
-    /// A group of which a damaged disk has brought back no replica.
-    fn without_replica(&self) -> Self {
-        Self {
-            hard: HardState::default(),
-            sums: Vec::new(),
-            ..self.clone()
-        }
-    }
-
-    /// Whether a group came back as this.
-    fn is_found(&self, raft: Option<&Raft>) -> bool {
-        let Some(raft) = raft else {
-            return self.sums.is_empty();
-        };
-        let tail = raft.tail();
-        let last = tail.last_index().0 as usize;
-        last == self.sums.len()
-            && (last == 0 || tail.last_sum() == self.sums[last - 1])
-            && raft.hard_state() == self.hard
-    }
-}
 
 #[derive(Debug)]
 struct Issued {
@@ -257,6 +113,7 @@ impl Ledger {
                 self.written_over.clear();
             }
             for issued in std::mem::take(&mut self.issued) {
+                self.note_tombstones(&issued.run);
                 self.keep(&issued.run);
             }
             if !behind.is_empty() {
@@ -272,6 +129,25 @@ impl Ledger {
                 run,
                 is_done: false,
             });
+        }
+    }
+
+    /// A recovered replica does not show whether an empty one was deleted before it.
+    fn note_tombstones(&mut self, run: &Run) {
+        for item in &run.items {
+            if let Item::Tombstone {
+                group,
+                lsn,
+                removed_at,
+                next_segment,
+                ..
+            } = *item
+                && let Some(at) = self.groups.iter().position(|known| *known == group)
+            {
+                let held = &mut self.durable[at];
+                (held.tombstone, held.first_segment) =
+                    ((lsn, removed_at), held.first_segment.max(next_segment));
+            }
         }
     }
 

@@ -445,9 +445,10 @@ impl Swarm {
 
     /// The read lease of every node; 0 unless the clocks are good enough.
     pub(super) fn read_lease(&self) -> Nanos {
+        let factor = if self.freeze > 0 { 12 } else { 4 };
         let is_on = self.drift <= 10 && self.clock_jump == 0 && self.seed % 3 == 2;
         Nanos(if is_on {
-            (4 * self.patience().0).min(PATIENCE_MAX.0)
+            (factor * self.patience().0).min(PATIENCE_MAX.0)
         } else {
             0
         })

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::*;
 use crate::frame::header::ClusterTag;
+use crate::frame::header::{FrameHeader, HEADER_SIZE};
 use crate::frame::message::Body;
 use crate::frame::peer::{
     AppendEntries, AppendEntriesAck, BeatAck, HeartbeatAck, VoteReply, VoteRequest,

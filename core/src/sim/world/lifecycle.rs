@@ -115,6 +115,7 @@ impl World<'_> {
         process.fuse = self.nodes[node].next_fuse.take();
         self.nodes[node].process = Some(process);
         self.update_links(node);
+        self.schedule_operator();
         self.plan_turn(node, self.now);
     }
 
