@@ -187,6 +187,8 @@ bugs! {
     LeasePromiseBroken,
     /// Raft thesis 6.4.1: a leader keeps its lease after it has started a transfer.
     LeaseSurvivesTransfer,
+/// A token is checked against the committed token, and not the one at the end of the log.
+UncommittedFenceIgnored,
 }
 
 #[cfg(feature = "bugs")]

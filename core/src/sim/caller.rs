@@ -214,7 +214,7 @@ impl Caller {
                         record_count: 1,
                         epoch: EPOCH,
                     };
-                    line.ask_with(body, crc32c(&payload), &payload)
+                    line.ask_with(body, 0, crc32c(&payload), &payload)
                 }
                 Operation::Read(mode) => {
                     let (mode, from) = (mode.code(), pending.texts.len() as u64);

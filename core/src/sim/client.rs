@@ -19,6 +19,7 @@ use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::greeting::Hello;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, Message};
+use crate::frame::v2::append::Conditions;
 use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
 use crate::id::{ClusterId, Nanos, NodeId};
 use crate::limits::FRAME_ALIGN;
@@ -85,28 +86,36 @@ impl Line {
     pub(super) fn ask<B: Body>(&mut self, body: impl FnOnce(u64) -> B) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
-        self.send(&body(request), 0, &[]);
+        self.send(&body(request), 0, 0, &[]);
         request
     }
 
-    /// As [`Line::ask`], with a payload and its sum.
+    /// As [`Line::ask`], for an append.
     pub(super) fn ask_with<B: Body>(
         &mut self,
         body: impl FnOnce(u64) -> B,
+        token: u64,
         sum: u32,
         payload: &[u8],
     ) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
-        self.send(&body(request), sum, payload);
+        self.send(&body(request), token, sum, payload);
         request
     }
 
-    fn send<B: Body>(&mut self, body: &B, sum: u32, payload: &[u8]) {
+    fn send<B: Body>(&mut self, body: &B, token: u64, sum: u32, payload: &[u8]) {
         let mut bytes = BytesMut::with_capacity(payload.len() + HEAD_SIZE);
         let size = u32::try_from(payload.len()).expect("small payloads");
         self.writer
             .write_with_payload(body, PayloadClaim { size, sum }, &mut bytes);
+        if token > 0 {
+            Conditions {
+                token,
+                ..Conditions::NONE
+            }
+            .extend(&mut bytes);
+        }
         bytes.extend_from_slice(payload);
         bytes.extend_from_slice(padding(payload.len()));
         assert!(bytes.len().is_multiple_of(FRAME_ALIGN));
@@ -201,7 +210,7 @@ impl Client {
             version_max: WIRE_VERSION,
             ..Hello::default()
         };
-        self.line.send(&hello, 0, &[]);
+        self.line.send(&hello, 0, 0, &[]);
     }
 
     fn on_received(&mut self, chunk: Chunk, context: &mut Context<'_>) {

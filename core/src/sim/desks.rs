@@ -47,6 +47,9 @@ impl World<'_> {
     }
 
     pub(super) fn step_client(&mut self, client: usize, input: ClientInput) {
+        if let Some(tokens) = &mut self.history.tokens {
+            tokens.advance(self.now, self.is_hostile);
+        }
         let Self {
             desks,
             swarm,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::chance::mixed;
 use super::linear::Linear;
 use super::oracle::{Committed, Oracle};
+use super::tokens::Tokens;
 use crate::log::block::BlockKind;
 use crate::log::block::{Append, AppendHeader, Block, records};
 
@@ -25,6 +26,9 @@ struct Sent {
     /// Of the first record, once a producer was told.
     offset: Option<u64>,
     asked_at: u64,
+    token: u64,
+    /// It was refused for its token, which covers every attempt.
+    is_stale: bool,
 }
 
 /// All that clients know.
@@ -40,6 +44,8 @@ pub(super) struct History {
     linear: Vec<Linear>,
     /// Counts questions and answers.
     moment: u64,
+    /// Present if the producers use fencing tokens.
+    pub(super) tokens: Option<Tokens>,
 }
 
 /// Puts the bytes of one record where others were.
@@ -86,6 +92,8 @@ impl History {
             version,
             offset: None,
             asked_at: self.moment(),
+            token: self.token_of(life.0),
+            is_stale: false,
         };
         let before = self.lives.entry(life).or_default().insert(sequence, sent);
         if let Some(before) = before {
@@ -94,6 +102,27 @@ impl History {
                 "a producer replaces what was acknowledged"
             );
         }
+    }
+
+    /// The token for a producer's next append.
+    pub(super) fn token_of(&self, producer: u64) -> u64 {
+        self.tokens.as_ref().map_or(0, |it| it.of(producer))
+    }
+
+    /// An append was refused as fenced.
+    pub(super) fn on_stale(&mut self, life: Life, sequence: u64) {
+        let sent = self
+            .lives
+            .get_mut(&life)
+            .and_then(|it| it.get_mut(&sequence))
+            .expect("it was sent");
+        assert!(
+            self.tokens
+                .as_ref()
+                .is_some_and(|it| sent.token < it.newest()),
+            "the newest life of a producer is fenced"
+        );
+        sent.is_stale = true;
     }
 
     /// A producer was told that an append is committed. True if it was told so before.
@@ -210,6 +239,8 @@ pub(super) struct Audit {
     /// Each producer's life and next sequence, in the order of the log.
     producers: BTreeMap<u64, (u32, u64)>,
     ends: BTreeMap<Life, u64>,
+    /// The highest fencing token so far.
+    token: u64,
     /// When what stands in the log was asked for: offset, records, moment.
     asked: Vec<(u64, u32, u64)>,
     /// Memory for the record that is expected next.
@@ -225,6 +256,7 @@ impl Audit {
             start: 0,
             producers: BTreeMap::new(),
             ends: BTreeMap::new(),
+            token: 0,
             asked: Vec::new(),
             expected: Vec::new(),
         }
@@ -327,6 +359,12 @@ impl Audit {
             sent.record_count == record_count,
             "an append changed its shape"
         );
+        assert!(sent.token >= self.token, "no stale token commits");
+        assert!(
+            !sent.is_stale,
+            "an append that was refused as stale is not stored"
+        );
+        self.token = sent.token;
         let (epoch, next) = self.producers.entry(life.0).or_insert((life.1, 0));
         assert!(life.1 >= *epoch, "a fenced life of {life:?} appends");
         if life.1 > *epoch {

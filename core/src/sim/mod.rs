@@ -57,6 +57,7 @@ mod sharded;
 mod shown;
 mod shrink;
 mod swarm;
+mod tokens;
 mod trace;
 #[cfg(test)]
 mod trial;

@@ -11,6 +11,7 @@ use super::client::Role;
 use super::network::Party;
 use super::node::{self, Arrival, Node, party_of};
 use super::producer::Producer;
+use super::tokens::Tokens;
 use super::trace::Lane;
 use super::world::{Event, World};
 use crate::catalog::{Action, Catalog, Change, Health, LogOptions};
@@ -109,6 +110,9 @@ impl World<'_> {
             &self.placement,
         ));
         catalog.enable();
+        if self.swarm.seed % 16 == 8 {
+            self.history.tokens = Some(Tokens::new(self.swarm.seed));
+        }
         let founding = Arc::new(catalog.topology().clone());
         self.nodes
             .iter_mut()

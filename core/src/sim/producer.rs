@@ -33,6 +33,7 @@ struct Pending {
     record_count: u32,
     payload: Vec<u8>,
     sum: u32,
+    token: u64,
     /// Its request on the present connection; none if it is to be sent.
     request: Option<u64>,
     sent_at: Nanos,
@@ -203,10 +204,7 @@ impl Producer {
         if context.chance.per_mille(swarm.epoch_per_mille) {
             // It forgets what it had in flight, as one that crashed.
             context.marks.epochs += 1;
-            self.epoch += 1;
-            self.next_number = 0;
-            self.next_sequence = 0;
-            self.pending.clear();
+            self.begin_epoch();
         }
         let record_count = context.chance.between(1, swarm.record_count_max) as u32;
         let sequence = self.next_sequence;
@@ -216,6 +214,13 @@ impl Producer {
         self.next_number += 1;
         self.made_size += pending.payload.len();
         self.pending.push_back(pending);
+    }
+
+    fn begin_epoch(&mut self) {
+        self.epoch += 1;
+        self.next_number = 0;
+        self.next_sequence = 0;
+        self.pending.clear();
     }
 
     fn sealed(
@@ -244,6 +249,7 @@ impl Producer {
             version,
             record_count,
             sum: crc32c(&payload),
+            token: context.history.token_of(self.id),
             payload,
             request: None,
             sent_at: Nanos(0),
@@ -274,7 +280,7 @@ impl Producer {
                 record_count,
                 epoch,
             };
-            pending.request = Some(line.ask_with(body, sum, &pending.payload));
+            pending.request = Some(line.ask_with(body, pending.token, sum, &pending.payload));
             line.note(context, || {
                 format!("sends append {sequence} of {record_count} records to log {group}")
             });
@@ -406,7 +412,11 @@ impl Producer {
                 line.turn_to(0);
                 self.set_back(line, 0, context);
             }
-            NotCommittedReason::Fenced => panic!("the newest life of a producer is fenced"),
+            NotCommittedReason::Fenced => {
+                context.history.on_stale(self.life(), sequence);
+                self.begin_epoch();
+                self.fresh_from = 0;
+            }
             reason => panic!(
                 "{:?} {} is refused: {reason}",
                 self.life(),

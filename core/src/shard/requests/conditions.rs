@@ -6,6 +6,7 @@
 use super::Requests;
 use super::append::AppendRefusal;
 use super::retries::Ack;
+use crate::bugs::{self, Bug};
 use crate::frame::v2::append::{Conditions, Operation, Reason};
 use crate::id::{Index, Offset};
 use crate::log::block::AppendHeader;
@@ -33,7 +34,10 @@ impl Requests<'_> {
         conditions: &Conditions,
     ) -> Result<(), AppendRefusal> {
         let group = &self.replicas.groups[slot];
-        let fence = group.producers.state().fence;
+        let fence = match bugs::is_on(Bug::UncommittedFenceIgnored) {
+            true => group.producers.committed_fence(),
+            false => group.producers.state().fence,
+        };
         if conditions.token < fence {
             return Err(match group.producers.committed_fence() {
                 committed if conditions.token < committed => {

@@ -40,7 +40,7 @@ const PENDING_COUNT_MAX: usize = 16_384;
 ///
 /// The log always gets a prefix of the input: nothing is stored after a record that failed, and the
 /// error names the --skip value that resumes. Records reported as unknown (exit 6) may be stored;
-/// read the log before you resume.
+/// run the `log resolve` command in the error before you resume.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
