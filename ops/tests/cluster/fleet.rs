@@ -13,7 +13,7 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::nodes::{CURRENT, Nodes, command, eventually, start, succeed, unused_address};
+use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address};
 use crate::{PATIENCE, Served, feed, pid_of, stderr, tempdir};
 
 pub(crate) struct Fleet {
@@ -78,7 +78,8 @@ impl Fleet {
     }
 
     pub(crate) fn serve(&mut self, name: &str, args: &str) {
-        let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
+        skip_journal_fill(&self.dir(name));
+let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
         self.running.insert(name.into(), served);
     }
 

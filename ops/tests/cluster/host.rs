@@ -199,7 +199,7 @@ fn a_journal_that_was_copied_on_xfs_survives_a_full_disk() {
         return;
     };
     let nodes = Nodes::init(CURRENT, &xfs.0, 1, "--logs a");
-    nodes.serve(CURRENT, 0, "").end();
+    Served::start(&nodes.dirs[0]).end();
     succeed(
         command("cp", "-a --reflink=always n1 backup").current_dir(&xfs.0),
         "",

@@ -78,7 +78,7 @@ fn a_whole_cluster_is_backed_up_and_restored() {
         .into_values()
         .for_each(crate::Served::end);
     succeed(
-        command("tar", "cf backup.tar n1 n2 n3").current_dir(fleet.dir("")),
+        command("tar", "cSf backup.tar n1 n2 n3").current_dir(fleet.dir("")),
         "",
     );
     names.iter().for_each(|name| fleet.serve(name, ""));
