@@ -297,7 +297,7 @@ fn the_released_binary_refuses_a_newer_directory_and_changes_nothing() {
         let said = stderr(&output);
         assert_eq!(output.status.code(), Some(5), "{verb}: {said}");
         assert!(
-            said.contains("format 2 is not known to this version"),
+            said.contains("format 3 is not known to this version"),
             "{verb}: {said}"
         );
     }

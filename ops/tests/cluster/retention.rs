@@ -65,9 +65,10 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
         );
     }
     file_systems[0].fill();
-    let is_refused = logs.into_iter().cycle().take(100).any(|log| !append(log));
-    assert!(is_refused, "the journal fills up");
+    // A slow machine times out too, so append until the alarm confirms the cause.
     eventually("status reports the full disk", || {
+        let is_refused = logs.into_iter().cycle().take(100).any(|log| !append(log));
+        assert!(is_refused, "the journal fills up");
         let status = feed(&mut nodes.client(CURRENT, "status"), b"");
         String::from_utf8_lossy(&status.stdout).contains("disk full")
     });

@@ -41,6 +41,9 @@ const NODE_COUNT: usize = 3;
 /// still measured in full.
 const WINDOW: Duration = Duration::from_secs(1);
 
+/// How often a trial is repeated because a host stall delayed its failure past the load.
+const REPEAT_COUNT_MAX: usize = 3;
+
 /// Varies the time of the failure between trials, so that it is not in phase with heartbeats.
 const DELAY_STEP_MS: u64 = 37;
 const DELAY_MAX_MS: u64 = 100;
@@ -247,7 +250,13 @@ async fn run_trials(
             cluster.wait_until_healthy().await?;
             let delay_ms = DELAY_STEP_MS * u64::from(number) % DELAY_MAX_MS;
             let delay = Duration::from_millis(delay_ms);
-            let trial = cluster.run_trial(kind, plan, delay).await?;
+            let mut trial = cluster.run_trial(kind, plan, delay).await?;
+            for _ in 0..REPEAT_COUNT_MAX {
+                if trial.is_none() {
+                    cluster.wait_until_healthy().await?;
+                    trial = cluster.run_trial(kind, plan, delay).await?;
+                }
+            }
             let result = match &trial {
                 Some(trial) => trial.to_string(),
                 None => "not counted: the load ended before the failure was injected".to_string(),
