@@ -1,9 +1,17 @@
 //! Leases and elections through the command line and the Rust client.
 
+#[path = "../../../net/examples/cron.rs"]
+#[allow(dead_code, reason = "its main is not called")]
+mod cron;
+#[path = "../../../net/examples/fenced_owner.rs"]
+#[allow(dead_code, reason = "its main is not called")]
+mod fenced_owner;
+
 use std::io::BufReader;
 use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
+use ringwood_net::client::AppendError;
 use ringwood_net::client::lease::{LeaseError, LeaseRefusal, Owner};
 use rustix::process::{Signal, kill_process};
 
@@ -153,4 +161,24 @@ async fn a_guard_renews_its_lease_and_a_lagging_node_catches_up_from_a_snapshot(
         fleet.addresses["n3"]
     );
     assert_eq!(fleet.column(&list, "leases", "token").len(), 100);
+}
+
+#[tokio::test]
+async fn the_examples_run_on_one_host_at_a_time_and_fence_a_frozen_owner() {
+    let fleet = Fleet::start(1, "--logs a");
+    let (refusal, count) = fenced_owner::run(fleet.endpoints().remove(0))
+        .await
+        .unwrap();
+    assert!(
+        matches!(refusal, Some(AppendError::StaleToken { current: 2.. })),
+        "{refusal:?}"
+    );
+    assert_eq!(count, 2);
+    let runs = cron::run(fleet.client().await).await.unwrap();
+    assert!(
+        runs.chunk_by(|one, next| one == next)
+            .map(<[_]>::len)
+            .eq([2, 2, 2]),
+        "{runs:?}"
+    );
 }
