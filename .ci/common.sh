@@ -9,6 +9,17 @@ step() {
     "$@"
 }
 
+# Installs the Kafka clients that the tests drive, and the Python linters, and puts them on the PATH.
+install_kafka_clients() {
+    local venv
+    venv=$(realpath -m "${CARGO_TARGET_DIR:-target}/python")
+    install_missing kcat:kcat python3:python3
+    python3 -c 'import ensurepip' || install_missing python3-venv:python3-venv
+    python3 -m venv "$venv"
+    "$venv/bin/pip" install --quiet --requirement ops/tests/kafka/requirements.txt
+    export PATH=$venv/bin:$PATH
+}
+
 # Takes PROGRAM:PACKAGE pairs and installs the Debian packages whose program is missing.
 install_missing() {
     local pair missing=() sudo=()

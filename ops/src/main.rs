@@ -13,8 +13,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Cli, Verb};
 use crate::cli::{flags, output, panics, streams};
 use crate::command::{
-    admin, append, bench, check, dev, doctor, dump, elect, gossip, init, inspect, lease, log, read,
-    recover, scrub, serve, sim, status, tail, unpin, verify,
+    admin, append, bench, check, consumer, dev, doctor, dump, elect, gossip, init, inspect, lease,
+    log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
 };
 
 fn main() -> ExitCode {
@@ -56,6 +56,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Cluster(args) => admin::cluster::run(args, &global).await,
             Verb::Lease(args) => lease::run(args, &global).await,
             Verb::Elect(args) => return elect::run(args, &global).await,
+            Verb::Consumer(args) => consumer::run(args, &global).await,
             Verb::Gossip(args) => gossip::run(args, &global).await,
             Verb::Scrub(args) => scrub::run(args, &global).await,
             Verb::Bench(args) => bench::run(args, &global).await,

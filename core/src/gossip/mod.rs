@@ -135,6 +135,19 @@ pub struct Gossip {
     stepped_at: Nanos,
 }
 
+/// Decodes a datagram and a bare body. Panics if an accepted body changes when it is encoded again.
+pub fn decode_for_fuzzing(bytes: &[u8]) -> bool {
+    let _ = Sealer::new(ClusterId(1), None, 0).open(bytes);
+    let Some(encoded) = Packet::decode(bytes).map(|packet| packet.encode()) else {
+        return false;
+    };
+    assert_eq!(
+        Packet::decode(&encoded).map(|packet| packet.encode()),
+        Some(encoded)
+    );
+    true
+}
+
 impl Gossip {
     /// A member that knows only itself.
     #[must_use]

@@ -25,6 +25,7 @@ pub use ringwood_core::catalog::{
     Change, Check, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
     Overview, Plan, Refusal, Tolerance,
 };
+use ringwood_core::id::GroupId;
 use serde::de::DeserializeOwned;
 
 use super::queue::Command;
@@ -69,6 +70,12 @@ impl Client {
             .await
             .map(drop)
             .map_err(|_| CatalogError::Unreachable("timed out".into()))
+    }
+
+    /// The id of a log, if this client knows of it. A log that is deleted and created again gets a new id.
+    #[must_use]
+    pub fn log_id(&self, name: &str) -> Option<GroupId> {
+        self.group(name)
     }
 
     /// Creates all of these logs, or none. They can be used at once.

@@ -76,6 +76,7 @@ pub struct NodeBuilder {
 /// A running node. Dropping it stops it and waits.
 #[derive(Debug)]
 pub struct Node {
+    id: NodeId,
     address: SocketAddr,
     name: String,
     storage: String,
@@ -117,6 +118,12 @@ impl Node {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The node's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.id
     }
 
     /// The node's name.
@@ -454,6 +461,7 @@ impl NodeBuilder {
             shards_stopping: threads.stopping.clone(),
         });
         Ok(Node {
+            id: identity.node,
             control,
             threads,
             gossip,

@@ -53,6 +53,7 @@ pub(crate) enum Verb {
     Cluster(command::admin::cluster::Args),
     Lease(command::lease::Args),
     Elect(command::elect::Args),
+    Consumer(command::consumer::Args),
     Gossip(command::gossip::Args),
     Scrub(command::scrub::Args),
     Bench(command::bench::Args),

@@ -1,5 +1,5 @@
 //! Aborts the process on a panic in any thread, because others could wait for it forever. Panics
-//! that the simulator or the gossip thread catches are exempt.
+//! that the simulator, the gossip thread or the Kafka listener catches are exempt.
 
 use std::cell::Cell;
 use std::panic;
@@ -17,7 +17,10 @@ thread_local! {
 pub(crate) fn abort_on_panic() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if thread::current().name() == Some(ringwood_net::gossip::THREAD_NAME) {
+        if matches!(
+            thread::current().name(),
+            Some(ringwood_net::gossip::THREAD_NAME | ringwood_kafka::THREAD_NAME)
+        ) {
             // Queued, so that a full pipe cannot block the thread.
             super::output::message(info);
         } else if !IS_EXPECTED.get() {

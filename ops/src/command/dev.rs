@@ -11,6 +11,7 @@ use ringwood_net::{Cluster, ClusterOptions, Node};
 use tokio::time::Instant;
 
 use super::init::parse_shards;
+use super::kafka;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 use crate::cli::refusal;
@@ -60,6 +61,12 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 7401)]
     port: u16,
 
+    /// Also serve Kafka clients, on this port and the following ones; topics are created on first use
+    #[arg(long, value_name = "PORT")]
+    kafka_port: Option<u16>,
+    /// Partitions of a topic that is created on first use
+    #[arg(long, requires = "kafka_port", value_name = "N", default_value_t = 1, value_parser = kafka::parse_partitions)]
+    kafka_partitions: u16,
     /// Run each node in its own process
     #[arg(long)]
     processes: bool,
@@ -74,11 +81,24 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     check(&args)?;
     let home = Home::open_or_create(args.dir.as_deref(), args.nodes)?;
     super::serve::warn_of_storage(&home.path);
-    let mut nodes = Nodes::start(&args, &home).await?;
+    let brokers = args
+        .kafka_port
+        .map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
+    let mut nodes = Nodes::start(&args, &home, &brokers).await?;
+    let mut listeners = Vec::new();
+    if let Nodes::Embedded(cluster) = &nodes {
+        for (node, address) in cluster.nodes().iter().flatten().zip(&brokers) {
+            let builder = kafka::bind(address.parse().expect("a loopback address"))?;
+            listeners.push(kafka::start(
+                builder.auto_create(true).partitions(args.kafka_partitions),
+                node,
+            )?);
+        }
+    }
     tokio::select! {
-        () = wait_for_leaders(nodes.endpoints()) => {
+        () = wait_for_leaders(nodes.endpoints(), &brokers) => {
             // A closed pipe does not stop the cluster.
-            let _ = output::print(&ready(&nodes, &home))?;
+            let _ = output::print(&ready(&nodes, &home, &brokers))?;
             tokio::select! {
                 _ = stop.requested() => {}
                 failure = nodes.watch() => return Err(failure),
@@ -87,6 +107,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         _ = stop.requested() => {}
         failure = nodes.watch() => return Err(failure),
     }
+    drop(listeners);
     nodes.stop().await?;
     let dir = home.path.display();
     output::message(format!(
@@ -105,11 +126,9 @@ fn check(args: &Args) -> Result<(), Failure> {
         )
         .fix(format!("use --nodes 1 to {VOTER_COUNT_MAX}")));
     }
-    if args.port > u16::MAX - VOTER_COUNT_MAX as u16 {
-        let cause = format!(
-            "port {} is too high: the nodes need consecutive ports",
-            args.port
-        );
+    let port = args.port.max(args.kafka_port.unwrap_or(0));
+    if port > u16::MAX - VOTER_COUNT_MAX as u16 {
+        let cause = format!("port {port} is too high: the nodes need consecutive ports");
         return Err(
             Failure::new(Exit::Usage, cause).fix("use a lower --port, or 0 to pick free ports")
         );
@@ -125,7 +144,7 @@ enum Nodes {
 }
 
 impl Nodes {
-    async fn start(args: &Args, home: &Home) -> Result<Self, Failure> {
+    async fn start(args: &Args, home: &Home, brokers: &[String]) -> Result<Self, Failure> {
         let shard_count = args
             .shards
             .map(usize::from)
@@ -137,7 +156,15 @@ impl Nodes {
             check_shard_count(&home.path, shard_count)
                 .map_err(|error| refusal::of_config(&error))?;
             let addresses = addresses(args.port, home.node_count)?;
+            let kafka_args = |address| {
+                vec![
+                    format!("--kafka={address}"),
+                    "--kafka-auto-create".into(),
+                    format!("--kafka-partitions={}", args.kafka_partitions),
+                ]
+            };
             let options = ChildrenOptions {
+                node_args: brokers.iter().map(kafka_args).collect(),
                 buffered_io: args.buffered_io,
                 shard_count,
                 ..ChildrenOptions::new("dev", &home.path, addresses)
@@ -206,7 +233,7 @@ async fn watch_embedded(cluster: &mut Cluster) -> Failure {
 }
 
 /// Waits until every log has a leader. There is no timeout, because a busy disk delays elections.
-pub(super) async fn wait_for_leaders(endpoints: Vec<String>) {
+pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String]) {
     let mut next_message_at = Instant::now() + PROGRESS_INTERVAL;
     let mut say = |why: &str| {
         if Instant::now() > next_message_at {
@@ -226,6 +253,16 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>) {
         say(&error.to_string());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    while !brokers.is_empty()
+        && !ringwood_kafka::brokers(&client).await.is_ok_and(|all| {
+            brokers
+                .iter()
+                .all(|it| all.values().any(|known| known == it))
+        })
+    {
+        say("the Kafka listeners have not registered");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     loop {
         let survey = connect::survey(&client).await;
         if survey.led_count() == survey.logs.len() {
@@ -237,7 +274,7 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>) {
 }
 
 /// The `ready` line, followed by commands to try.
-fn ready(nodes: &Nodes, home: &Home) -> String {
+fn ready(nodes: &Nodes, home: &Home, brokers: &[String]) -> String {
     let endpoints = nodes.endpoints();
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
@@ -268,6 +305,10 @@ fn ready(nodes: &Nodes, home: &Home) -> String {
         ("status", "  "),
     ] {
         text.push_str(&format!("{note}{program} {words}\n"));
+    }
+    if let Some(broker) = brokers.first() {
+        text += &format!("  echo hello | kcat -b {broker} -P -t greetings\n");
+        text += &format!("  kcat -b {broker} -C -t greetings -e\n");
     }
     text
 }

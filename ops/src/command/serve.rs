@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_core::shard::Retention;
+use ringwood_core::topology::CATALOG;
+use ringwood_net::config::read_topology;
 
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{Lever, RingOptions, SpinMode};
@@ -13,6 +15,7 @@ use ringwood_net::{Node, VoterAddress};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use super::init::parse_voter;
+use super::kafka;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{parse_address, parse_name};
 use crate::cli::output;
@@ -124,10 +127,12 @@ pub(crate) struct Args {
     /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true, value_parser = parse_pid)]
     die_with: Option<Pid>,
+    #[command(flatten)]
+    kafka: kafka::Flags,
 }
 
 /// Resolves a listen address. Prefers IPv4: `localhost` has `::1` even where IPv6 is disabled.
-fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     // Port 0, any free port, is valid here only.
     if !text.ends_with(":0") {
@@ -223,6 +228,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         return Ok(Exit::Interrupted);
     }
 
+    let kafka = args.kafka.bind()?;
     let mut ring = RingOptions {
         spin: args.spin,
         ..RingOptions::default()
@@ -276,6 +282,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         // Startup is safe to interrupt at any point.
         _ = stop.requested() => return Ok(Exit::Ok),
     };
+    let kafka = kafka
+        .map(|builder| kafka::start(builder, &node))
+        .transpose()?;
     // Children of `dev` would all print the same lines.
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
@@ -285,6 +294,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
         output::message(format!("ring: {}", node.uring().trim_end()));
         output::message(format!("shards: {}", node.shard_count()));
+        if let Some(listener) = &kafka {
+            output::message(format!("kafka: {}", listener.advertised()));
+            if read_topology(&args.dir).is_ok_and(|it| !it.logs.contains_key(&CATALOG)) {
+                output::message(
+                    "warning: Kafka clients need the catalog\n  fix: run 'ringwood cluster upgrade'",
+                );
+            }
+        }
         if retentions.is_empty() {
             output::message("retention: unlimited, except as set by 'log create' or 'log alter'");
         }
@@ -305,6 +322,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
+    drop(kafka);
     if let Some(reason) = node.exclusion() {
         return Err(refusal::refused(reason));
     }

@@ -42,6 +42,8 @@ pub(crate) struct ChildrenOptions {
     pub(crate) relays: Option<Relays>,
     /// Extra arguments for `serve`.
     pub(crate) args: Vec<String>,
+    /// Further arguments for each node, if they differ.
+    pub(crate) node_args: Vec<Vec<String>>,
 }
 
 impl ChildrenOptions {
@@ -57,6 +59,7 @@ impl ChildrenOptions {
             buffered_io: false,
             relays: None,
             args: Vec::new(),
+            node_args: Vec::new(),
         }
     }
 }
@@ -282,6 +285,8 @@ impl Plan {
             };
             plan.args.extend(["--cpus".into(), cpus]);
         }
+        plan.args
+            .extend(options.node_args.get(number).into_iter().flatten().cloned());
         plan.serve = plan.command_line(&voters)?;
         Ok(plan)
     }

@@ -13,7 +13,9 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address};
+use crate::nodes::{
+    CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
+};
 use crate::{PATIENCE, Served, feed, pid_of, stderr, tempdir};
 
 pub(crate) struct Fleet {
@@ -79,7 +81,7 @@ impl Fleet {
 
     pub(crate) fn serve(&mut self, name: &str, args: &str) {
         skip_journal_fill(&self.dir(name));
-let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
+        let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
         self.running.insert(name.into(), served);
     }
 

@@ -15,6 +15,7 @@ mod file_system;
 mod fleet;
 mod gossip;
 mod host;
+mod kafka;
 mod leases;
 mod logs;
 mod measured;

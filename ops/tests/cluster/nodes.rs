@@ -36,7 +36,9 @@ impl Nodes {
         Self { dirs, addresses }
     }
 
-    pub(crate) fn serve(&self, binary: &str, position: usize, args: &str) -> Served { skip_journal_fill(&self.dirs[position]); start(command(binary, &format!("serve {args}")).arg(&self.dirs[position]))
+    pub(crate) fn serve(&self, binary: &str, position: usize, args: &str) -> Served {
+        skip_journal_fill(&self.dirs[position]);
+        start(command(binary, &format!("serve {args}")).arg(&self.dirs[position]))
     }
 
     pub(crate) fn serve_all(&self, binary: &str, args: &str) -> Vec<Served> {
@@ -71,11 +73,14 @@ impl Nodes {
 
 /// Gives a new directory a sparse journal, which saves writing 256 MiB of zeros. `dev` still does.
 pub(crate) fn skip_journal_fill(dir: &Path) {
-if !dir.join("lock").exists() && !dir.join("journal.made").exists() {
-for slot in 0..4 {
-std::fs::File::create_new(dir.join(format!("journal-{slot}"))).unwrap().set_len(64 << 20).unwrap();
-}
-}
+    if !dir.join("lock").exists() && !dir.join("journal.made").exists() {
+        for slot in 0..4 {
+            std::fs::File::create_new(dir.join(format!("journal-{slot}")))
+                .unwrap()
+                .set_len(64 << 20)
+                .unwrap();
+        }
+    }
 }
 
 /// A loopback address unique to this process, so that nobody takes the port while a node restarts.

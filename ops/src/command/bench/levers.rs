@@ -285,7 +285,11 @@ impl Cluster {
             ..ChildrenOptions::new("levers", dir, addresses.clone())
         };
         let children = Children::start(&options).await?;
-        let led = timeout(LEADER_TIMEOUT, dev::wait_for_leaders(addresses.clone())).await;
+        let led = timeout(
+            LEADER_TIMEOUT,
+            dev::wait_for_leaders(addresses.clone(), &[]),
+        )
+        .await;
         let opened = match led {
             Ok(()) => connect::open_at(&addresses)
                 .await

@@ -213,7 +213,7 @@ async fn measure(
         ..global.clone()
     };
     let measured = async {
-        dev::wait_for_leaders(global.endpoints.clone()).await;
+        dev::wait_for_leaders(global.endpoints.clone(), &[]).await;
         let cluster = Cluster {
             client: connect::open(&global).await?,
             global: &global,

@@ -1,0 +1,69 @@
+//! Decodes what clients send. Every length and count is checked before memory is allocated for it.
+
+pub(crate) mod batch;
+mod compression;
+mod reader;
+pub(crate) mod request;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+pub(crate) use kafka_protocol::ResponseError as Code;
+use kafka_protocol::protocol::StrBytes;
+
+/// An error code, and an explanation for the API versions that carry one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Error(pub(crate) Code, pub(crate) String);
+
+impl Error {
+    pub(crate) fn new(code: Code, message: impl ToString) -> Self {
+        Self(code, message.to_string())
+    }
+
+    /// Clients treat this code as final, and retry most others forever.
+    pub(crate) fn no_transactions() -> Self {
+        Self::new(
+            Code::TransactionalIdAuthorizationFailed,
+            "Ringwood does not support transactions",
+        )
+    }
+}
+
+impl From<Code> for Error {
+    fn from(code: Code) -> Self {
+        Self::new(code, code)
+    }
+}
+
+/// The error code and message of a result.
+pub(crate) fn status<T>(result: &Result<T, Error>) -> (i16, Option<StrBytes>) {
+    result
+        .as_ref()
+        .err()
+        .map_or((0, None), |Error(code, message)| {
+            (code.code(), Some(text(&format!("{message:.1000}"))))
+        })
+}
+
+pub(crate) fn code<T>(result: &Result<T, Code>) -> i16 {
+    result.as_ref().err().map_or(0, Code::code)
+}
+
+/// A string field of a response.
+pub(crate) fn text<T: From<StrBytes>>(text: &str) -> T {
+    StrBytes::from_string(text.to_owned()).into()
+}
+
+/// Runs every decoder on the same bytes, and returns how many accept them.
+pub fn decode_for_fuzzing(bytes: &[u8]) -> usize {
+    let bytes = Bytes::copy_from_slice(bytes);
+    // A fuzzer cannot guess a checksum.
+    [
+        request::decode(bytes.clone()).is_some(),
+        batch::decode(bytes.clone()).is_ok(),
+        batch::decode_checked(bytes).is_ok(),
+    ]
+    .into_iter()
+    .filter(|it| *it)
+    .count()
+}

@@ -1,0 +1,76 @@
+//! The Kafka flags of `serve` and `dev`.
+
+use std::net::SocketAddr;
+
+use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_kafka::{Listener, ListenerBuilder};
+use ringwood_net::Node;
+
+use super::serve::parse_listen;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::parse_address;
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Kafka")]
+pub(crate) struct Flags {
+    /// Also serve Kafka clients, on this address
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
+    kafka: Option<SocketAddr>,
+    /// Address that Kafka clients are told to use [default: that of --kafka]
+    #[arg(long, requires = "kafka", value_name = "HOST:PORT", value_parser = parse_address)]
+    kafka_advertise: Option<String>,
+    /// Create a topic when a client first asks for it
+    #[arg(long, requires = "kafka")]
+    kafka_auto_create: bool,
+    /// Partitions of a topic whose creator gives no count
+    #[arg(long, requires = "kafka", value_name = "N", default_value_t = 1, value_parser = parse_partitions)]
+    kafka_partitions: u16,
+}
+
+pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
+    let count = text
+        .trim()
+        .parse()
+        .ok()
+        .filter(|count| (1..=GROUP_COUNT_MAX).contains(&usize::from(*count)));
+    count.ok_or_else(|| format!("expected 1 to {GROUP_COUNT_MAX} partitions"))
+}
+
+impl Flags {
+    pub(super) fn bind(self) -> Result<Option<ListenerBuilder>, Failure> {
+        let Some(address) = self.kafka else {
+            return Ok(None);
+        };
+        if address.ip().is_unspecified() && self.kafka_advertise.is_none() {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("Kafka clients cannot connect to {address}"),
+            )
+            .fix("add --kafka-advertise with this machine's HOST:PORT"));
+        }
+        let builder = bind(address)?
+            .auto_create(self.kafka_auto_create)
+            .partitions(self.kafka_partitions);
+        Ok(Some(
+            self.kafka_advertise
+                .into_iter()
+                .fold(builder, ListenerBuilder::advertise),
+        ))
+    }
+}
+
+pub(super) fn bind(address: SocketAddr) -> Result<ListenerBuilder, Failure> {
+    Listener::bind(address).map_err(|error| {
+        Failure::new(
+            Exit::Refused,
+            format!("cannot listen for Kafka clients on {address}: {error}"),
+        )
+        .fix("use a free port of this machine")
+    })
+}
+
+pub(super) fn start(builder: ListenerBuilder, node: &Node) -> Result<Listener, Failure> {
+    builder.start(node).map_err(|error| {
+        Failure::new(Exit::Refused, error).fix("check --kafka and --kafka-advertise")
+    })
+}
