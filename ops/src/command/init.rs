@@ -79,6 +79,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if let Some(address) = args.address.clone() {
         return join(args, address, global).await;
     }
+    found(args)
+}
+
+fn found(args: Args) -> Result<Exit, Failure> {
     let logs = if args.logs.is_empty() {
         default_logs()
     } else {
@@ -205,7 +209,10 @@ mod tests {
             // Cannot be created, so a usage error shows that validation comes first.
             dir: "/dev/null/node".into(),
             shards: None,
-            cluster: "c".into(),
+            cluster: Some("c".into()),
+            join: Vec::new(),
+            address: None,
+            rack: None,
             node: node.into(),
             voters: voters
                 .iter()
@@ -217,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_layout_that_cannot_work_is_a_usage_error() {
-        let valid = run(layout(&["a=h:1", "b=h:2", "c=h:3"], "b", &["l"]));
+        let valid = found(layout(&["a=h:1", "b=h:2", "c=h:3"], "b", &["l"]));
         assert_eq!(valid.unwrap_err().exit(), Exit::Refused);
         let eight: Vec<String> = (1..=8).map(|n| format!("n{n}=h:{n}")).collect();
         let eight: Vec<&str> = eight.iter().map(String::as_str).collect();
@@ -228,7 +235,7 @@ mod tests {
             (layout(&["a=h:1"], "b", &["l"]), "not among the voters"),
             (layout(&eight, "n1", &["l"]), "8 voter"),
         ] {
-            let failure = run(wrong).expect_err(cause);
+            let failure = found(wrong).expect_err(cause);
             assert_eq!(failure.exit(), Exit::Usage);
             assert!(failure.to_string().contains(cause), "{failure}");
         }

@@ -439,3 +439,38 @@ fn number_or_dash(number: Option<Wide>) -> String {
 fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remote::survey::Answer;
+    use crate::remote::survey::tests::{led, survey};
+
+    #[test]
+    fn the_page_of_a_thousand_nodes_is_short_and_starts_with_the_problems() {
+        let mut answers = led();
+        answers.extend((4..=1000).map(|id| Answer {
+            id,
+            name: format!("node-{id}"),
+            address: format!("host-{id}:7401"),
+            status: if id == 777 {
+                Err("timed out".into())
+            } else {
+                Ok(Default::default())
+            },
+        }));
+        let page = page(&survey(&answers));
+        assert!(
+            page.lines().count() < 50 && page.lines().all(|line| line.len() < 120),
+            "{page}"
+        );
+        assert!(
+            page.lines().nth(4).unwrap().starts_with("node-777"),
+            "{page}"
+        );
+        assert!(
+            page.contains("999 of 1000 nodes") && page.contains("and 968 more nodes"),
+            "{page}"
+        );
+    }
+}
