@@ -69,8 +69,10 @@ drop() { nft "add rule bridge faults peers ether type ip ${2:-} numgen random mo
 # Restarts the nodes, so that they forget their measurements.
 restart() {
     heal
-    kill -KILL "${pids[@]}" 2>/dev/null || true
-    wait 2>/dev/null
+    {
+        kill -KILL "${pids[@]}" || true
+        wait
+    } 2>/dev/null
     pids=()
     for n in 1 2 3; do
         ip netns exec "n$n" "$ringwood" serve "n$n" "$@" &>>"n$n.log" &
@@ -85,15 +87,20 @@ start_load() {
     sleep 5
 }
 
+time_append() {
+    local started
+    started=$(now_ms)
+    echo record | "$ringwood" append log-0 &>/dev/null || fail "the append failed"
+    echo "$(($(now_ms) - started)) ms"
+}
+
 # Freezes the leader, and prints how long one `append` command then takes.
 fail_over() {
-    local pid started timeouts
+    local pid timeouts
     timeouts=$(status | jq -r '[.nodes[] | "\(.timeout_us / 1000 | floor) ms (\(.timeout_reason))"] | join(", ")')
     pid=${pids[$(leader)]}
     kill -STOP "$pid"
-    started=$(now_ms)
-    echo record | "$ringwood" append log-0 &>/dev/null
-    echo "$(($(now_ms) - started)) ms; timeouts were $timeouts"
+    echo "$(time_append), and $(time_append) for the next command; timeouts were $timeouts"
 }
 
 loss() {
