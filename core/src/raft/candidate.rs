@@ -84,6 +84,14 @@ impl Raft {
         }
     }
 
+    /// Delays an election that is due by a random time below `spread`.
+    pub(crate) fn postpone_election(&mut self, now: Nanos, spread: Nanos) {
+        if self.timers.is_due(Timer::Election, now) {
+            self.timers
+                .set(Timer::Election, now.after(self.chance.below(spread)));
+        }
+    }
+
     pub(super) fn on_election_timeout(&mut self, out: &mut Outbox) {
         if !self.may_campaign() {
             if matches!(self.role, RoleState::Candidate(_)) {

@@ -63,12 +63,13 @@ impl Shard {
     }
 
     fn advance_groups(&mut self) {
+        let mut election_count = 0;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             if self.replicas.groups[slot].is_retired() {
                 continue;
             }
-            self.replication().maybe_tick(slot);
+            self.replication().maybe_tick(slot, &mut election_count);
             self.route_events();
             self.replicas().maybe_put_no_op(slot);
             if self.replicas.groups[slot].has_member_work() {

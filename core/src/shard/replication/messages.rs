@@ -1,10 +1,17 @@
 //! Passes messages, timers and link changes to each group's Raft.
 
 use super::Replication;
-use crate::id::{GroupId, NodeId};
+use crate::id::{GroupId, Nanos, NodeId};
 use crate::raft::{self, Outbox, Raft};
 use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
+
+/// Elections that one turn starts. Without a limit, thousands of them time out behind each other's
+/// messages and start again, forever.
+const TURN_ELECTION_COUNT_MAX: u64 = 128;
+
+/// The other elections are spread over this much time for each.
+const ELECTION_SPACING: Nanos = Nanos::from_micros(200);
 
 impl Replication<'_> {
     pub(crate) fn on_raft_message(&mut self, from: NodeId, group: GroupId, message: raft::Message) {
@@ -52,7 +59,8 @@ impl Replication<'_> {
     }
 
     /// Fires a group's timers. A leader's run even with a full journal, so that it can step down.
-    pub(crate) fn maybe_tick(&mut self, slot: Slot) {
+    /// `election_count` counts the elections that were due in this turn.
+    pub(crate) fn maybe_tick(&mut self, slot: Slot, election_count: &mut u64) {
         let now = self.cx.now;
         let is_due = |group: &Group| group.raft.deadline() <= now && !group.is_stopped();
         if !is_due(&self.replicas.groups[slot]) {
@@ -68,6 +76,13 @@ impl Replication<'_> {
             self.replicas()
                 .notify_raft(slot, |raft, out| raft.tick(now, out));
         } else if !self.replication.stall.is_declared() && !self.must_defer_election(slot) {
+            *election_count += 1;
+            if *election_count > TURN_ELECTION_COUNT_MAX {
+                let spread = Nanos(ELECTION_SPACING.0 * *election_count);
+                self.replicas.groups[slot]
+                    .raft
+                    .postpone_election(now, spread);
+            }
             self.replicas()
                 .with_raft(slot, |raft, out| raft.tick(now, out));
         }

@@ -157,8 +157,15 @@ impl Requests<'_> {
     }
 
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
-        self.replicas.groups.wake_all();
-        for (_, log) in self.requests.logs.iter_mut() {
+        for (slot, log) in self.requests.logs.iter_mut() {
+            if log
+                .waiting
+                .iter()
+                .any(|request| request.connection == connection)
+            {
+                // Its deadline may change.
+                self.replicas.groups.wake(slot);
+            }
             log.acks.retain(|ack| ack.connection != connection);
             log.retried.forget_connection(connection);
             log.trimming.retain(|wait| !wait.is_of(connection));
