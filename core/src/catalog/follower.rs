@@ -55,7 +55,7 @@ pub enum FollowError {
 impl fmt::Display for FollowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OtherFounding => "this node was initialised with other logs or shards than the cluster; initialise it again",
+            Self::OtherFounding => "this node was initialised with other logs or shards, or for an earlier cluster of this name; initialise it again",
             Self::Rewound => "the catalog has lost changes that this node has applied; stop this node and run 'ringwood recover' on it, with --keep for all other nodes",
             Self::ShutOut => "the cluster was recovered without this node, whose data is left as it is; to use the machine again, run 'ringwood init --join' on an empty directory",
             Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; restore the copies of the directories, and run 'ringwood recover' on this node instead",
@@ -216,7 +216,9 @@ impl Follower {
     /// Takes another node's state if it is newer, and returns whether it was.
     pub fn install(&mut self, me: NodeId, other: Catalog) -> Result<bool, FollowError> {
         let own = &self.catalog;
-        if other.founding != own.founding {
+        let is_other_instance =
+            own.instance != other.instance && own.instance.min(other.instance) > 0;
+        if other.founding != own.founding || is_other_instance {
             return Err(FollowError::OtherFounding);
         }
         if other.era() > own.era() && !other.members.contains_key(&me) {

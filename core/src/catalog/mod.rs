@@ -63,6 +63,9 @@ pub struct Catalog {
     last_checksum: Option<u32>,
     /// A checksum of the founding logs. Nodes that were initialised differently disagree on it.
     founding: u32,
+    /// The random id of the first entry, or 0 before it. The cluster id alone does not distinguish a
+    /// cluster from an earlier one with the same names.
+    instance: u64,
     /// Counts the edits. An edit that was planned for another version is refused.
     version: u64,
     topology: Topology,
@@ -115,6 +118,7 @@ impl Catalog {
             offset: 0,
             last_checksum: None,
             founding: crc32c::crc32c(described.as_bytes()),
+            instance: 0,
             version: 0,
             members: topology
                 .nodes
@@ -241,6 +245,7 @@ impl Catalog {
                 for (id, address) in addresses {
                     self.set_address(id, address);
                 }
+                self.instance = id.max(1);
                 self.topology.is_upgraded = true;
                 self.topology.revision += 1;
                 self.record(

@@ -480,3 +480,37 @@ fn random_commands_keep_every_log_fully_placed_and_mutated_records_never_panic()
         }
     }
 }
+
+/// The entries and the state are stored, so these files must keep their meaning.
+#[test]
+fn golden_entries_give_the_golden_state() {
+    let mut follower = Follower::new(founding(3));
+    for (offset, line) in (0..).zip(include_str!("../../tests/golden/catalog_entries.txt").lines())
+    {
+        assert!(
+            matches!(
+                follower.apply(NodeId(1), offset, line.as_bytes()),
+                Ok(Applied::Entry(_, Ok(_)))
+            ),
+            "{line}"
+        );
+    }
+
+    assert_eq!(
+        Catalog::decode(include_bytes!("../../tests/golden/catalog_state.txt")).as_ref(),
+        Some(follower.catalog())
+    );
+}
+
+#[test]
+fn a_leftover_node_of_an_earlier_cluster_with_the_same_names_is_not_believed() {
+    let earlier = Cluster::new(5, 3);
+    let mut current = founding(3);
+    current
+        .apply(current.entry(77, UnixSeconds(1), current.found(current.topology())))
+        .unwrap();
+    assert_eq!(
+        Follower::new(current).install(NodeId(1), earlier.state().clone()),
+        Err(FollowError::OtherFounding)
+    );
+}

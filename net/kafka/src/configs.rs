@@ -113,6 +113,10 @@ impl Broker {
             )?)),
             RESOURCE_BROKER => Ok(vec![
                 entry("auto.create.topics.enable", self.settings.auto_create),
+                entry(
+                    "advertised.listeners",
+                    format!("PLAINTEXT://{}", self.settings.advertised),
+                ),
                 entry("num.partitions", self.settings.partitions),
             ]),
             _ => Err(Error::new(

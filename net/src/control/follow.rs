@@ -19,6 +19,8 @@ const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 /// The same while it can. This finds a recovery that happened on the other side of a partition.
 const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 const COMPARED_COUNT: usize = 4;
+/// The log is the authority. Another node's state is taken only after this long without it.
+const PULL_DELAY: Duration = Duration::from_secs(3);
 
 impl Control {
     pub(super) async fn follow(&self) {
@@ -51,6 +53,9 @@ impl Control {
             // After a recovery, the records belong to another history until a snapshot is installed.
             let is_same_era = era_of(client.revision()) == self.catalog().era();
             self.is_following.set(is_same_era && batch.is_ok());
+            if self.is_following.get() {
+                self.followed_at.set(Instant::now());
+            }
             match batch {
                 _ if !is_same_era => return Ok(()),
                 Ok(records) if records.is_empty() => {}
@@ -161,7 +166,7 @@ impl Control {
         let is_new_era = era_of(revision) > self.catalog().era();
         if !is_new_era
             && (revision <= self.revision()
-                || self.is_following.get()
+                || self.followed_at.get().elapsed() < PULL_DELAY
                 || self.stuck.get().is_some())
         {
             return;

@@ -33,6 +33,7 @@ use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
+use tokio::time::Instant;
 
 use self::leadership::Leaderships;
 use crate::client::Client;
@@ -98,6 +99,8 @@ struct Control {
     leading: Cell<Option<u64>>,
     /// Whether the last read of the log succeeded.
     is_following: Cell<bool>,
+    /// When a read last succeeded, or when the node started.
+    followed_at: Cell<Instant>,
     stuck: Cell<Option<FollowError>>,
     /// Why the latest topology is not in use.
     publish_error: RefCell<Option<String>>,
@@ -172,6 +175,7 @@ impl Control {
             settled: RefCell::default(),
             leading: Cell::default(),
             is_following: Cell::default(),
+            followed_at: Cell::new(Instant::now()),
             stuck: Cell::default(),
             publish_error: RefCell::default(),
             waiters: RefCell::default(),

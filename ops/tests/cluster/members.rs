@@ -193,6 +193,21 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     load.finish(&fleet);
 }
 
+#[test]
+fn a_node_that_missed_a_replacement_forms_a_quorum_with_the_new_node() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    fleet.kill("n2");
+    fleet.feed("append a", "one\n");
+    fleet.join("n4", "");
+    fleet.change("member replace n3 n4");
+    fleet.kill("n3");
+    fleet.kill("n1");
+    fleet.serve("n2", "");
+    eventually("the catalog has a quorum", || fleet.succeeds("lease list"));
+    fleet.feed("append a", "two\n");
+    assert_eq!(fleet.run("read a"), "one\ntwo\n");
+}
+
 /// `REPLACEMENTS` sets the count.
 #[test]
 fn replacements_finish_whichever_process_is_killed() {

@@ -34,7 +34,7 @@ fn a_failed_init_leaves_no_identity() {
     // Nothing can be renamed over a directory that holds something.
     let held = dir.path().join(IDENTITY_FILE).join("held");
     fs::create_dir_all(&held).expect("a new directory");
-    write_both(dir.path(), b"the second one fails").expect_err("its name is taken");
+    write_new(dir.path(), "the second one fails", None).expect_err("its name is taken");
     fs::remove_dir_all(dir.path().join(IDENTITY_FILE)).expect("it is there");
     let left: Vec<_> = fs::read_dir(dir.path()).expect("it is there").collect();
     assert!(left.is_empty(), "{left:?}");
@@ -106,11 +106,11 @@ fn init_refuses_what_the_command_line_refuses() {
 
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
-    let text = b"format = 3\nnew_key = 1".to_vec();
+    let text = b"format = 4\nnew_key = 1".to_vec();
     let error = Identity::check(Path::new("node.toml"), text).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "node.toml: format 3 was written by a newer release; upgrade this program"
+        "node.toml: format 4 was written by a newer release; upgrade this program"
     );
 }
 
