@@ -3,6 +3,7 @@
 use super::trace::Trace;
 use super::world::World;
 use super::{HEAL_SPAN, Phase, Swarm, expect_acks, next, rest, run_until, shards, trial, wait_for};
+use crate::bugs::{self, Bug};
 use crate::id::Nanos;
 use crate::raft::Raft;
 
@@ -137,6 +138,13 @@ fn the_operators_bounds_hold_under_load_and_when_idle() {
 
 #[test]
 fn lease_reads_need_few_rounds_and_delay_a_failover() {
+    assert!(failover_waits_for_the_lease());
+    bugs::inject(Some(Bug::LeasePromiseBroken));
+    assert!(!failover_waits_for_the_lease());
+    bugs::inject(None);
+}
+
+fn failover_waits_for_the_lease() -> bool {
     let mut world = World::new(
         Swarm {
             seed: 2,
@@ -156,5 +164,5 @@ fn lease_reads_need_few_rounds_and_delay_a_failover() {
         .round;
     let reads = world.marks.reads_linearizable;
     assert!(3 * rounds < 2 * reads, "{rounds} rounds for {reads} reads");
-    assert!(world.fail_over().0 > world.wild.read_lease().0 / 2);
+    world.fail_over().0 > world.wild.read_lease().0 / 2
 }

@@ -438,7 +438,14 @@ fn a_node_that_stops_leaves_nobody_in_doubt() {
     let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster");
     let endpoints = cluster.endpoints();
     let mut wires: Vec<Wire> = endpoints.iter().map(|at| Wire::greet(at)).collect();
-    let leader = leader_of(&mut wires);
+    // A commit shows that the first elections are over.
+    let leader = loop {
+        let leader = leader_of(&mut wires);
+        wires[leader].append(1, 8, 0, &[b"record"]);
+        if matches!(wires[leader].receive(), Answer::Append(reply) if reply.outcome == 1) {
+            break leader;
+        }
+    };
     let mut idle = Wire::greet(&endpoints[leader]);
     let mut busy = wires.remove(leader);
     let stopping = std::thread::spawn(move || {

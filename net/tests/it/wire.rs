@@ -55,7 +55,7 @@ impl Wire {
 
     fn over(socket: TcpStream) -> Self {
         socket
-            .set_read_timeout(Some(Duration::from_secs(10)))
+            .set_read_timeout(Some(Duration::from_secs(60)))
             .expect("a timeout");
         socket.set_nodelay(true).expect("a socket option");
         Self {

@@ -49,7 +49,7 @@ impl Election {
         let all = [1, 2, 3]
             .map(|it| format!("e{it}=http://{}", address(20 + it)))
             .join(",");
-        let start = |it| {
+        let start = |it: usize| {
             let (client, peer) = (address(10 + it), address(20 + it));
             let args = format!(
                 "--name e{it} --initial-cluster {all} --listen-client-urls http://{client} --advertise-client-urls http://{client} \
@@ -65,7 +65,7 @@ impl Election {
         };
         let members = (1..=3).map(start).collect::<Option<_>>()?;
         std::thread::sleep(Duration::from_secs(5));
-        let connect = |it| {
+        let connect = |it: usize| {
             let mut connection = Connection(BufReader::new(
                 TcpStream::connect(address(10 + it)).unwrap(),
             ));
