@@ -26,6 +26,9 @@ const INTERVAL: Nanos = Nanos::from_millis(1_000);
 /// Idle logs are announced this often, in case a message was lost.
 const REPEAT_INTERVAL: Nanos = Nanos::from_millis(10_000);
 
+/// With more logs, that interval grows in proportion, because each round wakes them all.
+const REPEAT_LOG_COUNT: usize = 1_000;
+
 /// Allows for one disk read at the peer.
 const QUERY_TIMEOUT: Nanos = Nanos::from_millis(500);
 
@@ -357,7 +360,8 @@ impl Repair<'_> {
             }
         }
         if are_all {
-            self.repair.rounds.all = now.after(REPEAT_INTERVAL);
+            let factor = (self.replicas.groups.len() / REPEAT_LOG_COUNT).max(1) as u64;
+            self.repair.rounds.all = now.after(Nanos(REPEAT_INTERVAL.0 * factor));
         }
         if !sums.is_empty() {
             self.repair.rounds.next = now.after(INTERVAL);
