@@ -128,7 +128,8 @@ async fn logs(client: &Client, nodes: &[Process]) {
         "{COUNT} logs: created after {committed:.2?}, all led after {:.2?}; idle:",
         started.elapsed()
     );
-    sleep(TTL).await;
+    // Balancing the leaders of so many new logs takes minutes.
+    sleep(Duration::from_secs(200)).await;
     print_usage(nodes).await;
 }
 
