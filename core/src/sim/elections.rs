@@ -139,9 +139,13 @@ fn the_operators_bounds_hold_under_load_and_when_idle() {
 #[test]
 fn lease_reads_need_few_rounds_and_delay_a_failover() {
     assert!(failover_waits_for_the_lease());
+}
+
+#[test]
+#[should_panic(expected = "a leader is elected while its predecessor holds a lease")]
+fn a_broken_lease_promise_is_caught() {
     bugs::inject(Some(Bug::LeasePromiseBroken));
-    assert!(!failover_waits_for_the_lease());
-    bugs::inject(None);
+    failover_waits_for_the_lease();
 }
 
 fn failover_waits_for_the_lease() -> bool {

@@ -307,12 +307,11 @@ impl Ledger {
         if at > 0 {
             std::mem::swap(&mut self.issued, &mut self.written_over[at - 1]);
         }
-        if self.damage != Damage::None {
-            for (_, held) in by_group(&self.groups, rafts.clone())
-                .zip(&mut held)
-                .filter(|(raft, _)| raft.is_none())
-            {
-                *held = held.without_replica();
+        for (raft, held) in by_group(&self.groups, rafts.clone()).zip(&mut held) {
+            match raft {
+                Some(raft) => held.hard = raft.hard_state(),
+                None if self.damage != Damage::None => *held = held.without_replica(),
+                None => {}
             }
         }
         if self.damage == Damage::Done {

@@ -132,6 +132,8 @@ mod tests {
         for seed in 1..4 {
             let mut swarm = Swarm::new(seed);
             swarm.calm();
+            // Without the operator, which may move the logs away.
+            swarm.skipped.push(0);
             (swarm.node_count, swarm.relay, swarm.fault_count) = (3, 1, 5);
             swarm.burst_span = Nanos::from_millis(1_500);
             (swarm.burst_every, swarm.fault_span) = (swarm.burst_span, swarm.burst_span);

@@ -9,6 +9,8 @@ pub(super) struct Held {
     /// Every vote that it ever had. Never forgotten, whatever the disk does: a vote counts for whoever
     /// has it, however late.
     pub(super) votes: Vec<HardState>,
+    /// The term of a deleted replica before the disk was damaged. It may have survived unseen.
+    pub(super) unseen_term: Term,
     /// Sum of every block, the first of index 1.
     pub(super) sums: Vec<u32>,
     /// Segments below this number were given up.
@@ -119,6 +121,7 @@ impl Held {
         Self {
             hard: raft.hard_state(),
             votes: was.votes.clone(),
+            unseen_term: was.unseen_term,
             sums,
             first_segment: was.first_segment,
             tombstone: was.tombstone,
@@ -131,6 +134,7 @@ impl Held {
     pub(super) fn without_replica(&self) -> Self {
         Self {
             hard: HardState::default(),
+            unseen_term: self.unseen_term.max(self.hard.term),
             sums: Vec::new(),
             ..self.clone()
         }
@@ -145,6 +149,7 @@ impl Held {
         let last = tail.last_index().0 as usize;
         last == self.sums.len()
             && (last == 0 || tail.last_sum() == self.sums[last - 1])
-            && raft.hard_state() == self.hard
+            && (raft.hard_state() == self.hard
+                || self.hard.term == Term(0) && raft.term() <= self.unseen_term)
     }
 }
