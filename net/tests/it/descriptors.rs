@@ -142,7 +142,12 @@ fn clients_leave_descriptors_to_voters() {
     wires.extend((0..LIMIT).map(|_| Wire::greet(&endpoints[0])));
     // All of them stay here, those that were told to go as well.
     let (early, late) = wires.split_at_mut(LIMIT / 2);
-    assert!(early.iter_mut().all(|wire| wire.try_status().is_some()));
+    // The node's own client of the catalog may have taken one place.
+    assert!(
+        early[..LIMIT / 2 - 1]
+            .iter_mut()
+            .all(|wire| wire.try_status().is_some())
+    );
     for wire in late {
         let Answer::Refused(refused) = wire.receive() else {
             panic!("there is no room for it");

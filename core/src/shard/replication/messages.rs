@@ -10,6 +10,9 @@ use crate::shard::replicas::Group;
 /// messages and start again, forever.
 const TURN_ELECTION_COUNT_MAX: u64 = 128;
 
+/// A shard with fewer groups holds all their elections at once, which takes fewer journal writes.
+const UNLIMITED_GROUP_COUNT_MAX: usize = 1024;
+
 /// The other elections are spread over this much time for each.
 const ELECTION_SPACING: Nanos = Nanos::from_micros(200);
 
@@ -77,7 +80,9 @@ impl Replication<'_> {
                 .notify_raft(slot, |raft, out| raft.tick(now, out));
         } else if !self.replication.stall.is_declared() && !self.must_defer_election(slot) {
             *election_count += 1;
-            if *election_count > TURN_ELECTION_COUNT_MAX {
+            if *election_count > TURN_ELECTION_COUNT_MAX
+                && self.replicas.groups.len() > UNLIMITED_GROUP_COUNT_MAX
+            {
                 let spread = Nanos(ELECTION_SPACING.0 * *election_count);
                 self.replicas.groups[slot]
                     .raft

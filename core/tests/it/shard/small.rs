@@ -45,7 +45,12 @@ fn many_small_logs_never_fill_the_ring() {
     let mut round = 0;
     while bench.files_entered < entered + 3 * u64::from(RING.file_count) {
         for log in 1..=LOG_COUNT {
-            assert!(bench.commits(log, round, &record(900, round as u8)));
+            let is_committed = bench.commits(log, round, &record(900, round as u8));
+            assert!(
+                is_committed,
+                "log {log}, round {round}: {:?}",
+                bench.replies.last_key_value()
+            );
         }
         round += 1;
     }
