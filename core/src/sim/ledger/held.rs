@@ -6,8 +6,7 @@ use super::{HardState, Index, Item, Lsn, Raft, Term};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Held {
     pub(super) hard: HardState,
-    /// Every vote that it ever had. Never forgotten, whatever the disk does: a vote counts for whoever
-    /// has it, however late.
+    /// All votes cast. They outlive disk faults, because a candidate may count one late.
     pub(super) votes: Vec<HardState>,
     /// The term of a deleted replica before the disk was damaged. It may have survived unseen.
     pub(super) unseen_term: Term,
@@ -75,7 +74,7 @@ impl Held {
             } => {
                 // Sums below are nobody's any more: all of it is decided, and given up.
                 let last = usize::try_from(index.0).expect("small logs");
-                assert!(last > 0, "a log begins anew behind some block");
+                assert!(last > 0, "a snapshot has a last block");
                 self.sums = vec![0; last];
                 self.sums[last - 1] = sum;
             }
@@ -87,7 +86,7 @@ impl Held {
             } => {
                 let through = usize::try_from(index.0).expect("small logs");
                 if is_bare && through > self.sums.len() {
-                    // What it lacked is given up. What is left behind that is believed, see `mend`.
+                    // The missing blocks are abandoned. `mend` accepts the later ones unchecked.
                     self.sums = vec![0; through];
                     self.sums[through - 1] = sum;
                 }
