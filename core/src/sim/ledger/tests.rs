@@ -172,7 +172,7 @@ fn runs_say_what_can_follow_what_was_there() {
             "a checkpoint speaks of blocks unheard of",
             checkpoint(4, false),
         ),
-        ("a log begins anew behind some block", checkpoint(0, true)),
+        ("a snapshot has a last block", checkpoint(0, true)),
     ];
     for (sentence, item) in lies {
         assert_breaks(sentence, || write(item));
