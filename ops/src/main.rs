@@ -6,6 +6,7 @@ mod local;
 mod offline;
 mod records;
 mod remote;
+mod web;
 
 use std::process::ExitCode;
 

@@ -11,6 +11,8 @@ mod launch;
 pub(super) mod memory;
 pub(super) mod notices;
 #[doc(hidden)]
+pub mod observe;
+#[doc(hidden)]
 pub mod recover;
 pub(crate) mod shards;
 mod threads;

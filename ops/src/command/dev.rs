@@ -11,7 +11,7 @@ use ringwood_net::{Cluster, ClusterOptions, Node};
 use tokio::time::Instant;
 
 use super::init::parse_shards;
-use super::kafka;
+use super::{http, kafka};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 use crate::cli::refusal;
@@ -67,6 +67,9 @@ pub(crate) struct Args {
     /// Partitions of a topic that is created on first use
     #[arg(long, requires = "kafka_port", value_name = "N", default_value_t = 1, value_parser = kafka::parse_partitions)]
     kafka_partitions: u16,
+    /// Serve metrics and the live page on this port and the following ones; 0 picks free ports
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    http_port: u16,
     /// Run each node in its own process
     #[arg(long)]
     processes: bool,
@@ -84,9 +87,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let brokers = args
         .kafka_port
         .map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
-    let mut nodes = Nodes::start(&args, &home, &brokers).await?;
+    let pages = addresses(args.http_port, home.node_count)?;
+    let mut nodes = Nodes::start(&args, &home, &brokers, &pages).await?;
     let mut listeners = Vec::new();
+    let mut servers = Vec::new();
     if let Nodes::Embedded(cluster) = &nodes {
+        for (node, address) in cluster.nodes().iter().flatten().zip(&pages) {
+            servers.push(http::bind(address.parse().expect("a loopback address"))?.start(node)?);
+        }
         for (node, address) in cluster.nodes().iter().flatten().zip(&brokers) {
             let builder = kafka::bind(address.parse().expect("a loopback address"))?;
             listeners.push(kafka::start(
@@ -98,7 +106,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     tokio::select! {
         () = wait_for_leaders(nodes.endpoints(), &brokers) => {
             // A closed pipe does not stop the cluster.
-            let _ = output::print(&ready(&nodes, &home, &brokers))?;
+            let _ = output::print(&ready(&nodes, &home, &brokers, &pages))?;
             tokio::select! {
                 _ = stop.requested() => {}
                 failure = nodes.watch() => return Err(failure),
@@ -107,6 +115,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         _ = stop.requested() => {}
         failure = nodes.watch() => return Err(failure),
     }
+    drop(servers);
     drop(listeners);
     nodes.stop().await?;
     let dir = home.path.display();
@@ -126,7 +135,10 @@ fn check(args: &Args) -> Result<(), Failure> {
         )
         .fix(format!("use --nodes 1 to {VOTER_COUNT_MAX}")));
     }
-    let port = args.port.max(args.kafka_port.unwrap_or(0));
+    let port = args
+        .port
+        .max(args.kafka_port.unwrap_or(0))
+        .max(args.http_port);
     if port > u16::MAX - VOTER_COUNT_MAX as u16 {
         let cause = format!("port {port} is too high: the nodes need consecutive ports");
         return Err(
@@ -144,7 +156,12 @@ enum Nodes {
 }
 
 impl Nodes {
-    async fn start(args: &Args, home: &Home, brokers: &[String]) -> Result<Self, Failure> {
+    async fn start(
+        args: &Args,
+        home: &Home,
+        brokers: &[String],
+        pages: &[String],
+    ) -> Result<Self, Failure> {
         let shard_count = args
             .shards
             .map(usize::from)
@@ -163,8 +180,13 @@ impl Nodes {
                     format!("--kafka-partitions={}", args.kafka_partitions),
                 ]
             };
+            let node_args = pages.iter().enumerate().map(|(position, page)| {
+                let mut words = brokers.get(position).map_or_else(Vec::new, kafka_args);
+                words.push(format!("--http={page}"));
+                words
+            });
             let options = ChildrenOptions {
-                node_args: brokers.iter().map(kafka_args).collect(),
+                node_args: node_args.collect(),
                 buffered_io: args.buffered_io,
                 shard_count,
                 ..ChildrenOptions::new("dev", &home.path, addresses)
@@ -274,7 +296,7 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
 }
 
 /// The `ready` line, followed by commands to try.
-fn ready(nodes: &Nodes, home: &Home, brokers: &[String]) -> String {
+fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> String {
     let endpoints = nodes.endpoints();
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
@@ -287,6 +309,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String]) -> String {
         }
     }
     text.push_str(&format!("  data in {}\n", home.path.display()));
+    text.push_str(&format!("  live page at http://{}/\n", pages[0]));
     let program = output::program();
     text.push_str("try, in another terminal:\n");
     if endpoints

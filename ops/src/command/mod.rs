@@ -12,6 +12,7 @@ pub(crate) mod dump;
 pub(crate) mod elect;
 pub(crate) mod fence;
 pub(crate) mod gossip;
+mod http;
 pub(crate) mod init;
 pub(crate) mod inspect;
 mod kafka;

@@ -15,7 +15,7 @@ use ringwood_net::{Node, VoterAddress};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use super::init::parse_voter;
-use super::kafka;
+use super::{http, kafka};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{parse_address, parse_name};
 use crate::cli::output;
@@ -129,6 +129,8 @@ pub(crate) struct Args {
     die_with: Option<Pid>,
     #[command(flatten)]
     kafka: kafka::Flags,
+    #[command(flatten)]
+    http: http::Flags,
 }
 
 /// Resolves a listen address. Prefers IPv4: `localhost` has `::1` even where IPv6 is disabled.
@@ -229,6 +231,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
 
     let kafka = args.kafka.bind()?;
+    let http = args.http.bind()?;
     let mut ring = RingOptions {
         spin: args.spin,
         ..RingOptions::default()
@@ -285,6 +288,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let kafka = kafka
         .map(|builder| kafka::start(builder, &node))
         .transpose()?;
+    let http = http.map(|bound| bound.start(&node)).transpose()?;
     // Children of `dev` would all print the same lines.
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
@@ -301,6 +305,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
                     "warning: Kafka clients need the catalog\n  fix: run 'ringwood cluster upgrade'",
                 );
             }
+        }
+        if let Some(server) = &http {
+            output::message(format!("http: {}", server.url()));
         }
         if retentions.is_empty() {
             output::message("retention: unlimited, except as set by 'log create' or 'log alter'");
@@ -322,6 +329,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
+    drop(http);
     drop(kafka);
     if let Some(reason) = node.exclusion() {
         return Err(refusal::refused(reason));

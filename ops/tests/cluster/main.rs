@@ -28,8 +28,10 @@ mod rebuild;
 mod recovery;
 mod released_api;
 mod retention;
+mod security;
 mod shards;
 mod unsure;
+mod web;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,0 +1,1 @@
+//! The HTTP listener: metrics, health checks, the live page and the simulator page.
