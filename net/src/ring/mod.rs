@@ -17,7 +17,7 @@
 #![allow(unsafe_code)] // Pushing an entry is a promise about memory; `launch` keeps it.
 
 mod buffer;
-mod engine;
+
 mod errno;
 mod flight;
 mod handle;
@@ -26,6 +26,7 @@ mod probe;
 mod regions;
 mod request;
 mod spin;
+mod uring;
 mod vectored;
 mod waker;
 
@@ -53,10 +54,10 @@ pub use vectored::VECTORED_SIZE_MAX;
 pub use waker::Waker;
 
 use buffer::Pool;
-use engine::{Engine, RawCompletion};
 use flight::Flights;
 use op::{Operation, ReceiveMode, Step};
 use regions::Regions;
+use uring::{Engine, RawCompletion};
 use vectored::Vectored;
 use waker::Alarm;
 

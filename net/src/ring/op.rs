@@ -15,9 +15,9 @@ use ringwood_core::limits::SECTOR_SIZE;
 use socket2::SockAddr;
 
 use super::buffer::{AlignedBuffer, Lease, Pool};
-use super::engine::BUFFER_GROUP;
 use super::errno::{Family, IoError};
 use super::handle::{File, Socket};
+use super::uring::BUFFER_GROUP;
 use super::vectored::Vectored;
 use super::waker::Alarm;
 
