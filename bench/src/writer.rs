@@ -11,8 +11,8 @@ use ringwood_net::clock;
 use ringwood_net::disk::DiskError;
 use ringwood_net::disk::{Access, Calibration, Directory};
 use ringwood_net::ring::{
-    AlignedBuffer, Completion, File, IoError, Ring, RingError, RingOptions, SpinMode, Token,
-    WriteMode,
+    AlignedBuffer, Completion, File, IoBackend, IoError, Ring, RingError, RingOptions, SpinMode,
+    Token, WriteMode,
 };
 
 use crate::floor::{FloorError, PATIENCE};
@@ -60,12 +60,13 @@ impl Drop for Home {
 
 /// A ring for one thing at a time.
 pub(crate) fn ring(spin: SpinMode) -> Result<Ring, RingError> {
-    Ring::new(&RingOptions {
+    let options = RingOptions {
         buffer_count: 16,
         buffer_size: 4096,
         spin,
         ..RingOptions::default()
-    })
+    };
+    Ring::with_backend(&options, IoBackend::Auto)
 }
 
 /// Waits for a completion at least.

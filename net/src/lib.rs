@@ -11,7 +11,7 @@
 //! | learn which nodes are alive | [`Node::watch_members`] |
 //! | run a whole cluster in one process, for tests | [`Cluster`] |
 //!
-//! Nodes run on their own threads and need Linux 6.1 or later with io_uring. The client needs tokio.
+//! Nodes run on their own threads and need Linux 6.1 or later. The client needs tokio.
 //!
 //! ```
 //! use ringwood_net::client::Client;
@@ -47,7 +47,7 @@
 //! | `transport` | connections to clients and peers |
 //! | [`gossip`] | the UDP socket and thread for membership |
 //! | [`disk`] | the data directory and its files |
-//! | [`ring`], [`clock`] | io_uring, time and randomness; the only `unsafe` code |
+//! | [`ring`], [`clock`] | io_uring or epoll, time and randomness; the only `unsafe` code |
 
 pub mod client;
 pub mod clock;

@@ -1,7 +1,7 @@
 //! Chooses the faster durable write mode by measuring at startup.
 //!
 //! Neither always wins: `RWF_DSYNC` can take 11 µs on a drive with power-loss protection, but 4 ms
-//! on one without, against 1.7 ms for write and fdatasync. The measurement uses io_uring so that it
+//! on one without, against 1.7 ms for write and fdatasync. The measurement uses the ring so that it
 //! includes the kernel worker thread that a sync needs.
 
 use std::fmt;
@@ -16,7 +16,7 @@ use ringwood_core::limits::SECTOR_SIZE;
 use super::DiskError;
 use crate::clock;
 use crate::ring::{
-    AlignedBuffer, File, IoError, Outcome, Ring, RingOptions, SpinMode, Token, WriteMode,
+    AlignedBuffer, File, IoBackend, IoError, Outcome, Ring, RingOptions, SpinMode, Token, WriteMode,
 };
 
 /// Measured writes per mode.
@@ -83,14 +83,18 @@ impl Calibration {
 }
 
 /// Measures on `file`, which has `SCRATCH_SIZE` bytes, all written.
-pub(super) fn measure(file: &File, path: &Path) -> Result<Calibration, DiskError> {
+pub(super) fn measure(
+    file: &File,
+    path: &Path,
+    backend: IoBackend,
+) -> Result<Calibration, DiskError> {
     let options = RingOptions {
         buffer_count: 1,
         buffer_size: 64,
         spin: SpinMode::Never,
         ..Default::default()
     };
-    let mut ring = Ring::new(&options)?;
+    let mut ring = Ring::with_backend(&options, backend)?;
     let mut page = AlignedBuffer::zeroed(SECTOR_SIZE);
     // Not zeros: some devices make those cheap.
     clock::fill_random(page.as_mut_slice());

@@ -524,7 +524,7 @@ fn errno_of(error: IoError) -> i32 {
 mod tests {
     use super::*;
     use crate::disk::Access;
-    use crate::ring::{Ring, RingOptions};
+    use crate::ring::{IoBackend, Ring, RingOptions};
 
     /// Opens a segment, creating it if needed.
     fn made(files: &mut Files, ring: &mut Ring, group: GroupId, number: u32) -> File {
@@ -589,7 +589,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let access = Access::BufferedForDevelopmentOnly;
         let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let mut ring = Ring::new(&RingOptions::default()).expect("io_uring");
+        let mut ring =
+            Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
         let mut files = files(&directory, &ring);
         let group = GroupId(1);
         // The least recently used segment is still in use by an operation.
@@ -641,7 +642,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let access = Access::BufferedForDevelopmentOnly;
         let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let ring = Ring::new(&RingOptions::default()).expect("io_uring");
+        let ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
         let mut files = files(&directory, &ring);
         let (group, number) = (GroupId(1), 0);
         let source = Source::Segment { group, number };
@@ -657,7 +658,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let access = Access::BufferedForDevelopmentOnly;
         let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let mut ring = Ring::new(&RingOptions::default()).expect("io_uring");
+        let mut ring =
+            Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
         let mut files = files(&directory, &ring);
         let (group, number) = (GroupId(1), 0);
         let old = made(&mut files, &mut ring, group, number);

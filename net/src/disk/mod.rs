@@ -36,7 +36,7 @@ use ringwood_core::log::pins::{PINS_FILE_SIZE, PINS_FILE_SIZE_MAX};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
-use crate::ring::{AlignedBuffer, Family, File, IoError};
+use crate::ring::{AlignedBuffer, Family, File, IoBackend, IoError};
 use file_system::{check_direct, refuse_volatile, reserve};
 use lock::{lock, lock_file};
 use owner::Owner;
@@ -366,14 +366,18 @@ impl Directory {
     /// # Errors
     /// `Io`, `Ring`.
     pub fn calibrate(&self) -> Result<Calibration, DiskError> {
-        match self.measure() {
+        self.calibrate_on(IoBackend::Auto)
+    }
+
+    pub(crate) fn calibrate_on(&self, backend: IoBackend) -> Result<Calibration, DiskError> {
+        match self.measure(backend) {
             // A node must start on a full disk.
             Err(error) if error.is_full() => Ok(Calibration::unmeasured(&self.fd)),
             measured => measured,
         }
     }
 
-    fn measure(&self) -> Result<Calibration, DiskError> {
+    fn measure(&self, backend: IoBackend) -> Result<Calibration, DiskError> {
         let name = "calibration";
         // A leftover of a start that was interrupted.
         let _ = rustix::fs::unlinkat(&self.fd, name, AtFlags::empty());
@@ -384,7 +388,7 @@ impl Directory {
         rustix::fs::unlinkat(&self.fd, name, AtFlags::empty())
             .map_err(DiskError::io("removing", &path))?;
         fill(&file, &path, calibration::SCRATCH_SIZE)?;
-        calibration::measure(&file, &path)
+        calibration::measure(&file, &path, backend)
     }
 
     fn check_size(&self, name: &str, expected: u64) -> Result<(), DiskError> {

@@ -4,7 +4,7 @@ use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 
 use super::*;
-use crate::ring::{Outcome, Ring, RingOptions, Token, WriteMode};
+use crate::ring::{IoBackend, Outcome, Ring, RingOptions, Token, WriteMode};
 
 const FILE_SIZE: u64 = 2 << 20;
 
@@ -145,7 +145,7 @@ fn direct_writes_are_visible_to_ring_and_blocking_reads() {
     directory.create_journal(1, FILE_SIZE).unwrap();
     let file = directory.open_journal(1, FILE_SIZE).unwrap().remove(0);
     assert!(file.is_direct());
-    let mut ring = Ring::new(&RingOptions::default()).unwrap();
+    let mut ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).unwrap();
     let mut run = AlignedBuffer::zeroed(1 << 20);
     crate::clock::fill_random(run.as_mut_slice());
     let run = run.into_bytes(1 << 20);
@@ -193,7 +193,7 @@ fn a_direct_write_that_is_not_aligned_is_a_bug() {
     );
     directory.create_journal(1, FILE_SIZE).unwrap();
     let file = directory.open_journal(1, FILE_SIZE).unwrap().remove(0);
-    let mut ring = Ring::new(&RingOptions::default()).unwrap();
+    let mut ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).unwrap();
     ring.write(
         Token(1),
         &file,

@@ -10,7 +10,7 @@ use super::config::{
     self, ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, Layout, VoterAddress,
 };
 use super::failure::{NodeFailure, StartError};
-use crate::node::{Node, cores_for, listen_on};
+use crate::node::{Node, NodeBuilder, cores_for, listen_on};
 
 /// Settings for an in-process [`Cluster`].
 #[derive(Clone, Debug)]
@@ -54,6 +54,7 @@ pub struct Cluster {
     shard_count: usize,
     voters: Vec<VoterAddress>,
     nodes: Vec<Option<Node>>,
+    builders: Vec<NodeBuilder>,
 }
 
 impl Cluster {
@@ -74,6 +75,19 @@ impl Cluster {
         dir: &Path,
         options: ClusterOptions,
         shard_count: usize,
+    ) -> Result<Self, StartError> {
+        Self::start_with(dir, options, shard_count, |_, builder| builder)
+    }
+
+    /// Like [`start_sharded`](Self::start_sharded). `configure` gets each node's name and builder.
+    ///
+    /// # Errors
+    /// See [`start_sharded`](Self::start_sharded).
+    pub fn start_with(
+        dir: &Path,
+        options: ClusterOptions,
+        shard_count: usize,
+        configure: impl Fn(&str, NodeBuilder) -> NodeBuilder,
     ) -> Result<Self, StartError> {
         if !(1..=VOTER_COUNT_MAX).contains(&options.node_count) {
             return Err(ConfigError::Count {
@@ -108,12 +122,15 @@ impl Cluster {
         let mut cluster = Self {
             dir: dir.to_owned(),
             nodes: Vec::new(),
+            builders: Vec::new(),
             voters,
             options,
             shard_count,
         };
         for number in 0..cluster.options.node_count {
             cluster.init_node(number)?;
+            let builder = configure(&node_name(number), cluster.builder(number));
+            cluster.builders.push(builder);
         }
         // Start in parallel, because a new node spends time zero-filling its journal.
         let started: Vec<Result<Node, StartError>> = std::thread::scope(|scope| {
@@ -121,7 +138,7 @@ impl Cluster {
                 .into_iter()
                 .enumerate()
                 .map(|(number, listener)| {
-                    let builder = cluster.builder(number).listener(listener);
+                    let builder = cluster.builders[number].clone().listener(listener);
                     scope.spawn(move || builder.start())
                 })
                 .collect();
@@ -174,7 +191,7 @@ impl Cluster {
             self.nodes[position].is_none(),
             "the node is already running"
         );
-        self.nodes[position] = Some(self.builder(position).start()?);
+        self.nodes[position] = Some(self.builders[position].clone().start()?);
         Ok(())
     }
 
@@ -211,7 +228,7 @@ impl Cluster {
         self.dir.join(node_name(number))
     }
 
-    fn builder(&self, number: usize) -> crate::node::NodeBuilder {
+    fn builder(&self, number: usize) -> NodeBuilder {
         let port = self.voters[number].address.parse::<SocketAddr>();
         Node::builder(self.node_dir(number))
             .expect_name(node_name(number))

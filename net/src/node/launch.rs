@@ -22,7 +22,7 @@ use crate::disk::{Calibration, Directory, DiskError, journal_name};
 use crate::event_loop::mesh::Mesh;
 use crate::event_loop::{ControlLink, EventLoop, Network};
 use crate::gossip::board::Board;
-use crate::ring::{Ring, RingOptions, Socket, SpinMode};
+use crate::ring::{IoBackend, Ring, RingOptions, Socket, SpinMode};
 use crate::transport::conn::{Budget, Connections};
 use crate::transport::peers::Peers;
 use crate::transport::resolver::{self, Resolver};
@@ -42,6 +42,7 @@ pub(super) struct Plan {
     pub(super) root: Directory,
     pub(super) calibration: Calibration,
     pub(super) ring: RingOptions,
+    pub(super) io_backend: IoBackend,
     pub(super) cpus: Vec<usize>,
     /// Peers that are dialled only at these addresses.
     pub(super) relayed: BTreeMap<NodeId, String>,
@@ -109,7 +110,7 @@ impl Plan {
             1 => self.notices.clone(),
             _ => self.notices.of_shard(id),
         };
-        let mut ring = Ring::new(&options)?;
+        let mut ring = Ring::with_backend(&options, self.io_backend)?;
         let mut files = Files::open(self.directory(id)?, &self.calibration, ring.waker())?;
         let names = Resolver::start(ring.waker(), resolver::look_up).map_err(StartError::Thread)?;
         // After the worker threads have started, so that they do not inherit the pin.

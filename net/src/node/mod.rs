@@ -3,6 +3,8 @@
 //! A panic on a shard thread aborts the process, because a partly failed node cannot keep its
 //! guarantees.
 
+#[doc(hidden)]
+pub mod backend;
 pub mod cluster;
 pub mod config;
 mod cores;
@@ -44,7 +46,7 @@ use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
 use crate::node::config::{Founding, catalog_file};
-use crate::ring::{IoError, RingOptions, Socket};
+use crate::ring::{IoBackend, IoError, RingOptions, Socket};
 use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 #[doc(hidden)]
 pub use cores::{core_count, cores_for};
@@ -65,6 +67,7 @@ pub struct NodeBuilder {
     access: Access,
     locks_memory: bool,
     ring: RingOptions,
+    io_backend: IoBackend,
     shape: Shape,
     timing: timing::Timing,
     retention: BTreeMap<String, Retention>,
@@ -83,6 +86,7 @@ pub struct Node {
     name: String,
     storage: String,
     memory: Option<MemoryLock>,
+    io_backend: IoBackend,
     notices: Receiver<String>,
     board: Arc<Board>,
     control: ControlThread,
@@ -105,6 +109,7 @@ impl Node {
             access: Access::Direct,
             locks_memory: false,
             ring: RingOptions::default(),
+            io_backend: IoBackend::Auto,
             shape: Shape::STANDARD,
             timing: timing::Timing::DEFAULT,
             retention: BTreeMap::new(),
@@ -150,6 +155,12 @@ impl Node {
     #[must_use]
     pub fn uring(&self) -> &str {
         &self.threads.uring
+    }
+
+    /// The I/O backend in use; never `Auto`.
+    #[must_use]
+    pub fn io_backend(&self) -> IoBackend {
+        self.io_backend
     }
 
     /// Takes the operator notices queued since the last call.
@@ -279,6 +290,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Chooses the I/O backend. By default a node uses io_uring where it can, and otherwise epoll
+    /// with a notice.
+    #[must_use]
+    pub fn io_backend(mut self, backend: IoBackend) -> Self {
+        self.io_backend = backend;
+        self
+    }
+
     /// Allows only one journal write in flight. For benchmarks.
     #[must_use]
     pub fn one_write(mut self) -> Self {
@@ -392,10 +411,14 @@ impl NodeBuilder {
                 address: ([0, 0, 0, 0], 0).into(),
                 error,
             })?;
-        let calibration = directory.calibrate()?;
+        let probe = backend::choose(self.io_backend, &self.ring)?;
+        let calibration = directory.calibrate_on(probe.backend())?;
         let memory = self.locks_memory.then(memory::lock);
         let (notices, notices_received) = Notices::new();
         restored.into_iter().for_each(|text| notices.report(text));
+        if let Some(cause) = probe.fallback_cause() {
+            notices.report(format!("using epoll, because {cause}"));
+        }
 
         let board = Board::new(ClusterTag::of(identity.cluster));
         let has_joined = founding.identity.logs.is_empty();
@@ -419,7 +442,7 @@ impl NodeBuilder {
                 storage: match memory {
                     None => calibration.to_string(),
                     Some(memory) => format!("{calibration}; {memory}"),
-                },
+                } + &backend::status_suffix(&probe),
             },
             founding: founding.placement,
             shape: self.shape,
@@ -428,6 +451,7 @@ impl NodeBuilder {
             root: directory,
             calibration: calibration.clone(),
             ring: self.ring,
+            io_backend: probe.backend(),
             cpus,
             relayed,
             board: board.clone(),
@@ -472,6 +496,7 @@ impl NodeBuilder {
             name: identity.node_name,
             storage: calibration.to_string(),
             memory,
+            io_backend: probe.backend(),
             notices: notices_received,
         })
     }

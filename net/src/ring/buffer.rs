@@ -124,6 +124,8 @@ pub(super) struct Pool {
     memory: MmapRaw,
     count: u16,
     size: u32,
+    /// Used only with epoll. io_uring keeps the head itself.
+    head: Cell<u16>,
     tail: Cell<u16>,
     leased: Cell<u16>,
 }
@@ -141,6 +143,7 @@ impl Pool {
             memory: map(usize::from(count) * size as usize),
             count,
             size,
+            head: Cell::new(0),
             tail: Cell::new(0),
             leased: Cell::new(count),
         };
@@ -171,6 +174,25 @@ impl Pool {
     /// Buffers in the ring, free to be received into.
     pub(super) fn free(&self) -> u16 {
         self.count - self.leased.get()
+    }
+
+    /// Does the kernel's part for the epoll engine: offers the next free buffer to `receive`, and takes
+    /// it from the ring if that returns a positive count. Returns the count or negated errno, and the
+    /// buffer if it was taken.
+    pub(super) fn fill_next(
+        &self,
+        receive: impl FnOnce(*mut u8, usize) -> i32,
+    ) -> (i32, Option<u16>) {
+        let head = self.head.get();
+        if head == self.tail.get() {
+            return (-libc::ENOBUFS, None);
+        }
+        let entries = self.entries.as_ptr().cast::<BufRingEntry>();
+        // SAFETY: the index is below `count`, and no kernel uses the entries.
+        let id = unsafe { (*entries.add(usize::from(head & (self.count - 1)))).bid() };
+        let result = receive(self.buffer(id), self.size as usize);
+        self.head.set(head.wrapping_add(u16::from(result > 0)));
+        (result, (result > 0).then_some(id))
     }
 
     /// The kernel has taken buffer `id` from the ring and put `size` bytes into it.

@@ -1,4 +1,4 @@
-//! `Ring`: one thread's io_uring, with a safe face. The only place of the workspace with `unsafe`.
+//! `Ring`: a safe interface to one thread's io_uring, or to its epoll substitute. The only place of the workspace with `unsafe`.
 //!
 //! An operation is asked for with what it needs, owned: sockets and files by handle, bytes by
 //! reference count. It is answered with one `Completion` (accept and receive: with several, the
@@ -16,7 +16,9 @@
 
 #![allow(unsafe_code)] // Pushing an entry is a promise about memory; `launch` keeps it.
 
+mod backend;
 mod buffer;
+mod epoll;
 
 mod errno;
 mod flight;
@@ -36,11 +38,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use io_uring::cqueue;
 use ringwood_core::id::Nanos;
 
 use crate::clock;
 
+pub use backend::IoBackend;
 pub use buffer::{AlignedBuffer, BUFFER_COUNT_MAX, Lease};
 pub use errno::{Family, IoError};
 pub use flight::OperationId;
@@ -53,11 +55,11 @@ pub use spin::{SPIN_LIMIT, Spin, SpinEnd, SpinMode};
 pub use vectored::VECTORED_SIZE_MAX;
 pub use waker::Waker;
 
+use backend::{Engine, RawCompletion};
 use buffer::Pool;
 use flight::Flights;
 use op::{Operation, ReceiveMode, Step};
 use regions::Regions;
-use uring::{Engine, RawCompletion};
 use vectored::Vectored;
 use waker::Alarm;
 
@@ -153,16 +155,28 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// A ring for the calling thread.
+    /// An io_uring for the calling thread.
     ///
     /// # Errors
     /// `RingError`, whose text says what to do about it.
     pub fn new(options: &RingOptions) -> Result<Self, RingError> {
-        let engine = Engine::new(&options.setup)?;
+        Self::with_backend(options, IoBackend::IoUring)
+    }
+
+    /// A ring for the calling thread. [`Probe::backend`] tells which backend it got.
+    ///
+    /// # Errors
+    /// `RingError`, whose text says what to do about it.
+    pub fn with_backend(options: &RingOptions, backend: IoBackend) -> Result<Self, RingError> {
         let pool = Pool::new(options.buffer_count, options.buffer_size);
         // SAFETY: `pool` and `engine` go into the ring, which drops the engine first; where
         // operations are still running then, `drop` makes the pool leak its memory.
-        unsafe { engine.register_pool(&pool)? };
+        let engine = unsafe { Engine::new(backend, &options.setup, &pool)? };
+        let spin = match (&engine, options.spin) {
+            // Each poll would be a system call, and would take the core from the worker threads.
+            (Engine::Epoll(_), mode) if mode != SpinMode::Always => SpinMode::Never,
+            (_, mode) => mode,
+        };
         let alarm = Alarm::new().map_err(|errno| {
             let error = std::io::Error::from_raw_os_error(errno.raw_os_error());
             RingError::of("creating an eventfd", &error)
@@ -173,7 +187,7 @@ impl Ring {
             pool,
             own_buffers: Vec::new(),
             alarm: Arc::clone(&alarm),
-            spin: Spin::new(options.spin),
+            spin: Spin::new(spin),
             spare: Vec::new(),
             drained: Vec::new(),
             regions: Regions::default(),
@@ -345,7 +359,7 @@ impl Ring {
             .find(id)
             .expect("the kernel completes what is in flight");
         let size = u32::try_from(raw.result).unwrap_or(0);
-        let lease = match (cqueue::buffer_select(raw.flags), &flight.operation) {
+        let lease = match (raw.buffer, &flight.operation) {
             (Some(buffer), _) => Some(self.pool.lease(buffer, size)),
             (None, Operation::Receive { mode, .. }) => match mode {
                 ReceiveMode::OnceIntoOwn(buffer) => Some(buffer.lease(0, size)),
@@ -355,13 +369,9 @@ impl Ring {
         };
         let token = flight.token;
         let step = match &mut flight.operation {
-            Operation::Accept { .. } => {
-                op::step_shots(cqueue::more(raw.flags), accepted(raw.result))
-            }
-            Operation::Receive { .. } => {
-                op::step_shots(cqueue::more(raw.flags), received(raw.result, lease))
-            }
-            operation => operation.step(raw.result, raw.flags, flight.cancelled),
+            Operation::Accept { .. } => op::step_shots(raw.more, accepted(raw.result)),
+            Operation::Receive { .. } => op::step_shots(raw.more, received(raw.result, lease)),
+            operation => operation.step(raw.result, raw.more, flight.cancelled),
         };
         match step {
             Step::More(result) => Some(Completion {
@@ -411,12 +421,11 @@ impl Ring {
             .flights
             .find(id)
             .expect("only what is in flight is pushed");
-        let entry = flight.operation.entry();
         // SAFETY: what the entry points to is owned by the operation, on the heap, and its
         // descriptor by a handle in it. The operation stays in `flights`, unchanged, until the
         // completion of this entry is drained: only `finish` removes, on the last completion, and
         // `drop` leaks all flights that it cannot drain.
-        unsafe { self.engine.push(entry.user_data(id.user_data())) };
+        unsafe { self.engine.push(&mut flight.operation, id.user_data()) };
     }
 
     /// Cancels everything and waits until the kernel has let go; whether it has.

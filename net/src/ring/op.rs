@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use io_uring::squeue::Entry;
 use io_uring::types::{CancelBuilder, Fd, FsyncFlags};
-use io_uring::{cqueue, opcode, squeue};
+use io_uring::{opcode, squeue};
 use ringwood_core::limits::SECTOR_SIZE;
 use socket2::SockAddr;
 
@@ -41,10 +41,18 @@ pub(crate) const PIECE_SIZE: usize = 512 << 10;
 
 impl WriteMode {
     /// Most bytes that the kernel is given at once.
-    fn size_max(self) -> usize {
+    pub(super) fn size_max(self) -> usize {
         match self {
             Self::Plain | Self::Durable | Self::DurableBySync => usize::MAX,
             Self::DurableInPieces => PIECE_SIZE,
+        }
+    }
+
+    /// The flags of `pwritev2`.
+    pub(super) fn flags(self) -> i32 {
+        match self {
+            Self::Durable => libc::RWF_DSYNC,
+            Self::Plain | Self::DurableBySync | Self::DurableInPieces => 0,
         }
     }
 
@@ -202,8 +210,7 @@ impl Operation {
     }
 
     /// Takes in a completion. `cancelled`: its owner asked for an end, so nothing is continued.
-    pub(super) fn step(&mut self, result: i32, flags: u32, cancelled: bool) -> Step {
-        let more = cqueue::more(flags);
+    pub(super) fn step(&mut self, result: i32, more: bool, cancelled: bool) -> Step {
         let cancelled = cancelled || self.socket().is_some_and(Socket::is_closing);
         match self {
             Self::Accept { .. } | Self::Receive { .. } => {
@@ -317,16 +324,16 @@ fn sync_entry(file: &File) -> Entry {
 }
 
 impl Write {
+    pub(super) fn next_position(&self) -> u64 {
+        self.position + self.data.done()
+    }
+
     fn entry(&mut self) -> Entry {
         if self.syncing {
             return sync_entry(&self.file);
         }
         let fd = Fd(self.file.raw());
-        let flags = match self.mode {
-            WriteMode::Durable => libc::RWF_DSYNC,
-            WriteMode::Plain | WriteMode::DurableBySync | WriteMode::DurableInPieces => 0,
-        };
-        let position = self.position + self.data.done();
+        let (flags, position) = (self.mode.flags(), self.next_position());
         match (self.data.fill_window(self.mode.size_max()), self.region) {
             ([only], region) => {
                 let start = only.iov_base.cast_const().cast();
@@ -383,7 +390,8 @@ impl Write {
 }
 
 impl Read {
-    fn entry(&mut self) -> Entry {
+    /// The address, size and file position of what is left to read.
+    pub(super) fn remaining(&self) -> (*mut u8, u32, u64) {
         let buffer = self
             .buffer
             .as_ref()
@@ -392,7 +400,11 @@ impl Read {
         // The whole buffer, not `size`: a direct read takes whole sectors.
         let size = u32::try_from(buffer.size() - self.done).expect("bounded by READ_SIZE_MAX");
         let start = buffer.pointer().as_ptr().wrapping_add(self.done);
-        let position = self.position + self.done as u64;
+        (start, size, self.position + self.done as u64)
+    }
+
+    fn entry(&self) -> Entry {
+        let (start, size, position) = self.remaining();
         opcode::Read::new(Fd(self.file.raw()), start, size)
             .offset(position)
             .build()

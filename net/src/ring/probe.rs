@@ -9,6 +9,8 @@ use std::str::FromStr;
 
 use io_uring::{IoUring, opcode};
 
+use super::IoBackend;
+
 /// Something that makes the ring cheaper and that it can do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lever {
@@ -71,6 +73,8 @@ pub enum Use {
 /// The outcome of probing; `Display` prints a line per lever.
 #[derive(Clone, Debug)]
 pub struct Probe {
+    backend: IoBackend,
+    fallback_cause: Option<RingError>,
     levers: Vec<(Lever, Use)>,
     /// Entries of the submission queue.
     pub submission_count: u32,
@@ -79,6 +83,33 @@ pub struct Probe {
 }
 
 impl Probe {
+    /// The epoll engine shares receive buffers and keeps receives armed, like io_uring.
+    pub(super) fn of_epoll(fallback_cause: Option<RingError>) -> Self {
+        let levers = Lever::ALL.map(|lever| match lever {
+            Lever::SharedReceiveBuffers | Lever::MultishotReceive => (lever, Use::Used),
+            _ => (lever, Use::Unused("it needs io_uring".into())),
+        });
+        Self {
+            backend: IoBackend::Epoll,
+            fallback_cause,
+            levers: levers.into(),
+            submission_count: 0,
+            completion_count: 0,
+        }
+    }
+
+    /// The backend in use; never `Auto`.
+    #[must_use]
+    pub fn backend(&self) -> IoBackend {
+        self.backend
+    }
+
+    /// Why `Auto` fell back to epoll, if it did.
+    #[must_use]
+    pub fn fallback_cause(&self) -> Option<&RingError> {
+        self.fallback_cause.as_ref()
+    }
+
     /// Whether `lever` is used.
     #[must_use]
     pub fn uses(&self, lever: Lever) -> bool {
@@ -109,6 +140,9 @@ impl Probe {
 
 impl fmt::Display for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.backend == IoBackend::Epoll {
+            return writeln!(f, "epoll, with worker threads for files");
+        }
         writeln!(
             f,
             "io_uring: {} submissions, {} completions",
@@ -166,7 +200,7 @@ pub enum RingError {
     #[error("the kernel ran out of memory and dropped io_uring completions; restart the node")]
     Lost,
     /// Anything else.
-    #[error("io_uring: {call}: {}", io::Error::from_raw_os_error(*errno))]
+    #[error("the I/O backend failed: {call}: {}", io::Error::from_raw_os_error(*errno))]
     Other {
         /// What was being done.
         call: &'static str,
@@ -236,6 +270,8 @@ pub(super) fn set_up(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     assert!(setup.submission_count.is_power_of_two() && setup.completion_count.is_power_of_two());
     assert!(setup.completion_count >= setup.submission_count);
     let mut probe = Probe {
+        backend: IoBackend::IoUring,
+        fallback_cause: None,
         levers: Vec::new(),
         submission_count: 0,
         completion_count: 0,

@@ -5,6 +5,7 @@
 
 use ringwood_core::log::arena::Region;
 
+use super::backend::Engine;
 use super::vectored::Vectored;
 use super::{Lever, Ring};
 
@@ -31,10 +32,11 @@ impl Regions {
 
 impl Ring {
     pub(super) fn expect_regions(&mut self) {
-        if self.probe().uses(Lever::RegisteredBuffers)
-            && let Err(error) = self.engine.expect_regions(REGION_COUNT_MAX)
+        if let Engine::Uring(engine) = &mut self.engine
+            && engine.probe().uses(Lever::RegisteredBuffers)
+            && let Err(error) = engine.expect_regions(REGION_COUNT_MAX)
         {
-            self.engine.give_up(Lever::RegisteredBuffers, &error);
+            engine.give_up(Lever::RegisteredBuffers, &error);
         }
     }
 
@@ -52,17 +54,20 @@ impl Ring {
     }
 
     fn register_one(&mut self, region: Region) -> Option<String> {
-        let is_used = self.probe().uses(Lever::RegisteredBuffers);
+        let Engine::Uring(engine) = &mut self.engine else {
+            return None;
+        };
+        let is_used = engine.probe().uses(Lever::RegisteredBuffers);
         if !is_used || self.regions.list.contains(&region) {
             return None;
         }
         let number = u16::try_from(self.regions.count()).expect("a few regions");
-        match self.engine.register_region(number, region) {
+        match engine.register_region(number, region) {
             Ok(()) => {
                 self.regions.list.push(region);
                 None
             }
-            Err(error) => Some(self.engine.give_up(Lever::RegisteredBuffers, &error)),
+            Err(error) => Some(engine.give_up(Lever::RegisteredBuffers, &error)),
         }
     }
 }

@@ -18,12 +18,17 @@ mod sockets;
 const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const SOON: Option<Duration> = Some(Duration::from_secs(10));
 
+/// CI runs these tests a second time with io_uring denied.
+fn open(options: &RingOptions) -> Result<Ring, RingError> {
+    Ring::with_backend(options, IoBackend::Auto)
+}
+
 fn ring() -> Ring {
     ring_with(16, 4096)
 }
 
 fn ring_with(buffer_count: u16, buffer_size: u32) -> Ring {
-    Ring::new(&RingOptions {
+    open(&RingOptions {
         buffer_count,
         buffer_size,
         ..RingOptions::default()
@@ -81,6 +86,9 @@ impl Drop for Counted {
 #[test]
 fn the_probe_says_what_is_used_and_why_not() {
     let ring = ring();
+    if let Some(cause) = ring.probe().fallback_cause() {
+        return println!("skipped: {cause}");
+    }
     let text = ring.probe().to_string();
     assert_eq!(ring.probe().levers().count(), Lever::ALL.len(), "{text}");
     println!("{text}");
@@ -97,7 +105,7 @@ fn the_probe_says_what_is_used_and_why_not() {
             },
             ..RingOptions::default()
         };
-        let mut ring = Ring::new(&options).unwrap();
+        let mut ring = open(&options).unwrap();
         // Only what cannot do without it goes with it.
         let needs_it = match lever {
             Lever::SingleIssuer => Some(Lever::DeferTaskrun),
@@ -119,7 +127,7 @@ fn a_ring_without_any_lever_works() {
         without: Lever::ALL.to_vec(),
         ..RingOptions::default().setup
     };
-    let mut ring = Ring::new(&RingOptions {
+    let mut ring = open(&RingOptions {
         setup,
         ..RingOptions::default()
     })
@@ -156,7 +164,7 @@ fn echo_once(ring: &mut Ring) {
 #[test]
 fn a_waker_ends_a_sleep_from_another_thread() {
     for spin in [SpinMode::Never, SpinMode::default(), SpinMode::Always] {
-        let mut ring = Ring::new(&RingOptions {
+        let mut ring = open(&RingOptions {
             spin,
             ..RingOptions::default()
         })
@@ -178,7 +186,7 @@ fn a_waker_ends_a_sleep_from_another_thread() {
 #[test]
 fn a_wait_with_nothing_to_come_ends_with_its_timeout() {
     for spin in [SpinMode::Never, SpinMode::default(), SpinMode::Always] {
-        let mut ring = Ring::new(&RingOptions {
+        let mut ring = open(&RingOptions {
             spin,
             ..RingOptions::default()
         })
@@ -199,7 +207,7 @@ fn more_operations_than_the_queues_hold_all_complete() {
         completion_count: 8,
         without: Vec::new(),
     };
-    let mut ring = Ring::new(&RingOptions {
+    let mut ring = open(&RingOptions {
         setup,
         ..RingOptions::default()
     })

@@ -10,22 +10,15 @@ use std::time::Duration;
 
 use io_uring::squeue::Entry;
 use io_uring::types::{SubmitArgs, Timespec};
-use io_uring::{EnterFlags, IoUring, opcode};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode};
 use ringwood_core::log::arena::Region;
 
+use super::backend::RawCompletion;
 use super::buffer::Pool;
 use super::probe::{Lever, Probe, RingError, RingSetup, Use, set_up};
 
 /// The buffer ring's group number: there is one per ring.
 pub(super) const BUFFER_GROUP: u16 = 0;
-
-/// A completion as the kernel writes it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RawCompletion {
-    pub(super) user_data: u64,
-    pub(super) result: i32,
-    pub(super) flags: u32,
-}
 
 /// One io_uring and the submissions that did not fit it yet.
 pub(super) struct Engine {
@@ -183,7 +176,8 @@ impl Engine {
         into.extend(queue.map(|entry| RawCompletion {
             user_data: entry.user_data(),
             result: entry.result(),
-            flags: entry.flags(),
+            more: cqueue::more(entry.flags()),
+            buffer: cqueue::buffer_select(entry.flags()),
         }));
     }
 

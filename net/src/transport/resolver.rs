@@ -104,11 +104,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::ring::{Ring, RingOptions};
+    use crate::ring::{IoBackend, Ring, RingOptions};
 
     #[test]
     fn only_host_names_are_resolved() {
-        let mut ring = Ring::new(&RingOptions::default()).expect("io_uring");
+        let mut ring =
+            Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
         let port = AtomicU16::new(1);
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let look_up = move |name: &str| {

@@ -39,7 +39,7 @@ fn churn(seed: u64, step_count: u64) {
         buffer_size: 512,
         ..Default::default()
     };
-    let mut ring = Ring::new(&options).unwrap();
+    let mut ring = open(&options).unwrap();
     let mut dice = Dice(SplitMix64::seed_from_u64(seed));
     let file = scratch("churn", 1 << 20);
     let mut ends: Vec<[Socket; 2]> = (0..PAIR_COUNT).map(|_| unix_pair()).collect();
