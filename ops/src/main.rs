@@ -12,10 +12,10 @@ use std::process::ExitCode;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Cli, Verb};
-use crate::cli::{flags, output, panics, streams};
+use crate::cli::{flags, logging, output, panics, streams};
 use crate::command::{
-    admin, append, bench, check, consumer, dev, doctor, dump, elect, gossip, init, inspect, lease,
-    log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
+    admin, append, bench, check, consumer, dev, doctor, dump, elect, generate, gossip, init,
+    inspect, lease, log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
 };
 
 fn main() -> ExitCode {
@@ -24,11 +24,13 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(stopped) => return print_clap_error(&stopped).into(),
     };
-    if matches!(cli.verb, Verb::Serve(_) | Verb::Dev(_)) {
-        streams::detach();
+    match &cli.verb {
+        Verb::Serve(args) => args.logging.install(),
+        Verb::Dev(args) => args.logging.install(),
+        _ => {}
     }
     let exit = run(cli).unwrap_or_else(|failure| {
-        output::message(&failure);
+        logging::final_error(&failure);
         failure.exit().into()
     });
     streams::flush();
@@ -70,6 +72,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Dump(args) => dump::run(&args, &global),
             Verb::Recover(args) => recover::run(args).await,
             Verb::Unpin(args) => unpin::run(&args),
+            Verb::Generate(args) => generate::run(args),
             Verb::Sim(args) => sim::run(&args, &global),
         };
         exit.map(ExitCode::from)

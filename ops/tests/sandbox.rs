@@ -1,6 +1,5 @@
-//! A machine whose sandbox forbids io_uring, as some container runtimes do: `serve` says so, says
-//! what helps, and exits with 5; so does `doctor`, with 4. Seccomp filters also inject and observe
-//! other system calls here.
+//! Nodes in a sandbox that forbids io_uring, as container runtimes do. Seccomp filters also inject and
+//! observe other system calls here.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
@@ -72,7 +71,7 @@ fn run_in_a_sandbox(words: &str, errno: u32) -> Output {
 }
 
 #[test]
-fn a_sandbox_that_forbids_io_uring_is_named() {
+fn a_node_that_must_use_io_uring_names_the_sandbox() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let dir = home.path().join("node");
     let made = Command::new(env!("CARGO_BIN_EXE_ringwood"))
@@ -87,7 +86,10 @@ fn a_sandbox_that_forbids_io_uring_is_named() {
         (EPERM, "io_uring is forbidden here"),
         (ENOSYS, "this kernel has no io_uring"),
     ] {
-        let words = format!("serve {} --listen 127.0.0.1:0", dir.display());
+        let words = format!(
+            "serve {} --listen 127.0.0.1:0 --io-backend io_uring",
+            dir.display()
+        );
         let output = run_in_a_sandbox(&words, errno);
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(5), "{told}");
@@ -106,13 +108,13 @@ fn a_doctor_names_the_sandbox_its_cause_and_its_fix() {
     let words = format!("doctor --dir {}", home.path().display());
     let output = run_in_a_sandbox(&words, EPERM);
     let told = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
     let after = |start: &str| {
         let mut lines = told.lines().skip_while(|line| !line.starts_with(start));
         lines.next();
         lines.next().map(str::to_owned).unwrap_or_default()
     };
-    let fix = after("io_uring BAD: io_uring is forbidden here (denied by a seccomp filter");
+    let fix = after("io_uring warn: io_uring is forbidden here (denied by a seccomp filter");
     assert!(
         fix.contains("fix: ") && fix.contains("io_uring_setup"),
         "{told}"
@@ -152,6 +154,9 @@ fn waiting_on_the_ring_is_not_accounted_as_iowait() {
     if version < vec![6, 15] {
         println!("skipped: IORING_ENTER_NO_IOWAIT needs Linux 6.15");
         return;
+    }
+    if let Err(error) = Ring::new(&RingOptions::default()) {
+        return println!("skipped: {error}");
     }
     isolated(|| {
         let lacks_flag = SeccompCondition::new(

@@ -67,6 +67,7 @@ pub(crate) enum Verb {
     Recover(command::recover::Args),
     Unpin(command::unpin::Args),
     Sim(command::sim::Args),
+    Generate(command::generate::Args),
 }
 
 /// Flags accepted before or after the verb.
@@ -129,6 +130,8 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("verify", &["endpoints", "timeout"]),
     ("dump", &["endpoints", "timeout"]),
     ("sim", &["endpoints", "timeout"]),
+    ("generate completions", &["endpoints", "timeout", "output"]),
+    ("generate man", &["endpoints", "timeout", "output"]),
 ];
 
 pub(crate) fn parse() -> Result<Cli, clap::Error> {
@@ -151,7 +154,7 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
 
 /// The derived command with inapplicable flags hidden. A subcommand's own argument overrides the
 /// global one of the same name.
-fn command() -> Command {
+pub(crate) fn command() -> Command {
     let root = Cli::command();
     let globals: Vec<Arg> = root
         .get_arguments()

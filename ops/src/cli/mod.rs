@@ -3,6 +3,7 @@
 pub(crate) mod exit;
 pub(crate) mod finding;
 pub(crate) mod flags;
+pub(crate) mod logging;
 pub(crate) mod output;
 pub(crate) mod panics;
 pub(crate) mod refusal;

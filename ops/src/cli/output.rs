@@ -12,7 +12,7 @@ use rustix::io::retry_on_intr;
 use serde::{Serialize, Serializer};
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::streams;
+use crate::cli::{logging, streams};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
@@ -130,11 +130,11 @@ impl RecordWriter {
     }
 }
 
-/// Writes a line to stderr, ignoring write errors.
+/// Writes a line to stderr, or to the server log if there is one.
 pub(crate) fn message(text: impl std::fmt::Display) {
-    let line = format!("{text}\n");
-    if !streams::STDERR.offer(&line) {
-        let _ = io::stderr().write_all(line.as_bytes());
+    let text = text.to_string();
+    if !logging::log(&text) {
+        streams::write_stderr(&(text + "\n"));
     }
 }
 

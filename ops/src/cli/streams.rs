@@ -26,6 +26,13 @@ pub(crate) fn detach() {
     STDERR.start(Blocking(io::stderr()));
 }
 
+/// Writes to stderr, or to its queue if it is detached. Ignores write errors.
+pub(super) fn write_stderr(text: &str) {
+    if !STDERR.offer(text) {
+        let _ = io::stderr().write_all(text.as_bytes());
+    }
+}
+
 /// Gives queued messages a last chance before the process exits.
 pub(crate) fn flush() {
     STDOUT.wait();

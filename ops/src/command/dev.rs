@@ -7,15 +7,16 @@ use ringwood_core::limits::VOTER_COUNT_MAX;
 use ringwood_net::client::admin::Change;
 use ringwood_net::cluster::{check_shard_count, default_logs, stored_shard_count};
 use ringwood_net::node::core_count;
+use ringwood_net::ring::IoBackend;
 use ringwood_net::{Cluster, ClusterOptions, Node};
 use tokio::time::Instant;
 
 use super::init::parse_shards;
 use super::{http, kafka};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
+use crate::cli::{logging, output};
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{Home, addresses};
 use crate::remote::connect;
@@ -77,6 +78,14 @@ pub(crate) struct Args {
     /// Use the page cache, for file systems without direct I/O (development only)
     #[arg(long)]
     buffered_io: bool,
+
+    /// auto, io_uring or epoll; auto uses io_uring where it is allowed
+    #[arg(long, value_name = "BACKEND", default_value = "auto")]
+    #[arg(env = "RINGWOOD_IO_BACKEND", hide_env_values = true)]
+    io_backend: IoBackend,
+
+    #[command(flatten)]
+    pub(crate) logging: logging::Flags,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -87,7 +96,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let brokers = args
         .kafka_port
         .map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
-    let pages = addresses(args.http_port, home.node_count)?;
+    let pages = match args.http_port {
+        0 => vec!["127.0.0.1:0".to_owned(); home.node_count],
+        port => addresses(port, home.node_count)?,
+    };
     let mut nodes = Nodes::start(&args, &home, &brokers, &pages).await?;
     let mut listeners = Vec::new();
     let mut servers = Vec::new();
@@ -103,10 +115,17 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             )?);
         }
     }
+    let page = match &nodes {
+        Nodes::Embedded(_) => servers[0].url().to_string(),
+        Nodes::Processes(children) => children
+            .iter()
+            .find_map(|it| it.url.clone())
+            .unwrap_or_default(),
+    };
     tokio::select! {
         () = wait_for_leaders(nodes.endpoints(), &brokers) => {
             // A closed pipe does not stop the cluster.
-            let _ = output::print(&ready(&nodes, &home, &brokers, &pages))?;
+            let _ = output::print(&ready(&nodes, &home, &brokers, &page))?;
             tokio::select! {
                 _ = stop.requested() => {}
                 failure = nodes.watch() => return Err(failure),
@@ -183,6 +202,10 @@ impl Nodes {
             let node_args = pages.iter().enumerate().map(|(position, page)| {
                 let mut words = brokers.get(position).map_or_else(Vec::new, kafka_args);
                 words.push(format!("--http={page}"));
+                words.extend(args.logging.to_args());
+                if args.io_backend != IoBackend::Auto {
+                    words.push(format!("--io-backend={}", args.io_backend));
+                }
                 words
             });
             let options = ChildrenOptions {
@@ -200,9 +223,11 @@ impl Nodes {
             logs: default_logs(),
             buffered_io: args.buffered_io,
         };
-        Cluster::start_sharded(&home.path, options, shard_count)
-            .map(Self::Embedded)
-            .map_err(refusal::of_start)
+        Cluster::start_with(&home.path, options, shard_count, |_, builder| {
+            builder.io_backend(args.io_backend)
+        })
+        .map(Self::Embedded)
+        .map_err(refusal::of_start)
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -239,13 +264,18 @@ impl Nodes {
 async fn watch_embedded(cluster: &mut Cluster) -> Failure {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        cluster
+            .nodes()
+            .iter()
+            .flatten()
+            .for_each(logging::log_notices);
         let ended = |node: &Option<Node>| node.as_ref().is_some_and(|node| !node.is_running());
         let Some(position) = cluster.nodes().iter().position(ended) else {
             continue;
         };
         let name = format!("node-{}", position + 1);
         if let Err(failure) = cluster.stop_node(position) {
-            output::message(format!("{name} failed: {failure}"));
+            output::message(format!("error: {name} failed: {failure}"));
         }
         if cluster.nodes().iter().all(Option::is_none) {
             return Failure::new(Exit::Internal, "all nodes have failed")
@@ -296,7 +326,7 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
 }
 
 /// The `ready` line, followed by commands to try.
-fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> String {
+fn ready(nodes: &Nodes, home: &Home, brokers: &[String], page: &str) -> String {
     let endpoints = nodes.endpoints();
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
@@ -309,7 +339,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> St
         }
     }
     text.push_str(&format!("  data in {}\n", home.path.display()));
-    text.push_str(&format!("  live page at http://{}/\n", pages[0]));
+    text.push_str(&format!("  live page at {page}\n"));
     let program = output::program();
     text.push_str("try, in another terminal:\n");
     if endpoints

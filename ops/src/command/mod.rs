@@ -11,6 +11,7 @@ pub(crate) mod doctor;
 pub(crate) mod dump;
 pub(crate) mod elect;
 pub(crate) mod fence;
+pub(crate) mod generate;
 pub(crate) mod gossip;
 mod http;
 pub(crate) mod init;

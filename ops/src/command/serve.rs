@@ -10,18 +10,19 @@ use ringwood_core::topology::CATALOG;
 use ringwood_net::config::read_topology;
 
 use ringwood_net::disk::storage_warning;
-use ringwood_net::ring::{Lever, RingOptions, SpinMode};
+use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, VoterAddress};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use sd_notify::NotifyState;
 
 use super::init::parse_voter;
 use super::{http, kafka};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{parse_address, parse_name};
-use crate::cli::output;
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
 use crate::cli::units::{parse_age, parse_duration, parse_size};
+use crate::cli::{logging, output};
 use crate::remote::survey;
 
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
@@ -83,6 +84,11 @@ pub(crate) struct Args {
     #[arg(long)]
     buffered_io: bool,
 
+    /// auto, io_uring or epoll; auto uses io_uring where it is allowed
+    #[arg(long, value_name = "BACKEND", default_value = "auto")]
+    #[arg(env = "RINGWOOD_IO_BACKEND", hide_env_values = true)]
+    io_backend: IoBackend,
+
     /// Busy-poll before sleeping to cut latency: adaptive, never, or always (uses a full core per
     /// shard)
     #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = parse_spin)]
@@ -131,6 +137,8 @@ pub(crate) struct Args {
     kafka: kafka::Flags,
     #[command(flatten)]
     http: http::Flags,
+    #[command(flatten)]
+    pub(crate) logging: logging::Flags,
 }
 
 /// Resolves a listen address. Prefers IPv4: `localhost` has `::1` even where IPv6 is disabled.
@@ -239,6 +247,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     ring.setup.without = args.without;
     let mut builder = Node::builder(&args.dir)
         .ring(ring)
+        .io_backend(args.io_backend)
         .buffered_io(args.buffered_io)
         .dial(args.dial)
         .balance_leaders(!args.no_balance)
@@ -319,16 +328,20 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             ));
         }
     }
+    if let (Some(server), Some(_)) = (&http, args.die_with) {
+        let _ = output::print(&format!("http {}\n", server.url()))?;
+    }
     let _ = output::print(&format!("ready {} {}\n", node.address(), node.name()))?;
+    notify_supervisor(NotifyState::Ready);
     while node.is_running() {
-        for notice in node.take_notices() {
-            output::message(notice);
-        }
+        logging::log_notices(&node);
         tokio::select! {
             _ = stop.requested() => break,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
+    logging::log_notices(&node);
+    notify_supervisor(NotifyState::Stopping);
     drop(http);
     drop(kafka);
     if let Some(reason) = node.exclusion() {
@@ -340,6 +353,13 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         Ok(Ok(())) => Ok(Exit::Ok),
         Ok(Err(failure)) => Err(Failure::new(Exit::Internal, failure)),
         Err(panic) => Err(Failure::new(Exit::Internal, panic)),
+    }
+}
+
+/// Tells systemd, if it started this process with `Type=notify`.
+fn notify_supervisor(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        output::message(format!("warning: cannot notify systemd: {error}"));
     }
 }
 

@@ -176,6 +176,7 @@ fn page(survey: &Survey) -> String {
             .take(ROW_COUNT_SHORT),
     );
     page.extend(survey.nodes.iter().filter_map(gossip_line));
+    page.extend(backend_lines(survey));
     if !survey.logs.is_empty() {
         page.push('\n');
         page.push_str(&log_table(survey));
@@ -253,6 +254,23 @@ fn rtt_cell(node: &Node) -> String {
     } else {
         rtts.join(", ")
     }
+}
+
+/// One line per reason for which nodes use epoll.
+fn backend_lines(survey: &Survey) -> impl Iterator<Item = String> {
+    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in &survey.nodes {
+        if let Some(reason) = &node.io_backend_reason {
+            by_reason.entry(reason).or_default().push(&node.name);
+        }
+    }
+    by_reason.into_iter().map(|(reason, names)| {
+        let nodes = match names.len() {
+            ..=NODE_COLUMN_COUNT_MAX => names.join(", "),
+            count => format!("{count} nodes"),
+        };
+        format!("I/O backend of {nodes}: epoll, {reason}\n")
+    })
 }
 
 fn gossip_line(node: &Node) -> Option<String> {

@@ -68,6 +68,8 @@ impl ChildrenOptions {
 #[derive(Debug)]
 pub(crate) struct Started {
     pub(crate) pid: u32,
+    /// Its HTTP listener, if it has one.
+    pub(crate) url: Option<String>,
     plan: Plan,
 }
 
@@ -125,7 +127,11 @@ impl Children {
         for number in 0..options.addresses.len() {
             let plan = Plan::new(options, number)?;
             let (pid, stdout) = self.spawn(number, &plan)?;
-            self.started.push(Started { pid, plan });
+            self.started.push(Started {
+                pid,
+                url: None,
+                plan,
+            });
             starting.push(stdout);
         }
         for (number, stdout) in starting.into_iter().enumerate() {
@@ -160,9 +166,15 @@ impl Children {
         Ok((pid, stdout))
     }
 
-    async fn await_ready(&self, number: usize, stdout: ChildStdout) -> Result<(), Failure> {
-        if is_ready(stdout).await {
-            return Ok(());
+    /// Waits for the `ready` line. A node that exits first prints its own error.
+    async fn await_ready(&mut self, number: usize, stdout: ChildStdout) -> Result<(), Failure> {
+        let mut lines = BufReader::new(stdout).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            match line.split_once(' ') {
+                Some(("ready", _)) => return Ok(()),
+                Some(("http", url)) => self.started[number].url = Some(url.to_owned()),
+                _ => {}
+            }
         }
         let cause = format!("{} exited before it was ready", self.started[number].name());
         Err(Failure::new(Exit::Refused, cause).fix("see the node's messages above"))
@@ -194,8 +206,10 @@ impl Children {
             let (number, status) = ended.expect("watching a child does not panic");
             let child = &self.started[number];
             let (name, pid, how) = (child.name(), child.pid, describe_exit(status));
-            output::message(format!("{name} (pid {pid}) exited: {how}"));
-            output::message(format!("  fix: {}", child.plan.serve));
+            let serve = &child.plan.serve;
+            output::message(format!(
+                "warning: {name} (pid {pid}) exited: {how}\n  fix: {serve}"
+            ));
         }
     }
 
@@ -351,17 +365,6 @@ fn dialled(relays: &Relays, number: usize, voters: &[VoterAddress]) -> String {
         format!("{}={address}", voter.name)
     });
     args.collect::<Vec<_>>().join(",")
-}
-
-/// Waits for the `ready` line. Returns false if the node exits first; it prints its own error.
-async fn is_ready(stdout: ChildStdout) -> bool {
-    let mut lines = BufReader::new(stdout).lines();
-    while let Ok(Some(line)) = lines.next_line().await {
-        if line.starts_with("ready") {
-            return true;
-        }
-    }
-    false
 }
 
 /// Waits for the child to exit, stopping it on request. Returns `None` if it had to be killed.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_net::client::admin::{MemberState, Operation};
+use ringwood_net::node::backend::split_storage_text;
 use serde::Serialize;
 
 use crate::cli::exit::Exit;
@@ -73,6 +74,10 @@ pub(crate) struct Node {
     pub(crate) rtt_us: BTreeMap<String, u64>,
     /// Write method and latency, as measured at startup.
     pub(crate) storage: Option<String>,
+    /// `io_uring` or `epoll`.
+    io_backend: Option<&'static str>,
+    /// Why it uses epoll.
+    pub(crate) io_backend_reason: Option<String>,
     pub(crate) scrub: Option<Scrub>,
     /// Append latency by stage; stages without samples are omitted.
     stages: BTreeMap<&'static str, StageSpan>,
@@ -261,6 +266,8 @@ fn node(answer: &Answer, answers: &[Answer]) -> Node {
             .collect()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let storage = status.map(|status| text(&status.storage));
+    let storage = storage.as_deref().map(split_storage_text);
     Node {
         id: Wide(answer.id),
         name: answer.name.clone(),
@@ -283,7 +290,9 @@ fn node(answer: &Answer, answers: &[Answer]) -> Node {
             TimeoutReason::from_code(status.timeout_reason).map_or("unknown", TimeoutReason::word)
         }),
         rtt_us: status.map(rtt).unwrap_or_default(),
-        storage: status.map(|status| text(&status.storage)),
+        storage: storage.map(|(storage, _)| storage.to_owned()),
+        io_backend: storage.map(|(_, reason)| reason.map_or("io_uring", |_| "epoll")),
+        io_backend_reason: storage.and_then(|(_, reason)| reason.map(String::from)),
         scrub: status.map(|status| Scrub {
             done_bytes: status.scrub_done,
             total_bytes: status.scrub_total,

@@ -29,6 +29,7 @@ mod recovery;
 mod released_api;
 mod retention;
 mod security;
+mod service;
 mod shards;
 mod unsure;
 mod web;

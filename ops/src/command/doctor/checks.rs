@@ -10,7 +10,7 @@ use ringwood_core::id::Nanos;
 use ringwood_core::limits::{CLIENT_COUNT_MAX, STRANGER_COUNT_MAX};
 use ringwood_net::MemoryLock;
 use ringwood_net::disk::{DiskError, storage_warning};
-use ringwood_net::ring::{Lever, Ring, RingOptions, Use};
+use ringwood_net::ring::{IoBackend, Lever, Ring, RingOptions, Use};
 use rustix::process::{Resource, getrlimit};
 
 use crate::cli::exit::Failure;
@@ -69,10 +69,20 @@ pub(super) fn kernel(release: &str) -> Finding {
 
 /// Checks that io_uring is available, and lists the unused features.
 pub(super) fn io_uring() -> Finding {
-    let ring = match Ring::new(&RingOptions::default()) {
+    let ring = match Ring::with_backend(&RingOptions::default(), IoBackend::Auto) {
         Ok(ring) => ring,
         Err(error) => return of_failure("io_uring", &crate::cli::refusal::of_ring(&error)),
     };
+    if let Some(cause) = ring.probe().fallback_cause().map(ToString::to_string) {
+        let (cause, fix) = cause
+            .split_once("; fix: ")
+            .expect("these errors name a fix");
+        let found = Finding::ok(
+            "io_uring",
+            "unavailable; a node uses epoll, which is slower",
+        );
+        return found.problem(State::Warn, cause, fix);
+    }
     let unused = ring
         .probe()
         .levers()

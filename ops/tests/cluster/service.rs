@@ -1,0 +1,95 @@
+//! A node as a service: its I/O backend, its log and its readiness notification.
+
+use std::fs::File;
+use std::os::unix::net::UnixDatagram;
+
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+
+use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start};
+use crate::{PATIENCE, feed, pid_of, stderr, tempdir};
+
+#[test]
+fn records_acknowledged_on_epoll_survive_a_kill_and_a_change_of_backend() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
+    // More than a segment write, so that both the journal and a segment are read back.
+    let records: String = (0..30_000).map(|n| format!("{n:0100}\n")).collect();
+    let served = nodes.serve_all(CURRENT, "--io-backend epoll");
+    nodes.run(CURRENT, "append a", &records);
+    let status = nodes.run(CURRENT, "status", "");
+    assert!(
+        status.contains("I/O backend of n1, n2, n3: epoll, as requested"),
+        "{status}"
+    );
+    let status: Value = serde_json::from_str(&nodes.run(CURRENT, "status -o json", "")).unwrap();
+    assert_eq!(status["nodes"][0]["io_backend"], "epoll");
+    assert!(nodes.run(CURRENT, "read a", "") == records);
+    drop(served);
+    let _served = nodes.serve_all(CURRENT, "");
+    assert!(nodes.run(CURRENT, "read a", "") == records);
+}
+
+#[test]
+fn the_log_has_timestamps_and_levels_and_can_be_json() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    skip_journal_fill(&nodes.dirs[0]);
+    let log_of = |args: &str| {
+        let path = home.path().join("log");
+        let mut serve = command(CURRENT, args);
+        drop(start(
+            serve
+                .arg(&nodes.dirs[0])
+                .stderr(File::create(&path).unwrap()),
+        ));
+        std::fs::read_to_string(path).unwrap()
+    };
+    let text = log_of("serve");
+    assert!(text.contains(" INFO shards: 1\n"), "{text}");
+    for line in text.lines() {
+        let time = line.split(' ').next().unwrap();
+        assert!(humantime::parse_rfc3339(time).is_ok(), "{line}");
+    }
+    assert!(!log_of("serve --log-level warning").contains("INFO"));
+
+    let lines = log_of("serve --log-format JSON");
+    let events: Vec<Value> = lines
+        .lines()
+        .map(|it| serde_json::from_str(it).unwrap())
+        .collect();
+    let shards = events.iter().find(|event| event["message"] == "shards: 1");
+    assert_eq!(shards.expect(&lines)["level"], "INFO");
+
+    let mut missing = command(CURRENT, "serve --log-format json");
+    let failed = feed(missing.arg(home.path().join("typo")), b"");
+    let event: Value = serde_json::from_str(&stderr(&failed)).unwrap();
+    assert_eq!(event["level"], "ERROR");
+    assert!(event["fix"].is_string(), "{event}");
+}
+
+#[test]
+fn systemd_is_told_when_the_node_is_ready_and_when_it_stops() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    skip_journal_fill(&nodes.dirs[0]);
+    // A socket's path is limited to 108 bytes.
+    let short = tempfile::tempdir().unwrap();
+    let path = short.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let next = || {
+        let mut message = [0; 64];
+        let size = socket.recv(&mut message).unwrap();
+        String::from_utf8_lossy(&message[..size]).trim().to_owned()
+    };
+    let mut serve = command(CURRENT, "serve");
+    let mut node = start(serve.arg(&nodes.dirs[0]).env("NOTIFY_SOCKET", &path));
+    assert_eq!(next(), "READY=1");
+    nodes.run(CURRENT, "append a", "one\n");
+    kill_process(pid_of(&node.0), Signal::TERM).unwrap();
+    assert_eq!(next(), "STOPPING=1");
+    eventually("it exits with 0", || {
+        node.0.try_wait().unwrap().is_some_and(|it| it.success())
+    });
+}
