@@ -10,13 +10,13 @@ step() {
 }
 
 # Installs the Kafka clients that the tests drive, and the Python linters, and puts them on the PATH.
-install_kafka_clients() {
+install_python_tools() {
     local venv
     venv=$(realpath -m "${CARGO_TARGET_DIR:-target}/python")
     install_missing kcat:kcat python3:python3
     python3 -c 'import ensurepip' || install_missing python3-venv:python3-venv
     python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet --requirement ops/tests/kafka/requirements.txt
+    "$venv/bin/pip" install --quiet --requirement ops/tests/kafka/requirements.txt --requirement .ci/requirements.txt
     export PATH=$venv/bin:$PATH
 }
 

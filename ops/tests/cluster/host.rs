@@ -161,7 +161,7 @@ fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
     node.end();
     let mut said = String::new();
     pipe.read_to_string(&mut said).expect("text");
-    assert!(said.contains("warning: ") && said.contains(cause), "{said}");
+    assert!(said.contains(" WARN ") && said.contains(cause), "{said}");
 }
 
 #[test]

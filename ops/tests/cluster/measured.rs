@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
+use ringwood_net::ring::{Ring, RingOptions};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -119,6 +120,9 @@ fn a_leader_whose_disk_stalls_is_outlived_too() {
 
 #[test]
 fn what_a_lever_is_worth_is_told_of_clusters_with_and_without_it() {
+    if let Err(error) = Ring::new(&RingOptions::default()) {
+        return println!("skipped: {error}");
+    }
     let base = tempdir();
     let mut bench = ringwood("");
     bench.args(["bench", "levers", "--lever", "MultishotReceive,Spinning"]);
@@ -152,6 +156,9 @@ fn what_a_lever_is_worth_is_told_of_clusters_with_and_without_it() {
 
 #[test]
 fn a_node_does_without_what_it_is_told_to() {
+    if let Err(error) = Ring::new(&RingOptions::default()) {
+        return println!("skipped: {error}");
+    }
     let dir = tempdir();
     let home = dir.path().join("node-1");
     let mut init = ringwood("");

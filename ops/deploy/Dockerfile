@@ -1,0 +1,16 @@
+# From the repository's root: docker build -f ops/deploy/Dockerfile -t ringwood .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --release --locked && strip --strip-debug target/release/ringwood
+
+FROM debian:bookworm-slim
+RUN useradd --uid 7401 --user-group --no-create-home ringwood \
+    && install -d -o ringwood -g ringwood /var/lib/ringwood
+COPY --from=build /source/target/release/ringwood /usr/local/bin/
+COPY ops/deploy/entrypoint /usr/local/bin/ringwood-entrypoint
+USER 7401:7401
+VOLUME /var/lib/ringwood
+EXPOSE 7401/tcp 7401/udp 7480/tcp
+ENTRYPOINT ["ringwood-entrypoint"]
+CMD ["serve", "--http", "0.0.0.0:7480"]

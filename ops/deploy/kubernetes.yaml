@@ -1,0 +1,119 @@
+# Three nodes without TLS. See docs/DEPLOYING.md.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: ringwood
+data:
+  RINGWOOD_CLUSTER: ringwood
+  RINGWOOD_VOTERS: ringwood-0=ringwood-0.ringwood:7401,ringwood-1=ringwood-1.ringwood:7401,ringwood-2=ringwood-2.ringwood:7401
+  # Set this to `existing` once the cluster is healthy. A pod whose volume was lost then joins as a new node.
+  RINGWOOD_CLUSTER_STATE: new
+  RINGWOOD_LOG_FORMAT: json
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: ringwood
+spec:
+  clusterIP: None
+  # Nodes must find each other before they are ready.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: ringwood
+  ports:
+    - { name: ringwood, port: 7401 }
+    - { name: gossip, port: 7401, protocol: UDP }
+    - { name: http, port: 7480 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: ringwood
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ringwood
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: ringwood
+spec:
+  serviceName: ringwood
+  replicas: 3
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ringwood
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: ringwood
+    spec:
+      automountServiceAccountToken: false
+      # Kubernetes would otherwise set RINGWOOD_PORT to a URL for a Service with a cluster IP.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7401
+        runAsGroup: 7401
+        fsGroup: 7401
+        fsGroupChangePolicy: OnRootMismatch
+        # This usually denies io_uring, and nodes then use epoll. To allow it, copy seccomp.json to the
+        # kubelet's seccomp directory and use { type: Localhost, localhostProfile: seccomp.json }.
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: ringwood
+      containers:
+        - name: ringwood
+          # Build it from the Dockerfile, and push it to your registry.
+          image: ringwood:0.1.0
+          args: [serve, --http, "0.0.0.0:7480"]
+          envFrom:
+            - configMapRef: { name: ringwood }
+          env:
+            - name: RINGWOOD_NODE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+            - name: RINGWOOD_ADDRESS
+              value: $(RINGWOOD_NODE).ringwood:7401
+          ports:
+            - { name: ringwood, containerPort: 7401 }
+            - { name: gossip, containerPort: 7401, protocol: UDP }
+            - { name: http, containerPort: 7480 }
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 5
+            timeoutSeconds: 5
+          # No CPU limit: throttling pauses a node, which lengthens its election timeout.
+          resources:
+            requests: { cpu: "1", memory: 1Gi }
+            limits: { memory: 2Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/ringwood }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }
