@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crc32c::crc32c;
+use crate::frame::sum::crc32c;
 
 use super::{Action, Catalog, Entry, Outcome, Refusal};
 use crate::id::NodeId;

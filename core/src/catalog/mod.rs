@@ -117,7 +117,7 @@ impl Catalog {
         Self {
             offset: 0,
             last_checksum: None,
-            founding: crc32c::crc32c(described.as_bytes()),
+            founding: crate::frame::sum::crc32c(described.as_bytes()),
             instance: 0,
             version: 0,
             members: topology

@@ -3,17 +3,20 @@
 //! Keeps the choice of polynomial and of implementation in one place; knows no layout. A sum tells
 //! damage from no damage; it authenticates nobody.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 /// CRC-32C (Castagnoli, reflected, as in iSCSI) of `bytes`.
 #[must_use]
 #[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(bytes)
+    crc_fast::crc32_iscsi(bytes)
 }
 
 /// CRC-32C of bytes whose first part has the sum `first`, and whose rest of `size` bytes `rest`.
 #[must_use]
 pub fn joined(first: u32, rest: u32, size: usize) -> u32 {
-    crc32c::crc32c_combine(first, rest, size)
+    let (first, rest, size) = (first.into(), rest.into(), size as u64);
+    crc_fast::checksum_combine(CrcAlgorithm::Crc32Iscsi, first, rest, size) as u32
 }
 
 /// A CRC-32C over bytes that do not lie together; equal to [`crc32c()`] of them joined.
@@ -38,7 +41,16 @@ impl Sum {
     /// Adds the next bytes.
     #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
-        self.value = crc32c::crc32c_append(self.value, bytes);
+        self.value = match self.value {
+            // A digest is some hundred bytes to set up, and most sums have one piece.
+            0 => crc32c(bytes),
+            value => {
+                let mut digest =
+                    Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, (!value).into());
+                digest.update(bytes);
+                digest.finalize() as u32
+            }
+        };
     }
 
     /// The sum of all bytes so far; more may follow.

@@ -8,6 +8,7 @@ use std::fmt;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
 
 use super::Rejection;
+use crate::frame::sum::crc32c;
 use crate::id::ClusterId;
 
 /// Fits the minimum IPv6 MTU, so packets are never fragmented.
@@ -75,7 +76,7 @@ impl Sealer {
                     .encrypt_inout_detached(&nonce(header).into(), header, body.into());
             packet.extend(tag.expect("a packet is far below the cipher's size limit"));
         } else {
-            packet.extend(crc32c::crc32c(&packet).to_le_bytes());
+            packet.extend(crc32c(&packet).to_le_bytes());
         }
         packet
     }
@@ -110,7 +111,7 @@ impl Sealer {
             (0, None) => {
                 let (checked, checksum) = packet.split_at(packet.len() - 4);
                 let body = &checked[HEADER_SIZE..];
-                if checksum != crc32c::crc32c(checked).to_le_bytes() || body.len() > BODY_SIZE_MAX {
+                if checksum != crc32c(checked).to_le_bytes() || body.len() > BODY_SIZE_MAX {
                     return Err(Rejection::Malformed);
                 }
                 body.to_vec()

@@ -1,7 +1,7 @@
 //! Converts between Kafka's record batches (magic 2) and messages.
 
 use bytes::{BufMut, Bytes};
-use crc32c::crc32c;
+use ringwood_core::frame::sum::crc32c;
 use ringwood_core::limits::{
     APPEND_RECORD_COUNT_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX, RECORD_SIZE_MAX,
 };
