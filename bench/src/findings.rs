@@ -10,12 +10,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value};
 
+use crate::annotated::Annotated;
 use crate::comparison::Comparison;
 use crate::environment::Environment;
 use crate::floor_report::FloorReport;
+use crate::hiccups::Hiccups;
+use crate::histogram::Summary;
 use crate::objective::ObjectiveReport;
 use crate::repeats::{Repeats, Spread};
 use crate::report::Report;
+use crate::rounding;
 use crate::sweep::Sweep;
 
 const SCHEMA: &str = "ringwood.bench.findings/v1";
@@ -24,7 +28,7 @@ const SCHEMA: &str = "ringwood.bench.findings/v1";
 #[derive(Clone, Debug, Serialize)]
 pub struct Findings {
     schema: &'static str,
-    documents: Vec<Document>,
+    documents: Vec<Annotated<Document>>,
 }
 
 impl Default for Findings {
@@ -79,34 +83,56 @@ impl Document {
     /// # Errors
     /// `ReadError`.
     pub fn read(text: &str) -> Result<Vec<Self>, ReadError> {
+        let documents = Self::read_annotated(text)?.into_iter();
+        Ok(documents.map(|it| it.document).collect())
+    }
+
+    /// Like [`read`](Self::read), with what was measured beside the runs.
+    ///
+    /// # Errors
+    /// `ReadError`.
+    pub fn read_annotated(text: &str) -> Result<Vec<Annotated<Self>>, ReadError> {
         Self::from_json(serde_json::from_str(text).map_err(ReadError::Json)?)
     }
 
-    fn from_json(value: Value) -> Result<Vec<Self>, ReadError> {
+    fn from_json(value: Value) -> Result<Vec<Annotated<Self>>, ReadError> {
         let schema = value["schema"].as_str();
         let schema = schema.ok_or(ReadError::NoSchema)?.to_owned();
-        let run = |run| Self::Run(Box::new(run));
-        Ok(match schema.as_str() {
-            "ringwood.floor/v1" => vec![Self::Floor(fields(&schema, value)?)],
-            "ringwood.bench/v1" => vec![Self::Run(fields(&schema, value)?)],
-            "ringwood.bench.sweep/v1" => vec![Self::Sweep(fields(&schema, value)?)],
-            "ringwood.compare/v1" => vec![Self::Comparison(fields(&schema, value)?)],
+        let mut notes = Annotated::new(());
+        if let Some(list) = value.get("hiccups") {
+            notes.hiccups = fields(&schema, list.clone())?;
+        }
+        if let Some(list) = value.get("append_to_reader") {
+            notes.append_to_reader = fields(&schema, list.clone())?;
+        }
+        let document = match schema.as_str() {
+            "ringwood.floor/v1" => Self::Floor(fields(&schema, value)?),
+            "ringwood.bench/v1" => Self::Run(fields(&schema, value)?),
+            "ringwood.bench.sweep/v1" => Self::Sweep(fields(&schema, value)?),
+            "ringwood.compare/v1" => Self::Comparison(fields(&schema, value)?),
             "ringwood.bench.repeats/v1" => {
                 let repeats: Repeats = fields(&schema, value)?;
-                repeats.runs.into_iter().map(run).collect()
+                let runs = notes.map(|()| repeats.runs).into_runs();
+                return Ok(runs.map(|run| run.map(Box::new).map(Self::Run)).collect());
             }
             "ringwood.bench.slo/v1" => {
-                let mut search: ObjectiveReport = fields(&schema, value)?;
-                search.runs.sort_by_key(|run| run.rate_per_s);
-                vec![Self::Sweep(Box::new(Sweep::new(search.runs)))]
+                let search: ObjectiveReport = fields(&schema, value)?;
+                let mut runs: Vec<_> = notes.map(|()| search.runs).into_runs().collect();
+                runs.sort_by_key(|run| run.document.rate_per_s);
+                let mut sorted = Annotated::new(Vec::new());
+                runs.into_iter().for_each(|run| sorted.push(run));
+                return Ok(vec![
+                    sorted.map(|runs| Self::Sweep(Sweep::new(runs).into())),
+                ]);
             }
             SCHEMA => {
                 let documents: Vec<Value> = fields(&schema, value["documents"].clone())?;
                 let read: Result<Vec<_>, _> = documents.into_iter().map(Self::from_json).collect();
-                read?.into_iter().flatten().collect()
+                return Ok(read?.into_iter().flatten().collect());
             }
             _ => return Err(ReadError::Schema(schema)),
-        })
+        };
+        Ok(vec![notes.map(|()| document)])
     }
 }
 
@@ -122,6 +148,8 @@ fn fields<T: DeserializeOwned>(schema: &str, value: Value) -> Result<T, ReadErro
 pub(crate) struct Beside<'a> {
     pub(crate) run: &'a Report,
     pub(crate) floor: Option<&'a FloorReport>,
+    pub(crate) hiccups: Option<&'a Hiccups>,
+    pub(crate) append_to_reader: Option<&'a Summary>,
 }
 
 impl Beside<'_> {
@@ -142,6 +170,14 @@ pub(crate) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
+    /// Its name in a plot, which has no verdict beside it.
+    pub(crate) fn label(&self) -> String {
+        match self.middle().run.invalid {
+            Some(_) => format!("{}, INVALID", self.name),
+            None => self.name.clone(),
+        }
+    }
+
     /// The run that speaks for all: the one whose ratio, or else p50, is the median.
     pub(crate) fn middle(&self) -> Beside<'a> {
         let mut runs = self.runs.clone();
@@ -164,25 +200,30 @@ pub(crate) struct Headline {
 impl Findings {
     /// And that, measured after all others.
     pub fn add(&mut self, document: Document) {
+        self.add_annotated(Annotated::new(document));
+    }
+
+    /// The same with what was measured beside its runs.
+    pub fn add_annotated(&mut self, document: Annotated<Document>) {
         self.documents.push(document);
     }
 
     pub(crate) fn floors(&self) -> impl Iterator<Item = &FloorReport> {
-        self.documents.iter().filter_map(|document| match document {
+        self.documents.iter().filter_map(|it| match &it.document {
             Document::Floor(floor) => Some(&**floor),
             _ => None,
         })
     }
 
-    pub(crate) fn sweeps(&self) -> impl Iterator<Item = &Sweep> {
-        self.documents.iter().filter_map(|document| match document {
-            Document::Sweep(sweep) => Some(&**sweep),
+    pub(crate) fn sweeps(&self) -> impl Iterator<Item = (&Sweep, &[Hiccups])> {
+        self.documents.iter().filter_map(|it| match &it.document {
+            Document::Sweep(sweep) => Some((&**sweep, &it.hiccups[..])),
             _ => None,
         })
     }
 
     pub(crate) fn comparisons(&self) -> impl Iterator<Item = &Comparison> {
-        self.documents.iter().filter_map(|document| match document {
+        self.documents.iter().filter_map(|it| match &it.document {
             Document::Comparison(comparison) => Some(&**comparison),
             _ => None,
         })
@@ -190,7 +231,7 @@ impl Findings {
 
     /// Where each was measured; where other systems were, last.
     pub(crate) fn environments(&self) -> impl Iterator<Item = &Environment> {
-        let own = self.documents.iter().filter_map(|document| match document {
+        let own = self.documents.iter().filter_map(|it| match &it.document {
             Document::Floor(floor) => Some(&floor.environment),
             Document::Run(run) => Some(&run.environment),
             Document::Sweep(sweep) => sweep.runs.first().map(|run| &run.environment),
@@ -206,7 +247,7 @@ impl Findings {
         let floor = floor.map(|floor| ("floor".to_owned(), &*floor.command));
         let loads = self.loads().into_iter();
         let loads = loads.map(|load| (load.name, &*load.runs[0].run.command));
-        let sweeps = self.sweeps().filter_map(|sweep| sweep.runs.first());
+        let sweeps = self.sweeps().filter_map(|(sweep, _)| sweep.runs.first());
         let sweeps = sweeps.map(|run| ("rate sweep".to_owned(), &*run.command));
         let rivals = self.comparisons();
         let rivals = rivals.map(|rivals| ("other systems".to_owned(), &*rivals.command));
@@ -218,8 +259,8 @@ impl Findings {
     pub(crate) fn loads(&self) -> Vec<Load<'_>> {
         let mut loads: Vec<Load<'_>> = Vec::new();
         let mut floor = self.floors().next();
-        for document in &self.documents {
-            let run = match document {
+        for annotated in &self.documents {
+            let run = match &annotated.document {
                 Document::Floor(found) => {
                     floor = Some(found);
                     continue;
@@ -230,7 +271,12 @@ impl Findings {
             let floor = floor.filter(|floor| {
                 run.concurrency == Some(1) && run.environment.is_same_machine(&floor.environment)
             });
-            let beside = Beside { run, floor };
+            let beside = Beside {
+                run,
+                floor,
+                hiccups: annotated.hiccups.first(),
+                append_to_reader: annotated.append_to_reader.first(),
+            };
             let is_equal = |load: &&mut Load<'_>| {
                 let first = load.runs[0].run;
                 first.load() == run.load() && first.environment == run.environment
@@ -257,14 +303,16 @@ impl Findings {
     pub(crate) fn headlines(&self) -> Vec<Headline> {
         let loads = self.loads();
         let of_loads = loads.iter().flat_map(headlines_of);
-        of_loads.chain(self.sweeps().map(headline_of)).collect()
+        of_loads
+            .chain(self.sweeps().map(|(sweep, _)| headline_of(sweep)))
+            .collect()
     }
 }
 
 /// With a floor the ratios to it, since they hold on other days; without, what it came to.
 fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
     let middle = load.middle();
-    let Beside { run, floor } = middle;
+    let Beside { run, floor, .. } = middle;
     let headline = |what: &str, figure, detail| Headline {
         what: format!("{}{what}", load.name),
         figure,
@@ -283,7 +331,7 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
             ),
             None => headline(
                 "",
-                format!("{}/s", run.acked_per_s),
+                format!("{}/s", rounding::figure(run.acked_per_s)),
                 format!("{p50}, {p99}"),
             ),
         }];
@@ -331,7 +379,7 @@ fn headline_of(sweep: &Sweep) -> Headline {
     Headline {
         what: "knee, where rate / p99 is greatest".into(),
         figure: match sweep.knee_per_s {
-            Some(rate) => format!("{at_least}{rate}/s"),
+            Some(rate) => format!("{at_least}{}/s", rounding::figure(rate as f64)),
             None => "n/a".into(),
         },
         detail: match knee {
@@ -347,7 +395,7 @@ fn headline_of(sweep: &Sweep) -> Headline {
 }
 
 fn shown_us(us: Option<f64>) -> String {
-    us.map_or("n/a".into(), |us| format!("{us:.1} us"))
+    us.map_or("n/a".into(), rounding::latency)
 }
 
 impl fmt::Display for Findings {
@@ -401,7 +449,9 @@ pub(crate) mod tests {
             run.arrivals = run.arrivals.and(Some(text.into()));
             run.invalid = Some(text.into());
             run.cautions = vec![text.into()];
-            findings.add(Document::Run(Box::new(run)));
+            let mut run = Annotated::new(Document::Run(Box::new(run)));
+            run.hiccups.push(crate::hiccups::tests::sample());
+            findings.add_annotated(run);
         }
         let at = |rate| Report {
             rate_per_s: Some(rate),
@@ -432,8 +482,8 @@ pub(crate) mod tests {
     fn what_was_printed_is_read_back() {
         let printed = serde_json::to_string(&sample("log-0")).unwrap();
         let mut again = Findings::default();
-        for document in Document::read(&printed).unwrap() {
-            again.add(document);
+        for document in Document::read_annotated(&printed).unwrap() {
+            again.add_annotated(document);
         }
         assert_eq!(serde_json::to_string(&again).unwrap(), printed);
     }
@@ -478,10 +528,10 @@ pub(crate) mod tests {
         // p50 is 500.2 us.
         let headlines = findings.headlines();
         assert_eq!(headlines[0].figure, "1.25x the floor");
-        let detail = "500.2 us, floor 400.0 us; 1.00x to 2.00x in 3 pairs";
+        let detail = "500 us, floor 400 us; 1.00x to 2.00x in 3 pairs";
         assert_eq!(headlines[0].detail, detail);
         // The floor's p99 has too few samples.
         assert_eq!(headlines[1].figure, "n/a");
-        assert_eq!(headlines[2].figure, "p99 500.2 us");
+        assert_eq!(headlines[2].figure, "p99 500 us");
     }
 }

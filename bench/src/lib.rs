@@ -4,7 +4,8 @@
 //!   schedule  payload                 what is offered, and when
 //!   workload  line  wait              who offers it, and what is in flight
 //!   target  fake                      who takes it
-//!   readers                           who reads meanwhile
+//!   readers  stamp                    who reads meanwhile, and how soon
+//!   hiccups  annotated                the machine's own stalls, reported beside a run
 //!   histogram  tally  intervals       what it came to
 //!   floor  witness  writer            what the machine allows, and what its disk does meanwhile
 //!   breakdown                         where the time of an append went
@@ -18,6 +19,7 @@
 //! ```
 //! Knows no command line. Nothing here is on the path of a record that is not a measurement.
 
+pub mod annotated;
 pub mod breakdown;
 pub mod comparison;
 pub mod environment;
@@ -27,6 +29,7 @@ pub mod findings;
 pub mod floor;
 pub mod floor_report;
 pub mod gossip;
+pub mod hiccups;
 pub mod histogram;
 pub mod html;
 pub mod intervals;
@@ -39,8 +42,11 @@ pub mod readers;
 pub mod relay;
 pub mod repeats;
 pub mod report;
+mod rounding;
 mod runs;
 pub mod schedule;
+#[doc(hidden)]
+pub mod stamp;
 pub mod sweep;
 pub mod tally;
 pub mod target;

@@ -4,7 +4,8 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Wake, Waker};
 
 use ringwood_core::id::Nanos;
 use ringwood_net::client::Outcome;
@@ -32,6 +33,33 @@ pub(crate) struct Offered {
     pub(crate) slip: Nanos,
 }
 
+/// The lanes whose oldest append may have ended. Polling all of ten thousand lanes would cost more
+/// than the appends do.
+#[derive(Debug, Default)]
+struct Woken(Mutex<(Vec<usize>, Option<Waker>)>);
+
+impl Woken {
+    /// The lanes, and the task to wake for the next one.
+    fn lock(&self) -> MutexGuard<'_, (Vec<usize>, Option<Waker>)> {
+        self.0.lock().expect("nothing panics under this lock")
+    }
+}
+
+struct LaneWaker {
+    lane: usize,
+    woken: Arc<Woken>,
+}
+
+impl Wake for LaneWaker {
+    fn wake(self: Arc<Self>) {
+        let (lanes, task) = &mut *self.woken.lock();
+        lanes.push(self.lane);
+        if let Some(task) = task.take() {
+            task.wake();
+        }
+    }
+}
+
 /// ```text
 ///   lane 0   [oldest] [ ] [ ] [ ] [newest]      only the oldest is polled
 ///   lane 1   [oldest] [ ] [newest]
@@ -40,6 +68,11 @@ pub(crate) struct Offered {
 pub(crate) struct Line<P> {
     /// By lane; those of one log are `log_count` apart.
     flights: Vec<VecDeque<Flight<P>>>,
+    /// By lane; created at its first append.
+    wakers: Vec<Option<Waker>>,
+    woken: Arc<Woken>,
+    /// Lanes to poll in the next `collect`, besides the woken ones.
+    due: Vec<usize>,
     log_count: usize,
     in_flight_count: usize,
     sent_count: u64,
@@ -53,6 +86,9 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
     pub(crate) fn new(window: Window, log_count: usize, lane_count: usize) -> Self {
         Self {
             flights: (0..lane_count).map(|_| VecDeque::new()).collect(),
+            wakers: vec![None; lane_count],
+            woken: Arc::default(),
+            due: Vec::new(),
             log_count,
             in_flight_count: 0,
             sent_count: 0,
@@ -78,6 +114,9 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
     /// An append was handed over.
     pub(crate) fn push(&mut self, offered: Offered, pending: P) {
         let Offered { planned, slip, .. } = offered;
+        if self.flights[offered.lane].is_empty() {
+            self.due.push(offered.lane);
+        }
         self.flights[offered.lane].push_back(Flight { offered, pending });
         self.in_flight_count += 1;
         self.moved_count += 1;
@@ -89,7 +128,17 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
     pub(crate) fn collect(&mut self, context: &mut Context<'_>) {
         // One look at the clock for all that are found ended at once.
         let mut now = None;
-        for (lane, flights) in self.flights.iter_mut().enumerate() {
+        {
+            let (lanes, task) = &mut *self.woken.lock();
+            self.due.append(lanes);
+            *task = Some(context.waker().clone());
+        }
+        for lane in self.due.drain(..) {
+            let waker = self.wakers[lane].get_or_insert_with(|| {
+                let woken = Arc::clone(&self.woken);
+                Arc::new(LaneWaker { lane, woken }).into()
+            });
+            let (context, flights) = (&mut Context::from_waker(waker), &mut self.flights[lane]);
             while let Some(oldest) = flights.front_mut() {
                 let Poll::Ready(outcome) = Pin::new(&mut oldest.pending).poll(context) else {
                     break;

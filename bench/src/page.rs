@@ -49,12 +49,16 @@ impl Report {
             }
             None => String::new(),
         };
+        let logs = match &self.logs[..] {
+            [first, _, _, _, .., last] => format!("{} logs, {first} to {last},", self.logs.len()),
+            few => few.join(", "),
+        };
         format!(
             "{} by {} producer{} to {}{beside} for {} s after {} s of warm-up, durable on a {}",
             self.payload,
             self.producers,
             if self.producers == 1 { "" } else { "s" },
-            self.logs.join(", "),
+            logs,
             self.duration_s,
             self.warmup_s,
             self.durability
@@ -65,6 +69,17 @@ impl Report {
 impl fmt::Display for Report {
     /// For people. A percentile with too few samples is n/a.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_with(f, std::iter::empty())
+    }
+}
+
+impl Report {
+    /// Writes the report with further rows of latencies.
+    pub(crate) fn write_with<'a>(
+        &'a self,
+        f: &mut fmt::Formatter<'_>,
+        rows: impl Iterator<Item = (&'a str, &'a Summary)>,
+    ) -> fmt::Result {
         writeln!(f, "{}", self.load())?;
         writeln!(
             f,
@@ -77,17 +92,14 @@ impl fmt::Display for Report {
         for (name, count) in self.errors_by.iter().filter(|(_, count)| **count > 0) {
             writeln!(f, "  {name:<9}{count}")?;
         }
-        let heads = self
-            .response
-            .columns()
-            .map(|(head, _)| format!("{head:>11}"));
-        writeln!(f, "us       {}", heads.concat())?;
-        for (name, summary) in [
+        write_heading(f, &self.response)?;
+        let own = [
             ("response", &self.response),
             ("service", &self.service),
             ("slip", &self.slip),
-        ] {
-            writeln!(f, "{name:<9}{}", Row(summary))?;
+        ];
+        for (name, summary) in own.into_iter().chain(rows) {
+            write_row(f, name, summary)?;
         }
         writeln!(
             f,
@@ -129,16 +141,18 @@ impl Summary {
     }
 }
 
-struct Row<'a>(&'a Summary);
+pub(crate) fn write_heading(f: &mut fmt::Formatter<'_>, summary: &Summary) -> fmt::Result {
+    let heads = summary.columns().map(|(head, _)| format!("{head:>11}"));
+    writeln!(f, "us       {}", heads.concat())
+}
 
-impl fmt::Display for Row<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (_, value) in self.0.columns() {
-            match value {
-                Some(value) => write!(f, "{value:>11.1}")?,
-                None => write!(f, "{:>11}", "n/a")?,
-            }
+pub(crate) fn write_row(f: &mut fmt::Formatter<'_>, name: &str, summary: &Summary) -> fmt::Result {
+    write!(f, "{name:<9}")?;
+    for (_, value) in summary.columns() {
+        match value {
+            Some(value) => write!(f, "{value:>11.1}")?,
+            None => write!(f, "{:>11}", "n/a")?,
         }
-        Ok(())
     }
+    writeln!(f)
 }

@@ -20,7 +20,9 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
+use crate::histogram::{Latencies, Summary};
 use crate::schedule::Window;
+use crate::stamp;
 
 /// After a read that failed the next one waits so long.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -86,7 +88,7 @@ pub struct Readers {
     window: Arc<OnceLock<Window>>,
     /// Dropped when they are to end.
     until: oneshot::Sender<()>,
-    thread: JoinHandle<Reading>,
+    thread: JoinHandle<(Reading, Latencies)>,
 }
 
 impl Readers {
@@ -117,7 +119,7 @@ impl Readers {
                     Ok(clients) => clients,
                     Err(error) => {
                         let _ = opened.send(Err(error));
-                        return Reading::default();
+                        return Default::default();
                     }
                 };
                 let _ = opened.send(Ok(()));
@@ -149,8 +151,16 @@ impl Readers {
     /// If a reader did.
     #[must_use]
     pub fn end(self) -> Reading {
+        self.end_timed().0
+    }
+
+    /// Like [`end`](Self::end). Also gives the delivery times of stamped records, if any arrived.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end_timed(self) -> (Reading, Option<Summary>) {
         drop(self.until);
-        self.thread.join().expect("readers do not panic")
+        let (reading, delivery) = self.thread.join().expect("readers do not panic");
+        (reading, (delivery.count() > 0).then(|| delivery.summary()))
     }
 }
 
@@ -160,9 +170,10 @@ async fn read_all(
     from: ReadFrom,
     window: Arc<OnceLock<Window>>,
     end: oneshot::Receiver<()>,
-) -> Reading {
+) -> (Reading, Latencies) {
     let count = Rc::new(RefCell::new(Count {
         window,
+        delivery: Latencies::default(),
         reading: Reading {
             readers: clients.len(),
             from: match from {
@@ -178,7 +189,8 @@ async fn read_all(
     }
     // Its sender is dropped, not used.
     let _ = end.await;
-    count.borrow().told()
+    let count = count.borrow();
+    (count.told(), count.delivery.clone())
 }
 
 /// One reader's work, without end.
@@ -226,12 +238,23 @@ async fn read_on(
 struct Count {
     window: Arc<OnceLock<Window>>,
     reading: Reading,
+    /// From sending a stamped record until a reader had it.
+    delivery: Latencies,
 }
 
 impl Count {
     fn on_records(&mut self, records: &[Record]) {
         let now = clock::now();
-        if self.window.get().is_some_and(|window| window.measures(now)) {
+        let Some(window) = self.window.get() else {
+            return;
+        };
+        let sent = records
+            .iter()
+            .filter_map(|record| stamp::sent_at(&record.bytes));
+        for sent in sent.filter(|sent| window.measures(*sent)) {
+            self.delivery.record(now.since(sent));
+        }
+        if window.measures(now) {
             let sizes = records.iter().map(|record| record.bytes.len() as u64);
             self.reading.records += records.len() as u64;
             self.reading.bytes += sizes.sum::<u64>();

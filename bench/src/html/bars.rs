@@ -7,6 +7,7 @@ use std::fmt::{self, Display};
 use super::escape::Text;
 use crate::breakdown::Breakdown;
 use crate::floor_report::FloorReport;
+use crate::rounding::latency;
 
 /// A segment narrower than this has no room for its name, in percent of the page's width.
 const NAMED_PERCENT_MIN: f64 = 11.0;
@@ -71,7 +72,7 @@ impl Bar {
                 },
             });
         Self {
-            name: format!("{name}, mean {:.1} us", breakdown.service_us),
+            name: format!("{name}, mean {}", latency(breakdown.service_us)),
             segments: segments.collect(),
         }
     }
@@ -84,7 +85,7 @@ impl Bar {
             spent_on: SpentOn::Wire,
         };
         Self {
-            name: format!("floor, median {:.1} us", floor.floor_us),
+            name: format!("floor, median {}", latency(floor.floor_us)),
             segments: vec![
                 round_trip("client to leader"),
                 round_trip("leader to follower"),

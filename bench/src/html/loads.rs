@@ -9,14 +9,15 @@ use super::plot::{Curve, Look, Over, Plot};
 use super::table::{Cell, Row, Table};
 use crate::breakdown::{Breakdown, Part};
 use crate::findings::{Beside, Load};
-use crate::histogram::BEYOND_COUNT_MIN;
+use crate::histogram::{BEYOND_COUNT_MIN, Quantile, Summary};
 use crate::intervals::Interval;
 use crate::report::Report;
+use crate::rounding;
 
 /// Where there is one append in flight, and a floor.
 pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     for load in loads {
-        let Beside { run, floor } = load.middle();
+        let Beside { run, floor, .. } = load.middle();
         let Some(floor) = floor else { continue };
         writeln!(
             f,
@@ -26,7 +27,7 @@ pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fm
              and one of three concurrent disk writes.</p>"
         )?;
         let append = run.breakdown.as_ref();
-        let append = append.map(|breakdown| Bar::of_append(&load.name, breakdown));
+        let append = append.map(|breakdown| Bar::of_append(&load.label(), breakdown));
         let bars = append.into_iter().chain([Bar::of_floor(floor)]);
         let bars = Bars {
             scale: Scale::Spans,
@@ -73,26 +74,36 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
         "<h2>Latency by load</h2>\n\
          <p class=\"note\">Latency counts from an append's scheduled time to its \
          acknowledgement, so it includes queueing behind a stall. Percentiles with fewer than \
-         {BEYOND_COUNT_MIN} samples above them are omitted.</p>\n\
+         {BEYOND_COUNT_MIN} samples above them are omitted. Hiccups are the delays of a thread \
+         that only sleeps: a tail that they match is the machine's, not Ringwood's.</p>\n\
          {plot}{}",
         plot.table()
     )?;
     let columns = first.middle().run.response.columns();
     let columns = columns.iter().map(|(head, _)| *head);
     let head = ["load", "acked/s"].into_iter().chain(columns);
-    let row = |load: &Load<'_>| {
-        let run = load.middle().run;
-        let latencies = run.response.columns().into_iter();
-        Row {
-            name: load.name.clone(),
-            cells: once(Cell::Figure(Some(run.acked_per_s)))
-                .chain(latencies.map(|(_, us)| Cell::Figure(us)))
-                .chain([Cell::Verdict(run.verdict())])
+    let rows = loads.iter().flat_map(|load| {
+        let Beside {
+            run,
+            hiccups,
+            append_to_reader,
+            ..
+        } = load.middle();
+        let row = |name: &str, rate, summary: &Summary, verdict| Row {
+            name: name.into(),
+            cells: once(rate)
+                .chain(summary.columns().map(|(_, us)| Cell::Figure(us)))
+                .chain([Cell::Verdict(verdict)])
                 .collect(),
-        }
-    };
+        };
+        let below = |name, summary| row(name, Cell::Words(String::new()), summary, String::new());
+        let rate = Cell::Figure(Some(run.acked_per_s));
+        once(row(&load.name, rate, &run.response, run.verdict()))
+            .chain(append_to_reader.map(|summary| below("\u{2003}append to reader", summary)))
+            .chain(hiccups.map(|hiccups| below("\u{2003}hiccups", &hiccups.summary)))
+    });
     let caption = "Response time, scheduled to acknowledged, us";
-    let table = Table::new(caption, head.chain(["verdict"]), loads.iter().map(row));
+    let table = Table::new(caption, head.chain(["verdict"]), rows);
     writeln!(f, "{table}<ul>")?;
     write_grouped(f, loads, |run| vec![run.conditions()])?;
     write_grouped(f, loads, |run| {
@@ -134,17 +145,21 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
     let longest = longest.max_by_key(|points| points.len());
     let points = longest.into_iter().flatten().map(|point| point.percent);
     let points: Vec<f64> = points.collect();
-    let of_loads = loads.iter().enumerate().map(|(colour, load)| {
-        let told = &load.middle().run.distribution;
-        let at = |percent: &f64| told.iter().find(|point| point.percent == *percent);
-        Curve {
-            name: load.name.clone(),
-            us: (points.iter())
-                .map(|percent| at(percent).map(|point| point.us))
-                .collect(),
-            look: Look::Line,
+    let at_points = |known: &[Quantile]| {
+        let at = |percent: &f64| known.iter().find(|point| point.percent == *percent);
+        points.iter().map(|it| Some(at(it)?.us)).collect()
+    };
+    let of_loads = loads.iter().enumerate().flat_map(|(colour, load)| {
+        let Beside { run, hiccups, .. } = load.middle();
+        let curve = |name, known, look| Curve {
+            name,
+            us: at_points(known),
+            look,
             colour,
-        }
+        };
+        let name = format!("hiccups during {}", load.name);
+        once(curve(load.label(), &run.distribution, Look::Line))
+            .chain(hiccups.map(|it| curve(name, &it.distribution, Look::Dotted)))
     });
     let of_floor = runs().find_map(|beside| beside.floor).map(|floor| Curve {
         name: "floor".into(),
@@ -199,13 +214,21 @@ fn over_time(load: &Load<'_>) -> Plot {
         look: Look::Line,
         colour,
     });
+    let hiccups = load.middle().hiccups.map(|hiccups| Curve {
+        name: "longest hiccup".into(),
+        us: (0..intervals.len())
+            .map(|at| *hiccups.interval_max_us.get(at)?)
+            .collect(),
+        look: Look::Dotted,
+        colour: 3,
+    });
     // In an interval there may be too few samples for any p99 at all.
     let is_told = |curve: &Curve| curve.us.iter().any(Option::is_some);
     Plot {
-        caption: load.name.clone(),
+        caption: load.label(),
         over: Over::Seconds,
         points: intervals.iter().map(|interval| interval.at_s).collect(),
-        curves: curves.filter(is_told).collect(),
+        curves: curves.chain(hiccups).filter(is_told).collect(),
         mark: None,
         range_us: None,
     }
@@ -215,9 +238,9 @@ fn over_time(load: &Load<'_>) -> Plot {
 pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     let told = loads.iter().filter_map(|load| {
         let breakdown = load.middle().run.breakdown.as_ref()?;
-        Some((&*load.name, breakdown))
+        Some((load.label(), breakdown))
     });
-    let (names, breakdowns): (Vec<&str>, Vec<&Breakdown>) = told.unzip();
+    let (names, breakdowns): (Vec<String>, Vec<&Breakdown>) = told.unzip();
     let parts: Vec<Vec<Part>> = breakdowns.iter().map(|told| told.parts()).collect();
     let Some(first) = parts.first() else {
         return Ok(());
@@ -226,7 +249,13 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
         // A browser would drop a usual space.
         name: format!("{}{}", "\u{2003}".repeat(part.depth), part.name),
         cells: (parts.iter())
-            .map(|parts| Cell::Words(format!("{:.1} ({:.0} %)", parts[at].us, parts[at].percent)))
+            .map(|parts| {
+                Cell::Words(format!(
+                    "{} ({:.0} %)",
+                    rounding::figure(parts[at].us),
+                    parts[at].percent
+                ))
+            })
             .collect(),
     };
     let bars = names.iter().zip(&breakdowns);
@@ -237,7 +266,7 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
             .collect(),
     };
     let caption = "Mean time per stage of sampled appends (us), and share of the total";
-    let head = ["part"].into_iter().chain(names);
+    let head = ["part"].into_iter().chain(names.iter().map(String::as_str));
     let table = Table::new(caption, head, first.iter().enumerate().map(row));
     write!(
         f,

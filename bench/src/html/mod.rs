@@ -30,6 +30,7 @@ use self::escape::Text;
 use self::plot::{Curve, Look, Over, Plot};
 use self::table::{Cell, Row, Table};
 use crate::findings::Findings;
+use crate::hiccups::Hiccups;
 use crate::report::Report;
 use crate::sweep::Sweep;
 
@@ -75,7 +76,7 @@ impl Display for Html<'_> {
         loads::write_latencies(f, &loads)?;
         self.0
             .sweeps()
-            .try_for_each(|sweep| write_sweep(f, sweep))?;
+            .try_for_each(|(sweep, hiccups)| write_sweep(f, sweep, hiccups))?;
         loads::write_time(f, &loads)?;
         loads::write_breakdowns(f, &loads)?;
         self.0
@@ -109,7 +110,7 @@ impl Html<'_> {
     }
 }
 
-fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep) -> fmt::Result {
+fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -> fmt::Result {
     let runs = &sweep.runs;
     let curve = |name: &str, look, colour, us: fn(&Report) -> Option<f64>| Curve {
         name: name.into(),
@@ -125,9 +126,20 @@ fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep) -> fmt::Result {
         curves: vec![
             curve("p50", Look::Line, 0, |run| run.response.p50_us),
             curve("p99", Look::Line, 2, |run| run.response.p99_us),
-            curve("invalid", Look::Dots, 0, |run| {
+            curve("invalid p50", Look::Dots, 0, |run| {
+                run.invalid.as_ref().and(run.p50_us)
+            }),
+            curve("invalid p99", Look::Dots, 0, |run| {
                 run.invalid.as_ref().and(run.response.p99_us)
             }),
+            Curve {
+                name: "longest hiccup".into(),
+                us: (0..runs.len())
+                    .map(|at| Some(hiccups.get(at)?.summary.max_us))
+                    .collect(),
+                look: Look::Dotted,
+                colour: 2,
+            },
         ],
         mark: sweep.knee_per_s.map(|rate| (rate as f64, "knee")),
         range_us: None,

@@ -51,6 +51,8 @@ pub(super) enum Look {
     Line,
     /// Through holes: something to compare with.
     Dashes,
+    /// A thin line that belongs to the line of the same colour.
+    Dotted,
     /// Points that do not belong together.
     Dots,
 }

@@ -40,7 +40,7 @@
   };
 
   const own = ({ look, colour: number }) =>
-    ({ line: `curve-${(number % 7) + 1}`, dashes: "ink", dots: "bad" })[look];
+    ({ dashes: "ink", dots: "bad" })[look] ?? `curve-${(number % 7) + 1}`;
 
   const series = (curve) => {
     const { name, look } = curve;
@@ -49,12 +49,12 @@
     return {
       label: name,
       stroke,
-      width: look === "dots" ? 0 : 2,
-      dash: look === "dashes" ? [6, 5] : undefined,
+      width: { dots: 0, dotted: 1.25 }[look] ?? 2,
+      dash: { dashes: [6, 5], dotted: [2, 3] }[look],
       spanGaps: look === "dashes",
-      points: { show: look === "line" ? undefined : true, size: 7, stroke, fill: stroke },
+      points: { show: { dashes: true, dots: true, dotted: false }[look], size: 7, stroke, fill: stroke },
       // What the pointer is at; without one there is nothing to say.
-      value: (_, us, __, at) => (at == null ? "" : us == null ? "n/a" : `${us.toFixed(1)} us`),
+      value: (_, us, __, at) => (at == null ? "" : us == null ? "n/a" : round(us)),
     };
   };
 

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display};
 
 use super::escape::Text;
+use crate::rounding;
 
 /// Each row begins with its name.
 pub(super) struct Table {
@@ -19,7 +20,7 @@ pub(super) struct Row {
 
 /// What stands under a heading.
 pub(super) enum Cell {
-    /// A figure as the text reports have it; `None` is n/a.
+    /// A figure, which is shown rounded; `None` is n/a.
     Figure(Option<f64>),
     /// How many times something else; `None` is n/a.
     Ratio(Option<f64>),
@@ -76,11 +77,7 @@ impl Display for Table {
 impl Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Figure(Some(figure)) => {
-                // Nobody reads a sixth digit.
-                let digit_count = usize::from(figure.abs() < 10_000.0);
-                write!(f, "<td>{figure:.digit_count$}</td>")
-            }
+            Self::Figure(Some(figure)) => write!(f, "<td>{}</td>", rounding::figure(*figure)),
             Self::Ratio(Some(ratio)) => write!(f, "<td>{ratio:.2}x</td>"),
             Self::Figure(None) | Self::Ratio(None) => write!(f, "<td>n/a</td>"),
             Self::Drawn(markup) => write!(f, "<td>{markup}</td>"),

@@ -80,6 +80,9 @@ fn a_page_has_every_part_and_brings_all_that_it_needs() {
     let over: Vec<_> = plots.iter().map(|plot| &plot["over"]).collect();
     assert_eq!(over, ["percent", "rate", "seconds", "seconds"]);
     assert_eq!(plots[1]["mark"][0], 20_000.0);
+    let hiccups = &plots[0]["curves"][1];
+    assert_eq!(hiccups["name"], "hiccups during closed loop, 1 in flight");
+    assert!(hiccups["us"][10].as_f64() > Some(10_000.0), "{hiccups}");
     for plot in &plots {
         let points = plot["points"].as_array().expect("a list").len();
         let curves = plot["curves"].as_array().expect("a list");
@@ -112,8 +115,8 @@ fn a_text_is_a_text_whatever_it_says() {
     let hostile = r#"</script><script>alert("&amp;")</script><!--<script>'\u003c"#;
     let (plain, hostile_shape) = (shape("log-0"), shape(hostile));
     assert_eq!(hostile_shape.0, plain.0);
-    let curve = &hostile_shape.1[0]["curves"][1]["name"];
-    assert_eq!(curve, &format!("open loop at 10000/s ({hostile})"));
+    let curve = &hostile_shape.1[0]["curves"][2]["name"];
+    assert_eq!(curve, &format!("open loop at 10000/s ({hostile}), INVALID"));
 }
 
 #[test]

@@ -17,10 +17,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::builder::RangedU64ValueParser;
+use ringwood_bench::annotated::Annotated;
 use ringwood_bench::breakdown::Breakdown;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::floor::{self, FloorError, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
+use ringwood_bench::hiccups::Meter;
 use ringwood_bench::intervals::Intervals;
 use ringwood_bench::objective::{Objective, ObjectiveReport, Search};
 use ringwood_bench::payload::Payload;
@@ -28,10 +30,14 @@ use ringwood_bench::readers::{ReadFrom, Readers, StartError};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
+use ringwood_bench::stamp::Stamped;
 use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{self, Mode, Plan};
+use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_net::client::Client;
 use ringwood_net::client::NotCommittedReason;
+use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
 use serde::Serialize;
@@ -68,6 +74,8 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 ///   response  scheduled to acknowledged
 ///   service   sent to acknowledged
 ///   slip      scheduled to sent: the load generator's own delay
+///   reader    sent to received by a reader that follows the log (--readers; records from 16 B)
+///   hiccup    delays of a thread that only sleeps: the machine's stalls, not Ringwood's
 ///
 /// A run is marked invalid if less than 99.9 % of the scheduled appends were acknowledged in time,
 /// if p99 slip exceeds 10 % of p99 response, or if the generator ran out of CPU. A percentile with
@@ -168,6 +176,11 @@ pub(crate) struct Args {
     #[arg(value_parser = parse_name)]
     log: Vec<String>,
 
+    /// Append to N logs, log-0 to log-(N-1); missing ones are created
+    #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=GROUP_COUNT_MAX as u64))]
+    logs: Option<usize>,
+
     /// Repeat the run N times, 1 to 100, and report median and range
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
@@ -253,8 +266,8 @@ impl Args {
     }
 }
 
-pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
-    match args.subcommand {
+pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure> {
+    match args.subcommand.take() {
         Some(Subcommand::Failover(args)) => return failover::run(&args, global).await,
         Some(Subcommand::Gossip(args)) => return gossip::run(&args, global),
         Some(Subcommand::Levers(args)) => return levers::run(&args, global).await,
@@ -270,6 +283,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         return run_floor(args.dir, global.output, environment);
     }
     let client = connect::open(global).await?;
+    if let Some(count) = args.logs {
+        args.log = (0..count).map(|number| format!("log-{number}")).collect();
+        create_missing(&client, &args.log, global).await?;
+    }
     connect::require_logs(&client, args.log.iter().map(String::as_str))?;
     let mut clients = vec![client];
     while clients.len() < args.producers {
@@ -295,6 +312,22 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
 }
 
+/// Creates the logs that do not exist, and waits for their leaders.
+async fn create_missing(client: &Client, logs: &[String], global: &Global) -> Result<(), Failure> {
+    let missing: Vec<_> = logs
+        .iter()
+        .filter(|log| client.log_id(log).is_none())
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    output::message(format!("creating {} logs", missing.len()));
+    let created = client.create_logs(missing, LogOptions::default()).await;
+    created.map_err(super::admin::failure)?;
+    super::dev::wait_for_leaders(global.endpoints.clone(), &[]).await;
+    Ok(())
+}
+
 /// A target cluster and the benchmark settings.
 pub(super) struct Bench<'a> {
     pub(super) target: ClusterTarget,
@@ -308,60 +341,61 @@ pub(super) struct Bench<'a> {
 impl Bench<'_> {
     async fn repeat(&self) -> Result<Exit, Failure> {
         let plan = self.args.plan(self.args.rate, self.global);
-        let mut runs = Vec::new();
+        let mut runs = Annotated::new(Vec::new());
         for _ in 0..self.args.repeats {
             runs.push(self.measure(&plan).await?);
         }
-        match &runs[..] {
-            [only] => self.print(only)?,
-            _ => self.print(&Repeats::new(runs.clone()))?,
+        let exit = acked(&runs.document);
+        match self.args.repeats {
+            1 => self.print(&runs.map(|mut runs| runs.remove(0)))?,
+            _ => self.print(&runs.map(Repeats::new))?,
         }
-        acked(&runs)
+        exit
     }
 
     async fn sweep(&self, ladder: &Ladder) -> Result<Exit, Failure> {
         let sweep = self.run_sweep(ladder).await?;
         self.print(&sweep)?;
-        acked(&sweep.runs)
+        acked(&sweep.document.runs)
     }
 
-    pub(super) async fn run_sweep(&self, ladder: &Ladder) -> Result<Sweep, Failure> {
-        let mut runs = Vec::new();
-        while let Some(rate) = ladder.next(&runs) {
+    pub(super) async fn run_sweep(&self, ladder: &Ladder) -> Result<Annotated<Sweep>, Failure> {
+        let mut runs = Annotated::new(Vec::new());
+        while let Some(rate) = ladder.next(&runs.document) {
             output::message(format!("at {rate}/s"));
             let plan = self.args.plan(rate, self.global);
             runs.push(self.measure(&plan).await?);
         }
-        Ok(Sweep::new(runs))
+        Ok(runs.map(Sweep::new))
     }
 
     async fn search(&self, objective: Objective) -> Result<Exit, Failure> {
         let longest = self.args.duration.max(STEP_DURATION_MAX);
         let mut search = Search::new(self.args.rate, objective.rate_min(longest));
-        let mut runs = Vec::new();
+        let mut runs = Annotated::new(Vec::new());
         while let Some(rate) = search.next() {
             output::message(format!("at {rate}/s"));
             let mut plan = self.args.plan(rate, self.global);
             plan.duration = plan.duration.max(objective.duration_min(rate));
             let run = self.measure(&plan).await?;
             // If nothing is acknowledged, a lower rate will not help.
-            if run.acked == 0 {
+            if run.document.acked == 0 {
                 self.print(&run)?;
-                return Err(nothing_acked(&run));
+                return Err(nothing_acked(&run.document));
             }
-            search.learn(rate, objective.missed_by(&run).is_none());
+            search.learn(rate, objective.missed_by(&run.document).is_none());
             runs.push(run);
         }
-        let report = ObjectiveReport::new(objective, search, runs);
+        let report = runs.map(|runs| ObjectiveReport::new(objective, search, runs));
         self.print(&report)?;
         match search.held() {
             Some(_) => Ok(Exit::Ok),
-            None => Err(Failure::new(Exit::Unhealthy, report.verdict())
+            None => Err(Failure::new(Exit::Unhealthy, report.document.verdict())
                 .fix("run 'ringwood bench --floor' to see this machine's lowest possible latency")),
         }
     }
 
-    pub(super) async fn measure(&self, plan: &Plan) -> Result<Report, Failure> {
+    pub(super) async fn measure(&self, plan: &Plan) -> Result<Annotated<Report>, Failure> {
         // Create the file first, so that a bad path fails before the run.
         let log = match &self.args.hdr_log {
             Some(path) => Some((
@@ -371,15 +405,22 @@ impl Bench<'_> {
             None => None,
         };
         let readers = self.start_readers().await?;
+        let window = Window::new(clock::now(), plan.warmup, plan.duration);
         if let Some(readers) = &readers {
-            readers.count_in(Window::new(clock::now(), plan.warmup, plan.duration));
+            readers.count_in(window);
         }
+        let meter = Meter::start(window).map_err(no_timer)?;
         let started = SystemTime::now();
         let warm = async {
             tokio::time::sleep(plan.warmup).await;
             Ok(self.target.status().await)
         };
-        let run = workload::run(&self.target, plan);
+        let run = async {
+            match (&readers, self.args.read_from) {
+                (Some(_), ReadFrom::End) => workload::run(&Stamped(&self.target), plan).await,
+                _ => workload::run(&self.target, plan).await,
+            }
+        };
         let (measured, before) = tokio::try_join!(run, warm).map_err(no_timer)?;
         if let Some((path, file)) = log {
             let intervals = &measured.tally.intervals;
@@ -392,10 +433,13 @@ impl Bench<'_> {
         let logs = &self.args.log;
         let report = Report::new(plan, logs, &measured, self.command.clone(), environment)
             .with_breakdown(breakdown);
-        Ok(match readers {
-            Some(readers) => report.with_readers(readers.end()),
-            None => report,
-        })
+        let mut report = Annotated::new(report);
+        report.hiccups.push(meter.end());
+        if let Some((reading, delivery)) = readers.map(Readers::end_timed) {
+            report.document.readers = Some(reading);
+            report.append_to_reader.extend(delivery);
+        }
+        Ok(report)
     }
 
     async fn start_readers(&self) -> Result<Option<Readers>, Failure> {

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args as _, Command, FromArgMatches};
+use ringwood_bench::annotated::Annotated;
 use ringwood_bench::environment::Environment;
 use ringwood_bench::findings::{Document, Findings};
 use ringwood_bench::floor::{self, FloorOptions};
@@ -115,10 +116,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     // Read the inputs first, so that a bad file fails before the run.
     for path in &args.from {
         let documents = read(path, "ringwood bench -o json")?.into_iter();
-        documents.for_each(|document| page.findings.add(document));
+        documents.for_each(|document| page.findings.add_annotated(document));
     }
     if let Some(path) = &args.rivals {
-        page.findings.add(read_rivals(path)?);
+        page.findings.add_annotated(read_rivals(path)?);
     }
     if args.from.is_empty() {
         page.try_path()?;
@@ -140,8 +141,8 @@ struct Page {
 
 impl Page {
     /// Rewrites the page, so that an interrupted run keeps its results.
-    fn add(&mut self, document: Document) -> Result<(), Failure> {
-        self.findings.add(document);
+    fn add(&mut self, document: Annotated<Document>) -> Result<(), Failure> {
+        self.findings.add_annotated(document);
         self.write()
     }
 
@@ -168,15 +169,15 @@ impl Page {
 }
 
 /// Reads the saved output of the command `printer`.
-fn read(path: &Path, printer: &str) -> Result<Vec<Document>, Failure> {
+fn read(path: &Path, printer: &str) -> Result<Vec<Annotated<Document>>, Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| read_failure(path, error, printer))?;
-    Document::read(&text).map_err(|error| read_failure(path, error, printer))
+    Document::read_annotated(&text).map_err(|error| read_failure(path, error, printer))
 }
 
-fn read_rivals(path: &Path) -> Result<Document, Failure> {
+fn read_rivals(path: &Path) -> Result<Annotated<Document>, Failure> {
     let printer = "ringwood-compare -o json";
-    match <[Document; 1]>::try_from(read(path, printer)?) {
-        Ok([rivals @ Document::Comparison(_)]) => Ok(rivals),
+    match <[_; 1]>::try_from(read(path, printer)?) {
+        Ok([rivals]) if matches!(rivals.document, Document::Comparison(_)) => Ok(rivals),
         _ => Err(read_failure(
             path,
             "not a comparison with other systems",
@@ -251,7 +252,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    async fn floor(&self, round_count: usize) -> Result<Document, Failure> {
+    async fn floor(&self, round_count: usize) -> Result<Annotated<Document>, Failure> {
         let command = format!("ringwood bench --floor --dir {}", self.disk.display());
         output::message(&command);
         let mut options = FloorOptions::new(self.disk);
@@ -263,11 +264,11 @@ impl Cluster<'_> {
         let floor = floor.map_err(bench::floor_failure)?;
         let environment = self.environment.clone();
         let report = FloorReport::new(&floor, &options, command, environment);
-        Ok(Document::Floor(Box::new(report)))
+        Ok(Annotated::new(Document::Floor(Box::new(report))))
     }
 
     /// Runs the equivalent of `ringwood bench` with these arguments.
-    async fn load(&self, line: &str) -> Result<Document, Failure> {
+    async fn load(&self, line: &str) -> Result<Annotated<Document>, Failure> {
         let command = format!("ringwood bench {line}");
         output::message(&command);
         let args = parse(line);
@@ -279,14 +280,18 @@ impl Cluster<'_> {
             global: self.global,
         };
         let document = match &args.sweep {
-            Some(ladder) => Document::Sweep(Box::new(bench.run_sweep(ladder).await?)),
+            Some(ladder) => bench
+                .run_sweep(ladder)
+                .await?
+                .map(Box::new)
+                .map(Document::Sweep),
             None => {
                 let plan = args.plan(args.rate, self.global);
                 let mut run = bench.measure(&plan).await?;
                 let cores = self.environment.cores;
                 let shared = format!("three nodes and the load generator share {cores} cores");
-                run.cautions.push(shared);
-                Document::Run(Box::new(run))
+                run.document.cautions.push(shared);
+                run.map(Box::new).map(Document::Run)
             }
         };
         connect::trim_all(&self.client, LOG).await?;

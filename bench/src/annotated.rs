@@ -1,0 +1,100 @@
+//! A report with what was measured beside its runs. The released report types cannot gain fields.
+
+use std::fmt::{self, Display};
+
+use serde::Serialize;
+
+use crate::hiccups::Hiccups;
+use crate::histogram::Summary;
+use crate::objective::ObjectiveReport;
+use crate::page::{write_heading, write_row};
+use crate::repeats::Repeats;
+use crate::report::Report;
+use crate::sweep::Sweep;
+
+/// A document, with lists that have one entry per run or are empty.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Annotated<T> {
+    /// The report.
+    #[serde(flatten)]
+    pub document: T,
+    /// The machine's stalls.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hiccups: Vec<Hiccups>,
+    /// The time from sending an append until a reader had its record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub append_to_reader: Vec<Summary>,
+}
+
+impl<T> Annotated<T> {
+    /// A document without annotations.
+    pub fn new(document: T) -> Self {
+        Self {
+            document,
+            hiccups: Vec::new(),
+            append_to_reader: Vec::new(),
+        }
+    }
+
+    /// Keeps the annotations for another form of the same runs.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Annotated<U> {
+        Annotated {
+            document: convert(self.document),
+            hiccups: self.hiccups,
+            append_to_reader: self.append_to_reader,
+        }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (&str, usize, &Summary)> {
+        let hiccups = self.hiccups.iter().map(|it| &it.summary).zip(1..);
+        let readers = self.append_to_reader.iter().zip(1..);
+        let readers = readers.map(|(row, run)| ("reader", run, row));
+        readers.chain(hiccups.map(|(row, run)| ("hiccup", run, row)))
+    }
+}
+
+impl Annotated<Vec<Report>> {
+    /// Adds a run.
+    pub fn push(&mut self, run: Annotated<Report>) {
+        self.document.push(run.document);
+        self.hiccups.extend(run.hiccups);
+        self.append_to_reader.extend(run.append_to_reader);
+    }
+
+    /// Splits the list into its runs.
+    pub fn into_runs(self) -> impl Iterator<Item = Annotated<Report>> {
+        let mut hiccups = self.hiccups.into_iter();
+        let mut readers = self.append_to_reader.into_iter();
+        self.document.into_iter().map(move |document| Annotated {
+            document,
+            hiccups: hiccups.next().into_iter().collect(),
+            append_to_reader: readers.next().into_iter().collect(),
+        })
+    }
+}
+
+impl Display for Annotated<Report> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = self.rows().map(|(name, _, row)| (name, row));
+        self.document.write_with(f, rows)
+    }
+}
+
+/// A report of several runs.
+trait Series: Display {}
+impl Series for Repeats {}
+impl Series for Sweep {}
+impl Series for ObjectiveReport {}
+
+impl<T: Series> Display for Annotated<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some((_, _, first)) = self.rows().next() {
+            write_heading(f, first)?;
+            for (name, run, row) in self.rows() {
+                write_row(f, &format!("{name} {run}"), row)?;
+            }
+        }
+        self.document.fmt(f)
+    }
+}
