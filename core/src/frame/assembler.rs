@@ -13,7 +13,7 @@
 use rkyv::util::AlignedVec;
 
 use super::header::{ClusterTag, FrameHeader, HEADER_SIZE, MAGIC, judge_magic, padded};
-use super::held::Held;
+use super::held::{Held, LEASE_COUNT_MAX};
 use super::refusal::{Refusal, Reserved};
 use super::sum::crc32c;
 use super::v2::{self, Received};
@@ -261,6 +261,18 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         };
         self.lent_size = self.held.size();
         Some(self.front(header))
+    }
+
+    /// Leaves the unfinished frame in its chunks if `available` covers as many as it can come to hold,
+    /// and otherwise [detaches](Self::detach) it. Returns the number of chunks kept.
+    #[doc(hidden)]
+    pub fn keep_chunks(&mut self, available: usize) -> usize {
+        self.consume_lent();
+        self.held.prefers_leases = available >= LEASE_COUNT_MAX;
+        if !self.held.prefers_leases {
+            self.detach();
+        }
+        self.held.lease_count
     }
 
     /// Copies what is left of an unfinished frame, so that none of its chunks is held any longer.

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use super::payload::{Payload, Slices};
 
 /// Chunks held as leases; beyond, bytes are copied. 32 buffers of 64 KiB hold one largest payload.
-const LEASE_COUNT_MAX: usize = 32;
+pub(super) const LEASE_COUNT_MAX: usize = 32;
 
 /// Leases given back and not yet taken; a caller that never takes them is stopped here.
 const RELEASED_COUNT_MAX: usize = 4096;
@@ -28,7 +28,9 @@ const SPARE_SIZE_MAX: usize = 256 << 10;
 pub(super) struct Held<C> {
     /// None is empty; at most `LEASE_COUNT_MAX` are leases.
     segments: VecDeque<Segment<C>>,
-    lease_count: usize,
+    pub(super) lease_count: usize,
+    /// Whether a chunk may follow our own bytes as a lease, although a frame then lies in pieces.
+    pub(super) prefers_leases: bool,
     /// Consumed bytes of the first segment; less than its size.
     skip: usize,
     /// Bytes of all segments, less `skip`.
@@ -57,6 +59,7 @@ impl<C: AsRef<[u8]>> Held<C> {
         Self {
             segments: VecDeque::new(),
             lease_count: 0,
+            prefers_leases: false,
             skip: 0,
             size: 0,
             released: Vec::new(),
@@ -80,7 +83,8 @@ impl<C: AsRef<[u8]>> Held<C> {
         self.size += size;
         if size == 0 {
             self.released.push(chunk);
-        } else if self.lease_count < LEASE_COUNT_MAX && !self.is_spilling() {
+        } else if self.lease_count < LEASE_COUNT_MAX && (self.prefers_leases || !self.is_spilling())
+        {
             self.lease_count += 1;
             self.segments.push_back(Segment::Leased(chunk));
         } else {

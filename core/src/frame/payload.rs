@@ -63,10 +63,39 @@ impl<'a> Payload<'a> {
         }
     }
 
+    /// Whether it arrived in one slice.
+    pub(crate) fn is_contiguous(&self) -> bool {
+        self.first.len() == self.size
+    }
+
+    /// The first `size` bytes and the rest; `None` if there are fewer.
+    pub(crate) fn split_at(self, size: usize) -> Option<(Self, Self)> {
+        let mut tail = Self {
+            size: self.size.checked_sub(size)?,
+            ..self
+        };
+        let head = Self {
+            first: &self.first[..self.first.len().min(size)],
+            size,
+            ..self
+        };
+        if tail.size == 0 {
+            return Some((head, Self::from(&[][..])));
+        }
+        let mut skip = size;
+        while skip >= tail.first.len() {
+            let (slices, number) = tail.rest.expect("a payload's slices make up its size");
+            skip -= tail.first.len();
+            (tail.first, tail.rest) = (slices.slice(number), Some((slices, number + 1)));
+        }
+        tail.first = &tail.first[skip..tail.first.len().min(skip + tail.size)];
+        Some((head, tail))
+    }
+
     /// All bytes together: borrowed if they arrived so, else copied.
     #[must_use]
     pub fn contiguous(&self) -> Cow<'a, [u8]> {
-        if self.first.len() == self.size {
+        if self.is_contiguous() {
             return Cow::Borrowed(self.first);
         }
         let mut joined = Vec::with_capacity(self.size);

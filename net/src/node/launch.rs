@@ -150,7 +150,10 @@ impl Plan {
         let _ = ring.register(shard.memory());
         let network = Network {
             listener,
-            connections: Connections::new(ClusterTag::of(self.config.cluster), self.budget.clone()),
+            connections: Connections::new(
+                ClusterTag::of(self.config.cluster),
+                self.budget.clone().with_buffers(options.buffer_count),
+            ),
             peers: Peers::new(self.relayed.clone(), names),
             router: Router::new(id, Placement::of(&topology)),
             mesh,

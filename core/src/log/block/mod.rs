@@ -22,6 +22,7 @@ pub(super) mod fields;
 pub(super) mod item;
 pub(crate) mod message;
 mod payload;
+pub(crate) mod scattered;
 
 use std::fmt;
 
@@ -424,6 +425,12 @@ impl<'a> Block<'a> {
             return Err(BlockError::Position);
         }
         Ok(block)
+    }
+
+    /// Another view of bytes that have passed [`Block::check`] with this header.
+    pub(super) fn checked(header: BlockHeader, bytes: &'a [u8]) -> Self {
+        assert_eq!(bytes.len(), header.size as usize);
+        Self { header, bytes }
     }
 
     /// A valid copy in which the first append's last byte differs; `None` if there is no append.

@@ -46,6 +46,7 @@ use crate::id::{GroupId, Index, Lsn};
 use crate::limits::{ARENA_COUNT_MAX, ARENA_SIZE, BLOCK_SIZE_MAX, RUN_SIZE_MAX};
 use crate::log::block::builder::{BlockBuilder, BlockStart, block_size};
 use crate::log::block::item::{HARD_STATE_SIZE, VoterState, write_hard_state};
+use crate::log::block::scattered::ScatteredBlock;
 use crate::log::block::{
     AppendHeader, BLOCK_HEADER_SIZE, Block, BlockError, BlockHeader, BlockKind, append_size,
 };
@@ -344,16 +345,7 @@ impl Journal {
 
     /// Adds a block received from the leader. `None` is backpressure.
     pub fn copy_block(&mut self, block: &Block<'_>) -> Option<Entry> {
-        assert!(self.block.is_none(), "the open block is finished first");
-        self.make_block_room(block.bytes().len(), BlockOrigin::First)?;
-        let in_reserve = block.header().kind != BlockKind::Records;
-        if !self.has_room(if in_reserve {
-            SpaceClass::Votes
-        } else {
-            SpaceClass::Copies
-        }) {
-            return None;
-        }
+        self.make_copy_room(block.header())?;
         if bugs::is_on(Bug::BitFlipBeforeChecksum)
             && self.node_tag.is_multiple_of(3)
             && block.header().index.0.is_multiple_of(16)
@@ -363,6 +355,34 @@ impl Journal {
             return Some(self.put_block(&other, BlockOrigin::First));
         }
         Some(self.put_block(block, BlockOrigin::First))
+    }
+
+    /// Like [`copy_block`](Self::copy_block), but validates the copy. An invalid block is not added.
+    pub(crate) fn copy_scattered(
+        &mut self,
+        block: &ScatteredBlock<'_>,
+    ) -> Option<Result<(Entry, Block<'_>), BlockError>> {
+        self.make_copy_room(&block.header)?;
+        let run = self.arenas.current();
+        let at = run.len();
+        block.bytes.chunks().for_each(|chunk| run.put_slice(chunk));
+        if let Err(error) = Block::check(&run[at..]) {
+            run.truncate(at);
+            return Some(Err(error));
+        }
+        let entry = self.count_block(&block.header, at, BlockOrigin::First);
+        let copy = Block::checked(block.header, &self.arenas.current()[at..]);
+        Some(Ok((entry, copy)))
+    }
+
+    fn make_copy_room(&mut self, header: &BlockHeader) -> Option<()> {
+        assert!(self.block.is_none(), "the open block is finished first");
+        self.make_block_room(header.size as usize, BlockOrigin::First)?;
+        let class = match header.kind {
+            BlockKind::Records => SpaceClass::Copies,
+            _ => SpaceClass::Votes,
+        };
+        self.has_room(class).then_some(())
     }
 
     /// Relocates a block so that its old file can be reclaimed. Call `Tail::set_place` only once

@@ -1,4 +1,7 @@
-//! Receives blocks: validates all of them, then copies the new ones unchanged into the journal.
+//! Receives blocks, and copies the new ones unchanged into the journal.
+//!
+//! Blocks that span receive buffers and only extend the log are validated as they are copied. All
+//! others are validated first, because an invalid header must never truncate the log.
 
 use super::Replication;
 use crate::InlineVec;
@@ -6,7 +9,9 @@ use crate::bugs::{self, Bug};
 use crate::frame::peer::ArchivedAppendEntries;
 use crate::id::{GroupId, Index, NodeId, Term};
 use crate::log::Entry;
-use crate::log::block::{Block, BlockKind};
+use crate::log::Journal;
+use crate::log::block::scattered::ScatteredBlock;
+use crate::log::block::{Block, BlockError, BlockHeader, BlockKind};
 use crate::raft::{AppendRequest, BlockId, Outbox, Raft};
 use crate::shard::common::{Slot, check_blocks};
 use crate::shard::transfer::Incoming;
@@ -24,18 +29,6 @@ impl Replication<'_> {
         };
         let prev_index = Index(body.prev_index.to_native());
         let first = Index(prev_index.0.saturating_add(1));
-        let Some((payload, count)) = self.transfer.fragments.join(group, first, sent) else {
-            return; // The leader will resend the whole block.
-        };
-        let Some(checked) = check_blocks(&payload, group, prev_index, count) else {
-            self.on_bad_blocks(group, first, sent);
-            return;
-        };
-        if let Some(last) = checked.last() {
-            self.replication
-                .pulls
-                .on_sent(slot, first, last.header().index);
-        }
         let claim = AppendClaim {
             supplier: Supplier::Leader(from),
             term: Term(body.term.to_native()),
@@ -43,7 +36,28 @@ impl Replication<'_> {
             prev_term: Term(body.prev_term.to_native()),
             commit: Index(body.commit.to_native()),
         };
+        let replica = &self.replicas.groups[slot];
+        let is_extension = replica.gaps.is_none() && replica.raft.last() == prev_index;
+        if is_extension && let Some(blocks) = sent.scattered_blocks(group, prev_index) {
+            self.note_sent(slot, &blocks);
+            return self.append_blocks(slot, &claim, &blocks);
+        }
+        let Some((payload, count)) = self.transfer.fragments.join(group, first, sent) else {
+            return; // The leader will resend the whole block.
+        };
+        let Some(checked) = check_blocks(&payload, group, prev_index, count) else {
+            self.on_bad_blocks(group, first, sent);
+            return;
+        };
+        self.note_sent(slot, &checked);
         self.take_blocks(slot, &claim, &checked);
+    }
+
+    fn note_sent(&mut self, slot: Slot, blocks: &[impl Received]) {
+        if let (Some(first), Some(last)) = (blocks.first(), blocks.last()) {
+            let (first, last) = (first.header().index, last.header().index);
+            self.replication.pulls.on_sent(slot, first, last);
+        }
     }
 
     pub(super) fn on_bad_blocks(&mut self, group: GroupId, first: Index, sent: &Incoming<'_>) {
@@ -56,26 +70,30 @@ impl Replication<'_> {
         }
     }
 
-    /// Passes validated blocks to Raft, and copies those that it accepts.
+    /// Uses validated blocks to fill gaps and to extend the log.
     pub(super) fn take_blocks(&mut self, slot: Slot, claim: &AppendClaim, checked: &[Block<'_>]) {
+        let count = self.repair().fill_from_leader(slot, checked);
+        self.append_blocks(slot, claim, &checked[..count]);
+    }
+
+    /// Passes blocks to Raft, and copies those that it accepts.
+    fn append_blocks<B: Received>(&mut self, slot: Slot, claim: &AppendClaim, blocks: &[B]) {
         let now = self.cx.now;
-        let checked = &checked[..self.repair().fill_from_leader(slot, checked)];
         // With a full journal, Raft sees only blocks that are already here, or it could truncate
         // without storing a replacement. It must see those, because commits are what frees space.
-        let in_reserve = checked
+        let in_reserve = blocks
             .first()
             .is_some_and(|block| block.header().kind != BlockKind::Records);
         let ahead = self.replication.space_queue.ahead_of(now, slot);
         let count = if in_reserve || self.replicas.journal.takes_copies(ahead) {
-            checked.len()
+            blocks.len()
         } else {
             let tail = self.replicas.groups[slot].tail();
-            let is_here = |block: &&Block<'_>| {
-                tail.term_at(block.header().index) == Some(block.header().term)
-            };
-            checked.iter().take_while(is_here).count()
+            let is_here =
+                |block: &&B| tail.term_at(block.header().index) == Some(block.header().term);
+            blocks.iter().take_while(is_here).count()
         };
-        let ids: InlineVec<BlockId> = checked[..count]
+        let ids: InlineVec<BlockId> = blocks[..count]
             .iter()
             .map(|block| BlockId {
                 index: block.header().index,
@@ -98,15 +116,15 @@ impl Replication<'_> {
                 };
             });
         let mut is_short =
-            count < checked.len() && request.term == self.replicas.groups[slot].raft.term();
+            count < blocks.len() && request.term == self.replicas.groups[slot].raft.term();
         let Some(accepted) = accepted else {
             self.update_space_queue(slot, is_short, false);
             return;
         };
-        let mut entries: InlineVec<Entry> = InlineVec::with_capacity(checked.len());
+        let mut entries: InlineVec<Entry> = InlineVec::with_capacity(blocks.len());
         let tail = self.replicas.groups[slot].tail();
         let mut link = (tail.next_offset(), tail.last_sum());
-        for block in &checked[accepted.skip..] {
+        for block in &blocks[accepted.skip..] {
             // Index and term match. A different offset or checksum means that the logs have
             // diverged.
             let header = block.header();
@@ -118,13 +136,17 @@ impl Replication<'_> {
             // The space may be gone or reserved for other groups. The rest will be resent.
             let is_left_out =
                 ahead > 0 && !in_reserve && !self.replicas.journal.takes_copies(ahead);
-            let copied = (!is_left_out).then(|| self.replicas.journal.copy_block(block));
-            let Some(entry) = copied.flatten() else {
+            let copied = (!is_left_out).then(|| block.copy_to(&mut self.replicas.journal));
+            let Some(copied) = copied.flatten() else {
                 is_short = true;
                 break;
             };
-            self.replicas.groups[slot].producers.note_block(block);
-            self.replicas.groups[slot].trims.note_block(block);
+            let Ok((entry, block)) = copied else {
+                self.cx.peer_fault_count += 1;
+                break;
+            };
+            self.replicas.groups[slot].producers.note_block(&block);
+            self.replicas.groups[slot].trims.note_block(&block);
             self.replicas.sizes.uncommitted += u64::from(entry.size);
             entries.push(entry);
         }
@@ -162,6 +184,35 @@ impl Replication<'_> {
         } else if has_some {
             self.replication.space_queue.on_served(slot);
         }
+    }
+}
+
+/// A block's place in the journal, and its validated bytes; `None` if the journal is full.
+type Copied<'a> = Option<Result<(Entry, Block<'a>), BlockError>>;
+
+/// A block from a peer.
+trait Received {
+    fn header(&self) -> &BlockHeader;
+    fn copy_to<'a>(&'a self, journal: &'a mut Journal) -> Copied<'a>;
+}
+
+impl Received for Block<'_> {
+    fn header(&self) -> &BlockHeader {
+        Block::header(self)
+    }
+
+    fn copy_to<'a>(&'a self, journal: &'a mut Journal) -> Copied<'a> {
+        Some(Ok((journal.copy_block(self)?, *self)))
+    }
+}
+
+impl Received for ScatteredBlock<'_> {
+    fn header(&self) -> &BlockHeader {
+        &self.header
+    }
+
+    fn copy_to<'a>(&'a self, journal: &'a mut Journal) -> Copied<'a> {
+        journal.copy_scattered(self)
     }
 }
 

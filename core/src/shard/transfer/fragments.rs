@@ -7,11 +7,13 @@
 use std::borrow::Cow;
 
 use super::Transfer;
+use crate::InlineVec;
 use crate::frame::payload::Payload;
 use crate::frame::peer::{AppendEntries, ArchivedFragment, Fragment};
 use crate::frame::{Frame, Lane};
 use crate::id::{GroupId, Index, NodeId};
 use crate::limits::FRAGMENT_COUNT_MAX;
+use crate::log::block::scattered::ScatteredBlock;
 use crate::log::block::{BlockHeader, blocks};
 use crate::shard::Effect;
 use crate::shard::common::Slot;
@@ -53,6 +55,18 @@ impl<'a> Incoming<'a> {
             payload: frame.payload(),
             is_cut: false,
         }
+    }
+
+    /// The blocks of a complete frame that spans receive buffers, if their headers are well-formed.
+    pub(crate) fn scattered_blocks(
+        &self,
+        group: GroupId,
+        previous: Index,
+    ) -> Option<InlineVec<ScatteredBlock<'a>>> {
+        if self.is_cut || self.skip > 0 || self.payload.is_contiguous() {
+            return None;
+        }
+        ScatteredBlock::split(self.payload, group, previous, self.count)
     }
 
     pub(crate) fn cut(count: u32, skip: u32, frame: &Frame<'a>) -> Self {

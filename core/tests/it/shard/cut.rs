@@ -71,6 +71,47 @@ fn whole_blocks_of_a_cut_frame_count_and_the_rest_is_sent_on() {
 }
 
 #[test]
+fn blocks_that_span_receive_buffers_are_stored_up_to_the_first_corrupt_one() {
+    let block_size = follower().sent(LOG, 2).len();
+    for size in [33, 4_096, block_size + 100, 2 * block_size] {
+        let mut bench = follower();
+        let mut payload = blocks(&bench, 2, 5).concat();
+        payload[2 * block_size + 500] ^= 1;
+        bench.say_scattered(BULK, &frame(0), &payload, size);
+        turns(&mut bench, 1);
+        assert_eq!(has(&bench), 3, "buffers of {size}");
+
+        let body = AppendEntries {
+            prev_index: 3,
+            count: 2,
+            ..frame(0)
+        };
+        bench.say_scattered(BULK, &body, &blocks(&bench, 4, 5).concat(), size);
+        turns(&mut bench, 1);
+        assert_eq!(has(&bench), 5, "buffers of {size}");
+    }
+}
+
+#[test]
+fn no_corrupt_header_of_a_block_that_spans_receive_buffers_is_stored() {
+    let mut bench = follower();
+    let body = AppendEntries {
+        count: 1,
+        ..frame(0)
+    };
+    for bit in 0..96 * 8 {
+        let mut block = bench.sent(LOG, 2).to_vec();
+        block[bit / 8] ^= 1 << (bit % 8);
+        bench.say_scattered(BULK, &body, &block, 4_096);
+    }
+    turns(&mut bench, 1);
+    assert_eq!(has(&bench), 1);
+    bench.say_scattered(BULK, &body, &bench.sent(LOG, 2), 4_096);
+    turns(&mut bench, 1);
+    assert_eq!(has(&bench), 2);
+}
+
+#[test]
 fn a_block_comes_through_however_often_it_is_cut() {
     let mut bench = follower();
     let block = bench.sent(LOG, 2);

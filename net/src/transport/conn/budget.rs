@@ -54,6 +54,8 @@ pub(crate) struct Budget {
     /// Connections that are not being read, oldest first.
     paused: VecDeque<ConnectionId>,
     resume_at: Nanos,
+    /// Receive buffers that peers' incomplete frames may still hold.
+    spare_buffer_count: usize,
 }
 
 impl Budget {
@@ -68,6 +70,16 @@ impl Budget {
             was_tight: false,
             paused: VecDeque::new(),
             resume_at: Nanos(0),
+            spare_buffer_count: 0,
+        }
+    }
+
+    /// Lets peers' incomplete frames stay in a part of the ring's receive buffers, which saves a copy.
+    /// Stalled peers cannot take the rest.
+    pub(crate) fn with_buffers(self, buffer_count: u16) -> Self {
+        Self {
+            spare_buffer_count: usize::from(buffer_count / 4),
+            ..self
         }
     }
 
@@ -90,9 +102,10 @@ impl Budget {
 
     pub(super) fn release(&mut self, connection: &Connection) {
         self.own -= connection.account.charged;
+        self.spare_buffer_count += connection.account.buffer_count;
     }
 
-    /// Moves the incomplete frame out of the shared receive buffers, into memory for the whole
+    /// Moves a client's incomplete frame out of the shared receive buffers, into memory for the whole
     /// frame if the budget allows.
     pub(super) fn reserve(&mut self, connection: &mut Connection) {
         let Connection {
@@ -102,7 +115,11 @@ impl Budget {
             ..
         } = connection;
         let size = assembler.pending_size();
-        if !self.is_tight() || timeouts.phase() != Phase::Client {
+        if timeouts.phase() == Phase::Peer {
+            let available = self.spare_buffer_count + account.buffer_count;
+            account.buffer_count = assembler.keep_chunks(available);
+            self.spare_buffer_count = available - account.buffer_count;
+        } else if !self.is_tight() || timeouts.phase() != Phase::Client {
             assembler.detach();
             account.is_waiting = false;
         } else {
@@ -131,6 +148,8 @@ impl Budget {
 #[derive(Debug, Default)]
 pub(super) struct Account {
     charged: usize,
+    /// Receive buffers that a peer's incomplete frame holds.
+    buffer_count: usize,
     /// Its incomplete frame has no reservation yet.
     is_waiting: bool,
     pub(super) has_completed_large: bool,

@@ -378,6 +378,27 @@ impl Bench {
         self.inbox.push((connection, out.freeze()));
     }
 
+    /// Delivers a frame in receive buffers of `size` bytes.
+    pub(super) fn say_scattered<B: Body>(
+        &mut self,
+        connection: ConnectionId,
+        body: &B,
+        payload: &[u8],
+        size: usize,
+    ) {
+        self.say(connection, body, payload);
+        let (_, bytes) = self.inbox.pop().expect("just said");
+        let mut chunks = bytes.chunks(size).map(|chunk| bytes.slice_ref(chunk));
+        let mut assembler = assembler_of(chunks.next().expect("a frame has a header"));
+        for chunk in chunks {
+            assert!(assembler.next().expect("nothing is wrong").is_none());
+            assert!(assembler.keep_chunks(32) > 0, "the chunks were copied");
+            assembler.push(chunk);
+        }
+        let frame = &frame_of(&mut assembler);
+        self.step(Input::Frame { connection, frame });
+    }
+
     /// A connection ends within a frame, of whose payload so many bytes have come.
     pub(super) fn say_cut<B: Body>(
         &mut self,
