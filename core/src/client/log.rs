@@ -20,6 +20,10 @@ use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 /// Nodes that one probe may dial, so that a client does not connect to all of a large cluster.
 const PROBE_DIAL_COUNT_MAX: usize = 7;
 
+/// A leader that answers other requests counts as busy, not silent, for up to this long. Otherwise a
+/// short queue makes each of a thousand logs probe the other nodes, which lengthens the queue.
+const BUSY_SPAN_MAX: Nanos = Nanos::from_millis(250);
+
 /// What a log needs of the client that it belongs to.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
@@ -34,6 +38,8 @@ pub(super) struct Context<'a> {
 pub(super) struct Log {
     group: GroupId,
     route: Route,
+    /// When the connection to the leader last made progress, as of the last `drive`.
+    progress_at: Nanos,
     pub(super) producer: Producer,
     pub(super) direct: Direct,
     pub(super) asks: Asks,
@@ -46,6 +52,7 @@ impl Log {
         Self {
             group,
             route: Route::new(),
+            progress_at: Nanos(0),
             producer: Producer::new(group, identity),
             asks: Asks::default(),
             direct: Direct::default(),
@@ -72,6 +79,9 @@ impl Log {
         let shard = cx.session.shard_of(self.group);
         let leader = self.route.leader();
         let connection = leader.and_then(|leader| cx.session.open(leader, shard));
+        self.progress_at = connection
+            .and_then(|it| cx.post.owing_since(it))
+            .unwrap_or_default();
         if let Some(connection) = connection {
             self.producer.aim_at(connection);
             self.asks.aim_at(connection);
@@ -137,7 +147,10 @@ impl Log {
             self.asks.oldest_due(),
         ];
         let oldest = oldest.into_iter().flatten().min()?;
-        Some(self.route.silent_at(oldest))
+        Some(
+            self.route
+                .silent_at(self.progress_at.clamp(oldest, oldest.after(BUSY_SPAN_MAX))),
+        )
     }
 
     /// Asks the next node who leads, if it is time. Nodes without a connection are dialled on the

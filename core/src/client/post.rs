@@ -156,6 +156,11 @@ impl Post {
         self.owing.remove(&connection);
     }
 
+    /// Since when this connection has owed an answer without giving any.
+    pub(super) fn owing_since(&self, connection: ConnectionId) -> Option<Nanos> {
+        self.owing.get(&connection).copied()
+    }
+
     /// A connection that has owed an answer for longer than `silence`.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
         let mut owing = self.owing.iter();

@@ -179,7 +179,7 @@ impl Progress {
         timeouts.resend().max(Nanos(4 * self.round_trip.0))
     }
 
-    pub(super) fn round(&self) -> u64 {
+    pub(crate) fn round(&self) -> u64 {
         self.round
     }
 

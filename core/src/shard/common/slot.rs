@@ -69,6 +69,11 @@ impl<T> SlotMap<T> {
         self.len += 1;
     }
 
+    fn get(&self, slot: Slot) -> Option<&T> {
+        let (key, value) = self.entries.get(slot.index as usize)?.as_ref()?;
+        (*key == slot).then_some(value)
+    }
+
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
         let entry = self.entries.get_mut(slot.index as usize)?;
         let (_, value) = entry.take_if(|(key, _)| *key == slot)?;
@@ -177,6 +182,9 @@ impl SlotQueue {
     pub(crate) const NEVER: u64 = u64::MAX;
 
     pub(crate) fn set(&mut self, slot: Slot, key: u64) {
+        if self.keys.get(slot).copied().unwrap_or(Self::NEVER) == key {
+            return;
+        }
         if let Some(before) = self.keys.remove(slot) {
             self.order.remove(&(before, slot));
         }

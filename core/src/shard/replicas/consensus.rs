@@ -177,7 +177,10 @@ impl Replicas<'_> {
                 let term = group.raft.term();
                 self.emit(slot, RaftEvent::Committed { index, term });
             }
-            Output::BeatNow => self.emit(slot, RaftEvent::HeartbeatDue),
+            Output::BeatNow => {
+                self.replicas.groups.set_beat_urgent(slot);
+                self.emit(slot, RaftEvent::HeartbeatDue);
+            }
             Output::ReadReady { id, index } => self.emit(slot, RaftEvent::ReadReady { id, index }),
             Output::ReadFailed { id } => self.emit(slot, RaftEvent::ReadFailed { id }),
         }

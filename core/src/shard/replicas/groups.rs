@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
 
+use super::beats::BeatSchedule;
 use super::group::Group;
+use crate::InlineVec;
 use crate::id::{GroupId, Lsn, Nanos, NodeId};
 use crate::raft::Configuration;
 use crate::raft::{Membership, Raft, Timeouts};
@@ -75,8 +77,8 @@ struct Scheduled {
     sleep: Option<Sleep>,
     /// Its entry in `Groups::distinct`.
     members: Option<Arc<(NodeId, Configuration)>>,
-    /// The quiescence version in which no peer needed a heartbeat for the group; 0 while awake.
-    quiescent_in: u64,
+    /// The version of the tuning that its Raft has.
+    tuned_in: u64,
 }
 
 #[derive(Debug, Default)]
@@ -86,15 +88,18 @@ pub(crate) struct Groups {
     /// Each configuration in use, with the id of this node.
     distinct: BTreeSet<Arc<(NodeId, Configuration)>>,
     awake: SlotSet,
+    beats: BeatSchedule,
     /// Sleeping groups by deadline.
     deadlines: SlotQueue,
-    /// Sleeping groups by the oldest LSN that they could move to a segment.
+    /// Sleeping groups by the oldest LSN that they could move to a segment. An entry stays while its
+    /// group is awake, because the LSN rarely changes.
     floors: SlotQueue,
     /// Totals of the sleeping groups.
     sleeping: Sizes,
     /// The durable LSN and the timeouts, which a group is given when it wakes.
     durable: Lsn,
     tuning: Tuning,
+    tuning_version: u64,
 }
 
 impl Groups {
@@ -104,7 +109,7 @@ impl Groups {
             group,
             sleep: None,
             members: None,
-            quiescent_in: 0,
+            tuned_in: 0,
         });
         assert!(self.by_id.insert(id, slot).is_none(), "duplicate group");
         self.refresh_members(slot);
@@ -123,6 +128,8 @@ impl Groups {
     pub(super) fn remove(&mut self, slot: Slot) {
         self.release_members(slot);
         self.awake.remove(slot);
+        self.beats.remove(slot);
+        self.floors.set(slot, SlotQueue::NEVER);
         self.list.remove(slot);
     }
 
@@ -134,6 +141,8 @@ impl Groups {
         let members = self.distinct.get(&members).cloned().unwrap_or(members);
         self.distinct.insert(Arc::clone(&members));
         self.list[slot].members = Some(members);
+        self.list[slot].tuned_in = u64::MAX;
+        self.beats.make_urgent(slot);
     }
 
     fn release_members(&mut self, slot: Slot) {
@@ -195,16 +204,24 @@ impl Groups {
         self.list[slot].sleep
     }
 
-    /// The groups that may need a heartbeat in this quiescence version.
-    pub(crate) fn not_quiescent(&self, version: u64) -> impl Iterator<Item = Slot> {
-        let entries = self.list.iter();
-        entries.filter_map(move |(slot, entry)| (entry.quiescent_in != version).then_some(slot))
+    /// The groups to consider for a heartbeat. A new quiescence version makes all of them urgent.
+    pub(crate) fn take_due_beats(&mut self, version: u64) -> InlineVec<Slot> {
+        if std::mem::replace(&mut self.beats.version, version) != version {
+            let slots = self.list.iter().map(|(slot, _)| slot);
+            slots.for_each(|slot| self.beats.make_urgent(slot));
+        }
+        self.beats.take_due(self.list.len())
+    }
+
+    /// Puts the group in the next heartbeat.
+    pub(crate) fn set_beat_urgent(&mut self, slot: Slot) {
+        self.beats.make_urgent(slot);
     }
 
     /// Records that no peer needs a heartbeat for the group in this quiescence version.
-    pub(crate) fn set_quiescent(&mut self, slot: Slot, version: u64) {
+    pub(crate) fn set_quiescent(&mut self, slot: Slot) {
         if self.sleep_of(slot).is_some() {
-            self.list[slot].quiescent_in = version;
+            self.beats.remove(slot);
         }
     }
 
@@ -218,6 +235,7 @@ impl Groups {
             return;
         }
         self.tuning = tuning;
+        self.tuning_version += 1;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.next_awake(&mut cursor) {
             self.apply_tuning(slot);
@@ -228,7 +246,9 @@ impl Groups {
     }
 
     pub(crate) fn apply_tuning(&mut self, slot: Slot) {
-        self.tuning.apply_to(&mut self.list[slot].group.raft);
+        let entry = &mut self.list[slot];
+        entry.tuned_in = self.tuning_version;
+        self.tuning.apply_to(&mut entry.group.raft);
     }
 
     /// The earliest deadline of a sleeping group.
@@ -247,6 +267,7 @@ impl Groups {
     /// Wakes the groups that could move blocks below `lsn` to a segment.
     pub(crate) fn wake_below(&mut self, lsn: Lsn) {
         while let Some(slot) = lsn.0.checked_sub(1).and_then(|key| self.floors.due(key)) {
+            self.floors.set(slot, SlotQueue::NEVER);
             self.wake(slot);
         }
     }
@@ -256,13 +277,14 @@ impl Groups {
         let Some(sleep) = entry.sleep.take() else {
             return;
         };
-        entry.quiescent_in = 0;
         entry.group.raft.passed_over(self.durable);
-        self.tuning.apply_to(&mut entry.group.raft);
+        if entry.tuned_in != self.tuning_version {
+            self.apply_tuning(slot);
+        }
+        self.beats.activate(slot);
         self.sleeping -= sleep.sizes;
         self.awake.insert(slot);
         self.deadlines.set(slot, SlotQueue::NEVER);
-        self.floors.set(slot, SlotQueue::NEVER);
     }
 
     /// `floor` is the oldest LSN that the group could move to a segment.

@@ -5,6 +5,7 @@
 //! Raft's other outputs become [`RaftEvent`]s.
 
 use deletion::Deletion;
+mod beats;
 mod consensus;
 mod deletion;
 mod extent;

@@ -156,6 +156,11 @@ impl Quiescence {
         })
     }
 
+    /// Whether node liveness stands for the group on the link to this peer.
+    pub(crate) fn follows(&self, slot: Slot, peer: NodeId) -> bool {
+        self.valid_acks(slot).any(|(ack, _)| ack.follower == peer)
+    }
+
     /// Whether the peer does not need `beat`.
     pub(crate) fn knows(&self, slot: Slot, peer: NodeId, beat: &Beat) -> bool {
         self.valid_acks(slot)

@@ -1,4 +1,4 @@
-//! Heartbeats: one per link, covering every group that is not quiescent.
+//! Heartbeats: one per link, covering the groups that are not quiescent.
 
 use super::Replication;
 use crate::frame::Lane;
@@ -7,7 +7,6 @@ use crate::frame::peer::{
 };
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
 use crate::limits::GROUP_COUNT_MAX;
-use crate::shard::common::Slot;
 use crate::shard::peers::PeerTimings;
 use crate::{InlineVec, raft};
 
@@ -167,10 +166,9 @@ impl Replication<'_> {
             .map(|peer| self.peers.liveness.is_connected(*peer))
             .collect();
         let version = self.replicas.quiescence.version();
-        let not_quiescent: InlineVec<Slot> = self.replicas.groups.not_quiescent(version).collect();
-        for slot in not_quiescent {
+        for slot in self.replicas.groups.take_due_beats(version) {
             let group = &self.replicas.groups[slot];
-            let mut is_quiescent = true;
+            let (mut is_quiescent, mut is_urgent) = (true, false);
             if let Some(beat) = group.raft.beat() {
                 for peer in group.raft.membership().others() {
                     if let Ok(place) = peers.binary_search(&peer)
@@ -178,6 +176,8 @@ impl Replication<'_> {
                         && !self.replicas.quiescence.knows(slot, peer, &beat)
                     {
                         is_quiescent = false;
+                        is_urgent |= !self.replicas.quiescence.follows(slot, peer)
+                            || (group.raft.progress(peer)).is_none_or(|it| it.round() < beat.round);
                         pending_beats[place].push(Beat {
                             group: group.id.0,
                             term: beat.term.0,
@@ -189,7 +189,9 @@ impl Replication<'_> {
                 }
             }
             if is_quiescent {
-                self.replicas.groups.set_quiescent(slot, version);
+                self.replicas.groups.set_quiescent(slot);
+            } else if is_urgent {
+                self.replicas.groups.set_beat_urgent(slot);
             }
         }
         pending_beats
