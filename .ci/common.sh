@@ -9,7 +9,7 @@ step() {
     "$@"
 }
 
-# Installs the Kafka clients that the tests drive, and the Python linters, and puts them on the PATH.
+# Installs the Kafka clients that the tests drive, and the linters and validators, and puts them on the PATH.
 install_python_tools() {
     local venv
     venv=$(realpath -m "${CARGO_TARGET_DIR:-target}/python")

@@ -33,7 +33,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
-use clap::{Parser, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum};
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::target::Target;
 use tokio::signal::unix::{SignalKind, signal};
@@ -72,6 +73,7 @@ const INTERRUPTED: u8 = 130;
 Examples:
   ringwood-compare etcd
   ringwood-compare nats nats-lazy --dir /mnt/nvme -o json
+  ringwood-compare nats --logs 100
   ringwood-compare --rounds 9 --window 4096
 
 Exit codes:
@@ -104,6 +106,11 @@ struct Args {
     #[arg(long, value_name = "N", default_value = "1024")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=65_536))]
     window: usize,
+
+    /// Logs or streams to append to in turn, 1 to 4096; above 1, only for nats and nats-lazy
+    #[arg(long, value_name = "N", default_value = "1")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=4_096))]
+    logs: usize,
 
     /// Seconds per load, 1 to 3600
     #[arg(long, value_name = "N", default_value = "3")]
@@ -156,6 +163,13 @@ fn main() -> ExitCode {
         return FAILED.into();
     }
     let args = Args::parse();
+    let is_single = |system: &System| !matches!(system, System::Nats | System::NatsLazy);
+    if args.logs > 1 && (args.systems.is_empty() || args.systems.iter().any(is_single)) {
+        let text = "--logs works only with the systems nats and nats-lazy";
+        Args::command()
+            .error(ErrorKind::ArgumentConflict, text)
+            .exit();
+    }
     // One thread for the generator and all clients, as `ringwood bench` has it; and the main one, to
     // which the servers' lives are bound.
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -184,6 +198,7 @@ async fn compare_or_stop(args: &Args) -> Result<u8, Failure> {
         dir: args.dir.clone(),
         round_count: args.rounds,
         window: args.window,
+        log_count: args.logs,
         duration: Duration::from_secs(args.seconds),
     };
     let command = command_line().replacen("ringwood", "ringwood-compare", 1);
@@ -272,7 +287,7 @@ impl Comparing<'_> {
             System::Etcd => self.beside(etcd::start(dir, ports, single).await?).await,
             System::EtcdTxn => self.beside(etcd::start(dir, ports, gathered).await?).await,
             System::Nats => {
-                let nats = nats::start(dir, ports, Durability::Synced).await?;
+                let nats = nats::start(dir, ports, Durability::Synced, self.args.logs).await?;
                 self.beside(nats).await
             }
             System::NatsBatch => {
@@ -280,7 +295,7 @@ impl Comparing<'_> {
                 self.beside(nats).await
             }
             System::NatsLazy => {
-                let nats = nats::start(dir, ports, Durability::Written).await?;
+                let nats = nats::start(dir, ports, Durability::Written, self.args.logs).await?;
                 self.beside(nats).await
             }
             System::Rabbitmq => self.beside(rabbitmq::start(dir, ports).await?).await,
@@ -298,9 +313,14 @@ impl Comparing<'_> {
     async fn beside<T: Target>(self, rival: Rival<T>) -> Result<(), Failure> {
         let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/release/ringwood");
         let program = self.args.ringwood.clone().unwrap_or(built);
-        let ringwood = Ringwood::start(&program, &self.args.dir, Ports::new(self.args.port))
-            .await
-            .map_err(|failure| Failure::Ringwood(failure.into()))?;
+        let ringwood = Ringwood::start(
+            &program,
+            &self.args.dir,
+            Ports::new(self.args.port),
+            self.args.logs,
+        )
+        .await
+        .map_err(|failure| Failure::Ringwood(failure.into()))?;
         let rounds = self.loads.play(&ringwood.target, &rival.target).await?;
         self.report.add(self.system.name(), rival.facts, rounds);
         Ok(())

@@ -26,6 +26,7 @@ pub(crate) struct Report {
     skipped: Vec<Skipped>,
     record_bytes: usize,
     window: usize,
+    logs: usize,
     cautions: Vec<String>,
     command: String,
     environment: Environment,
@@ -71,6 +72,7 @@ impl Report {
             skipped: Vec::new(),
             record_bytes: RECORD_SIZE,
             window: loads.window,
+            logs: loads.log_count,
             cautions: environment.cautions(),
             command,
             environment,
@@ -78,7 +80,11 @@ impl Report {
     }
 
     pub(crate) fn add(&mut self, system: String, facts: Facts, rounds: Vec<Round>) {
-        let rows = rows(&rounds, self.window);
+        let mut rows = rows(&rounds, self.window);
+        if self.logs > 1 {
+            let suffix = format!(", {} logs", self.logs);
+            rows.iter_mut().for_each(|row| row.load += &suffix);
+        }
         self.comparisons.push(Comparison {
             system,
             facts,
@@ -357,6 +363,7 @@ mod tests {
             dir: "/var/tmp".into(),
             round_count: 1,
             window: 1,
+            log_count: 1,
             duration: Duration::from_secs(1),
         };
         let mut report = Report::new(&loads, Environment::look(), "a command".into());

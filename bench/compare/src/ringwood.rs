@@ -5,15 +5,15 @@
 use std::path::Path;
 
 use ringwood_bench::target::ClusterTarget;
-use ringwood_net::client::{Client, Outcome};
+use ringwood_net::client::Client;
 use ringwood_net::{Layout, VoterAddress};
 
 use crate::failure::{Failure, io};
 use crate::rival::{Ports, nodes};
 use crate::servers::{Servers, command};
 
-/// Name of the log.
-const LOG: &str = "log-0";
+/// Bytes kept of all logs together.
+const RETAINED_SIZE: usize = 1 << 30;
 
 /// A cluster that takes appends.
 #[derive(Debug)]
@@ -25,7 +25,12 @@ pub(crate) struct Ringwood {
 
 impl Ringwood {
     /// Starts `program`, three times.
-    pub(crate) async fn start(program: &Path, dir: &Path, ports: Ports) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        program: &Path,
+        dir: &Path,
+        ports: Ports,
+        log_count: usize,
+    ) -> Result<Self, Failure> {
         if !program.is_file() {
             return Err(Failure::NotBuilt(program.to_owned()));
         }
@@ -37,20 +42,27 @@ impl Ringwood {
             address: address(number),
         });
         let voters: Vec<_> = voters.collect();
+        let logs: Vec<_> = (0..log_count)
+            .map(|number| format!("log-{number}"))
+            .collect();
+        let retention = logs
+            .iter()
+            .map(|log| format!("{log}={}", RETAINED_SIZE / log_count));
+        let retention = retention.collect::<Vec<_>>().join(",");
         for (_, name) in nodes() {
             let home = servers.home().join(&name);
             let layout = Layout {
                 cluster: "compare".into(),
                 node: name.clone(),
                 voters: voters.clone(),
-                logs: vec![LOG.into()],
+                logs: logs.clone(),
             };
             ringwood_net::init(&home, &layout)?;
             let mut command = command(&program)?;
             command
                 .arg("serve")
                 .arg(home)
-                .args(["--retain-size", "log-0=1GiB"]);
+                .args(["--retain-size", &retention]);
             servers.start(&name, command)?;
         }
         let client = servers
@@ -58,14 +70,15 @@ impl Ringwood {
                 let endpoints = nodes().map(|(number, _)| address(number));
                 let client = Client::builder().endpoints(endpoints).connect().await;
                 let client = client.map_err(|error| error.to_string())?;
-                match client.append(LOG, "ready").await {
-                    Outcome::Committed { .. } => Ok(client),
-                    other => Err(format!("{other:?}")),
+                for log in &logs {
+                    let outcome = client.append(log, "ready").await;
+                    outcome.offset().ok_or_else(|| outcome.to_string())?;
                 }
+                Ok::<_, String>(client)
             })
             .await?;
         Ok(Self {
-            target: ClusterTarget::new(vec![client], vec![LOG.into()]),
+            target: ClusterTarget::new(vec![client], logs),
             servers,
         })
     }

@@ -51,6 +51,8 @@ pub(crate) struct Loads {
     pub(crate) round_count: usize,
     /// Records in flight of the second load. The first has one.
     pub(crate) window: usize,
+    /// Logs, appended to in turn.
+    pub(crate) log_count: usize,
     /// How long each load is measured.
     pub(crate) duration: Duration,
 }
@@ -157,12 +159,12 @@ impl Loads {
             warmup: WARMUP,
             duration: self.duration,
             drain: DRAIN,
-            log_count: 1,
+            log_count: self.log_count,
             producer_count: 1,
             spin: SpinMode::default(),
         };
         let measured = workload::run(target, &plan).await.map_err(io("a load"))?;
-        let logs = ["log".to_owned()];
+        let logs = vec![String::new(); self.log_count];
         let report = Report::new(&plan, &logs, &measured, String::new(), Environment::look());
         Ok((report, measured.tally.response))
     }
