@@ -7,6 +7,7 @@
 //! | add a node to a running cluster | [`join`], then [`client::admin`] |
 //! | create and delete logs | [`client::admin`] |
 //! | elect one of your processes | [`client::lease`] |
+//! | use TLS and grants | [`security`] |
 //! | run one node | [`Node::builder`] |
 //! | learn which nodes are alive | [`Node::watch_members`] |
 //! | run a whole cluster in one process, for tests | [`Cluster`] |
@@ -57,6 +58,7 @@ mod event_loop;
 pub mod gossip;
 pub mod node;
 pub mod ring;
+pub mod security;
 mod transport;
 
 pub use control::leadership::{Leadership, LeadershipWatch};

@@ -20,6 +20,9 @@ pub enum Request {
         id: u64,
         change: Change,
         if_version: Option<u64>,
+        /// The user for whom a node makes the change, such as a client of its Kafka listener.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        on_behalf_of: Option<String>,
     },
     /// [`Operation`](super::Operation), once it has ended or after a short wait.
     Operation(u64),
@@ -37,6 +40,8 @@ pub enum Request {
         offset: u64,
         until: lease::Until,
     },
+    /// `Vec<UserView>`.
+    Users,
     /// A request from another node, about the answering node only.
     Local(Local),
 }

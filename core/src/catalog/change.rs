@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::{Grant, Verifier};
 use crate::id::NodeId;
 use crate::limits::NAME_SIZE_MAX;
 use crate::shard::Retention;
@@ -53,6 +54,27 @@ pub enum Change {
     /// Gives a cluster that was created by release 0.1.0 its catalog. That release cannot open the
     /// data directories afterwards.
     Upgrade,
+    /// Adds grants to a user, who is created if necessary.
+    Grant {
+        /// The common name of the user's certificate, or a SASL user name.
+        user: String,
+        /// What the user may do.
+        grants: Vec<Grant>,
+    },
+    /// Removes exactly these grants.
+    Revoke {
+        /// The user.
+        user: String,
+        /// The grants, as they were given.
+        grants: Vec<Grant>,
+    },
+    /// Removes a user's grants and password.
+    DeleteUser(String),
+    #[doc(hidden)]
+    SetPassword {
+        user: String,
+        verifiers: Vec<Verifier>,
+    },
     #[doc(hidden)]
     Register {
         node: NodeId,
@@ -182,6 +204,8 @@ pub enum Check {
     Limit,
     /// The cluster has no catalog yet, or a node runs an older release.
     NotUpgraded,
+    /// The user lacks a grant.
+    Denied,
     /// The request is malformed or makes no sense.
     #[serde(other)]
     Invalid,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::User;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
@@ -19,6 +20,9 @@ pub struct Entry {
     /// The proposer's wall clock. It is only displayed.
     pub(super) time: UnixSeconds,
     pub(super) action: Action,
+    /// Who asked for it, if they were authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// What an entry does.
@@ -94,6 +98,11 @@ pub enum Edit {
     Move(Moves),
     Cancel {
         operation: u64,
+    },
+    /// Replaces or deletes a user.
+    SetUser {
+        name: String,
+        user: Option<User>,
     },
 }
 

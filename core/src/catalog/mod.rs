@@ -6,6 +6,7 @@
 //! A [`Change`] is planned by one node ([`Catalog::plan`]) and becomes an [`Edit`] that names every
 //! replica. Applying it involves no placement policy, so releases with different policies agree.
 
+pub mod access;
 pub mod call;
 mod change;
 mod dead;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::access::Policy;
 pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
 pub use self::dead::DeadNodes;
 pub use self::entry::{Action, Edit, Entry, Outcome};
@@ -37,7 +39,7 @@ pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
-use crate::topology::{CATALOG, CATALOG_NAME, Log, Node, Topology};
+use crate::topology::{CATALOG, CATALOG_NAME, Log, Node, Topology, is_default};
 
 /// Nodes of a cluster, including those that wait to be added.
 pub const NODE_COUNT_MAX: usize = 4096;
@@ -80,6 +82,8 @@ pub struct Catalog {
     is_detached: bool,
     leases: Leases,
     results: VecDeque<(u64, Outcome)>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    policy: Arc<Policy>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +138,7 @@ impl Catalog {
             is_detached: false,
             leases: Leases::default(),
             results: VecDeque::new(),
+            policy: Arc::default(),
         }
     }
 
@@ -162,6 +167,12 @@ impl Catalog {
     #[must_use]
     pub fn leases(&self) -> &Leases {
         &self.leases
+    }
+
+    /// The users and their grants.
+    #[must_use]
+    pub fn policy(&self) -> &Arc<Policy> {
+        &self.policy
     }
 
     /// The offset of the next record.
@@ -220,6 +231,7 @@ impl Catalog {
             era: self.era(),
             time,
             action,
+            by: None,
         }
     }
 
@@ -230,6 +242,7 @@ impl Catalog {
             era,
             time,
             action,
+            by,
         } = entry;
         let is_first = matches!(action, Action::Found { .. });
         if era != self.era() || self.topology.is_upgraded == is_first {
@@ -279,7 +292,14 @@ impl Catalog {
                 if version != self.version && !matches!(edit, Edit::CreateLogs { .. }) {
                     return Err(Refusal::outdated());
                 }
-                outcome = self.edit(time, summary, edit)?;
+                let last = self.history.back().map(|it| it.id);
+                outcome = self.edit(time, summary.clone(), edit)?;
+                if let Some(by) = by {
+                    if self.history.back().map(|it| it.id) == last {
+                        self.record(time, summary).is_routine = true;
+                    }
+                    self.history.back_mut().expect("just recorded").by = Some(by);
+                }
                 self.version += 1;
                 self.topology.revision += 1;
                 self.advance_moves(time);
@@ -364,6 +384,13 @@ impl Catalog {
                         avoids_leading: false,
                     }),
                 );
+            }
+            Edit::SetUser { name, user } => {
+                let users = &mut Arc::make_mut(&mut self.policy).0;
+                match user {
+                    Some(user) => users.insert(name, user),
+                    None => users.remove(&name),
+                };
             }
             Edit::Unregister { nodes } => self.unregister(&nodes),
             Edit::SetAddress { node, address } => {
@@ -507,8 +534,14 @@ impl Catalog {
     /// Adds a completed operation to the history.
     fn record(&mut self, time: UnixSeconds, summary: String) -> &mut Operation {
         if self.history.len() == HISTORY_COUNT_MAX {
-            let is_running = self.history[0].state == OperationState::Running;
-            self.history.remove(usize::from(is_running));
+            let routine_count = self.history.iter().filter(|it| it.is_routine).count();
+            let drops_routine = routine_count > HISTORY_COUNT_MAX / 2;
+            let is_dropped = |it: &Operation| {
+                it.state != OperationState::Running && (it.is_routine || !drops_routine)
+            };
+            let oldest = self.history.iter().position(is_dropped);
+            self.history
+                .remove(oldest.expect("one operation runs at a time"));
         }
         let id = self.history.back().map_or(1, |last| last.id + 1);
         self.history

@@ -10,7 +10,7 @@ use super::Catalog;
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::shard::Retention;
-use crate::topology::{CATALOG, Topology};
+use crate::topology::{CATALOG, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,9 @@ pub struct Overview {
     pub logs: Vec<LogView>,
     /// Recent operations, oldest first.
     pub operations: Vec<Operation>,
+    /// The user is not an administrator, so `operations` has only the running one.
+    #[serde(default)]
+    pub is_history_hidden: bool,
 }
 
 /// A node.
@@ -116,6 +119,12 @@ pub struct Operation {
     /// Nodes that the moves in progress need, and that do not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<String>,
+    /// The user who made the change, or `node:NAME`. `None` for a plaintext client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// It is recorded only for its author. Such changes cannot push the others out of the history.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_routine: bool,
 }
 
 /// Whether an operation has ended.
@@ -156,6 +165,8 @@ impl Operation {
             bytes_done: 0,
             bytes_total: 0,
             waiting_for: Vec::new(),
+            by: None,
+            is_routine: false,
         }
     }
 }
@@ -210,6 +221,7 @@ impl Catalog {
             members,
             logs: logs.collect(),
             operations: self.history.iter().cloned().collect(),
+            is_history_hidden: false,
         }
     }
 

@@ -43,6 +43,8 @@ pub enum AppendError {
     UnknownProducer,
     /// The cluster has not been upgraded from 0.1.0.
     NotUpgraded,
+    /// The user may not append to the log. As an [`Outcome`], this is `Fenced`.
+    Denied,
     /// The batch has no record.
     EmptyBatch,
     /// The batch has too many bytes or records for one append.
@@ -66,6 +68,7 @@ impl AppendError {
             Reason::NotUpgraded => Self::NotUpgraded,
             Reason::SequenceConflict => Self::SequenceConflict,
             Reason::UnknownProducer => Self::UnknownProducer,
+            Reason::Denied => Self::Denied,
         }
     }
 
@@ -87,9 +90,10 @@ impl AppendError {
 
     pub(super) fn reason(&self) -> Option<NotCommittedReason> {
         Some(match *self {
-            Self::StaleToken { .. } | Self::EndMismatch { .. } | Self::StaleEpoch { .. } => {
-                NotCommittedReason::Fenced
-            }
+            Self::StaleToken { .. }
+            | Self::EndMismatch { .. }
+            | Self::StaleEpoch { .. }
+            | Self::Denied => NotCommittedReason::Fenced,
             Self::SequenceGap { .. } | Self::UnknownProducer => NotCommittedReason::SequenceGap,
             Self::SequenceTooOld | Self::SequenceConflict => NotCommittedReason::WindowPassed,
             Self::NotUpgraded | Self::EmptyBatch => NotCommittedReason::Malformed,
@@ -149,6 +153,7 @@ impl fmt::Display for AppendError {
                 f.write_str("the log does not know this producer, so its sequence must be 0")
             }
             Self::NotUpgraded => f.write_str("the cluster has not been upgraded from 0.1.0"),
+            Self::Denied => f.write_str("not authorised to append to this log"),
             Self::EmptyBatch => f.write_str("the batch has no record"),
             Self::BatchTooLarge => write!(
                 f,

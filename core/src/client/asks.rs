@@ -8,6 +8,7 @@ use std::fmt;
 
 use bytes::BytesMut;
 
+use super::AppendError;
 use super::effects::{Effect, Effects};
 use super::fetched::Fetched;
 use super::post::{Asked, Post};
@@ -119,7 +120,11 @@ pub(super) enum Question {
 
 impl Question {
     fn end(&self, token: u64, error: AskError, effects: &mut Effects) {
-        effects.push(match self {
+        effects.push(self.failed(token, error));
+    }
+
+    fn failed(&self, token: u64, error: AskError) -> Effect {
+        match self {
             Self::Fetch(_) => Effect::Fetched {
                 token,
                 result: Err(error),
@@ -132,7 +137,7 @@ impl Question {
                 token,
                 result: Err(error),
             },
-        });
+        }
     }
 }
 
@@ -524,6 +529,15 @@ impl Asks {
             }
             !expired
         });
+    }
+
+    /// Ends the requests with these tokens as not authorised. [`AskError`] cannot grow, so the cause
+    /// accompanies the effect.
+    pub(super) fn deny(&mut self, is_denied: impl Fn(u64) -> bool, effects: &mut Effects) {
+        for ask in self.list.extract_if(.., |ask| is_denied(ask.token)) {
+            let effect = ask.question.failed(ask.token, AskError::UnknownLog);
+            effects.push_with_error(effect, Some(AppendError::Denied));
+        }
     }
 
     /// The log does not exist.

@@ -218,6 +218,15 @@ impl Log {
         self.asks.on_unknown(effects);
     }
 
+    /// A node has denied a probe, which any grant allows.
+    pub(super) fn on_denied(&mut self, connection: ConnectionId, effects: &mut Effects) {
+        self.route.on_probe_ended(connection);
+        self.producer.on_denied(effects);
+        self.direct
+            .fail_while(|_| true, AppendError::Denied, effects);
+        self.asks.deny(|_| true, effects);
+    }
+
     /// The node's part in this log, from an answer to a probe.
     pub(super) fn on_probe(
         &mut self,

@@ -497,6 +497,16 @@ impl Client {
         let answer = Answer { connection, from };
         let sense = match message {
             Wire::AppendReply(reply) => self.on_append_reply(now, answer, reply, effects),
+            Wire::FetchReply(reply) if reply.outcome == v2::DENIED => {
+                let request = reply.request.to_native();
+                self.on_denied(now, connection, request, Some(reply), effects)
+            }
+            Wire::TrimReply(reply) if reply.outcome == v2::DENIED => {
+                self.on_denied(now, connection, reply.request.to_native(), None, effects)
+            }
+            Wire::TransferReply(reply) if reply.outcome == v2::DENIED => {
+                self.on_denied(now, connection, reply.request.to_native(), None, effects)
+            }
             Wire::FetchReply(reply) => {
                 self.on_fetch_reply(now, answer, reply, frame.payload(), effects)
             }
@@ -618,6 +628,36 @@ impl Client {
                     self.session
                         .want(now, holder, self.session.shard_of(group), effects);
                 }
+                group
+            }
+            Some(_) => return None,
+            None => return Some(()),
+        };
+        self.drive(now, group, effects);
+        Some(())
+    }
+
+    /// A node has denied a fetch, trim or transfer.
+    fn on_denied(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        request: u64,
+        fetch: Option<&ArchivedFetchReply>,
+        effects: &mut Effects,
+    ) -> Option<()> {
+        let group = match self.post.on_answer(now, connection, RequestId(request)) {
+            Some(Asked::Ask(group, token)) => {
+                self.logs
+                    .get_mut(&group)?
+                    .asks
+                    .deny(|it| it == token, effects);
+                group
+            }
+            Some(Asked::Probe(group)) => {
+                let log = self.logs.get_mut(&group)?;
+                log.producer.on_probe_reply(now, fetch?);
+                log.on_denied(connection, effects);
                 group
             }
             Some(_) => return None,

@@ -356,6 +356,11 @@ impl Producer {
             }
             // An earlier try is in doubt already; the current one will tell.
             _ if !is_current => Advice::None,
+            // Any node may deny a request, whether or not it leads.
+            Answer::Refused(AppendError::Denied) => {
+                self.refuse_with(place, AppendError::Denied, effects);
+                Advice::None
+            }
             // A deposed leader does not know where the log ends.
             Answer::Refused(_) if reply.term < self.committed_term => Advice::Doubt,
             Answer::Refused(error) => {
@@ -613,6 +618,20 @@ impl Producer {
             self.first_failure.get_or_insert(Reason::UnknownLog);
             self.fail_queue_if_ended(effects);
         }
+    }
+
+    /// The user has lost all grants. What was sent gets its own denial, or is in doubt.
+    pub(super) fn on_denied(&mut self, effects: &mut Effects) {
+        if !self.window.is_empty() {
+            return;
+        }
+        let error = AppendError::Denied;
+        for Waiting { token, .. } in self.queue.drain(..) {
+            let outcome = error.outcome();
+            effects.push_with_error(Effect::Appended { token, outcome }, Some(error));
+            self.first_failure = self.first_failure.or(error.reason());
+        }
+        self.fail_queue_if_ended(effects);
     }
 
     /// Ends everything: the client closes.

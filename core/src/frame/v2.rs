@@ -114,6 +114,10 @@ pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
 /// code confirm the read with a quorum.
 pub const LEASE_READ_MODE: u8 = 3;
 
+/// The request is not authorised. The code is the same in `Refused::reason`, `AppendReply::reason`
+/// and the `outcome` of a fetch, trim or transfer.
+pub const DENIED: u8 = append::Reason::Denied.code();
+
 macro_rules! messages {
     ($($name:ident = $code:literal, $gate:pat, $size_max:expr;)*) => {
         /// A version 2 message.
@@ -125,7 +129,7 @@ macro_rules! messages {
 
         impl Message {
             /// The largest body of a kind; `None` if the kind is unknown or may not pass `gate`.
-            pub(super) fn body_size_max(code: u8, gate: Gate) -> Option<usize> {
+            pub(crate) fn body_size_max(code: u8, gate: Gate) -> Option<usize> {
                 match code {
                     $($code if gate == Gate::Any || matches!(gate, $gate) => Some($size_max),)*
                     _ => None,

@@ -6,6 +6,7 @@
 //!
 //! The caller moves [`Envelope`]s between the routers, in order and without loss.
 
+pub mod guard;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -18,6 +18,8 @@
 use std::time::Duration;
 
 #[doc(inline)]
+pub use ringwood_core::catalog::access::UserView;
+#[doc(inline)]
 pub use ringwood_core::catalog::call::Accepted;
 use ringwood_core::catalog::call::Request;
 #[doc(inline)]
@@ -31,6 +33,7 @@ use serde::de::DeserializeOwned;
 use super::queue::Command;
 use super::{CatalogError, Client};
 use crate::clock;
+use crate::security::Principal;
 
 /// A node answers a query within this time, even if it has to wait for others that are down.
 const QUERY_TIME: Duration = Duration::from_secs(3);
@@ -49,6 +52,25 @@ impl Client {
     /// and sets [`Overview::problem`].
     pub async fn overview(&self) -> Result<Overview, CatalogError> {
         self.query(Request::Overview).await
+    }
+
+    /// All users if this client is an administrator, and otherwise its own user.
+    pub async fn users(&self) -> Result<Vec<UserView>, CatalogError> {
+        self.query(Request::Users).await
+    }
+
+    /// For a client with a node's rights: a handle whose [changes](Self::apply) are checked against a
+    /// user's grants, and recorded under that name. Its other requests keep the node's rights.
+    #[must_use]
+    pub fn on_behalf_of(&self, principal: &Principal) -> Self {
+        let on_behalf_of = match principal {
+            Principal::User(name) => Some(name.as_str().into()),
+            _ => None,
+        };
+        Self {
+            on_behalf_of,
+            ..self.clone()
+        }
     }
 
     /// Waits until this client knows every log and node that existed when the call began. It
@@ -132,6 +154,7 @@ impl Client {
             id: clock::random_u64(),
             change: change.clone(),
             if_version,
+            on_behalf_of: self.on_behalf_of.as_deref().map(String::from),
         };
         let accepted: Accepted = self.shared().calls.call(request, CHANGE_TIME).await?;
         // The change has committed, whether or not this client has caught up.

@@ -13,6 +13,7 @@ use super::driver::{Driver, unknown_cluster};
 use super::queue::Shared;
 use super::{Client, ConnectError, nanos};
 use crate::clock;
+use crate::security::Tls;
 
 /// Low bits of the epoch, which the client increments itself. The caller's `life` fills the high
 /// bits, so a higher `life` always fences a lower one.
@@ -30,6 +31,7 @@ pub struct ClientBuilder {
     stops_on_failure: bool,
     reaches_catalog: bool,
     uses_leases: bool,
+    tls: Option<Tls>,
 }
 
 impl Default for ClientBuilder {
@@ -43,6 +45,7 @@ impl Default for ClientBuilder {
             stops_on_failure: false,
             reaches_catalog: false,
             uses_leases: false,
+            tls: None,
         }
     }
 }
@@ -56,6 +59,13 @@ impl ClientBuilder {
     {
         let trimmed = endpoints.into_iter().map(|e| e.into().trim().to_owned());
         self.endpoints.extend(trimmed.filter(|e| !e.is_empty()));
+        self
+    }
+
+    /// Connects with TLS, as the user in the certificate. Each node's certificate must name the host in
+    /// its address.
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
         self
     }
 
@@ -176,7 +186,7 @@ impl ClientBuilder {
             self.queue_bytes,
             self.stops_on_failure,
             unknown_cluster(),
-            Calls::new(self.request_timeout),
+            Calls::new(self.request_timeout, self.tls),
         );
         if self.reaches_catalog {
             shared.add_catalog();

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ringwood_core::catalog::Refusal;
 use ringwood_core::catalog::call::{CallError, Request};
+use ringwood_core::catalog::{Check, Refusal};
 use ringwood_core::id::ClusterId;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::channel::Channel;
 use super::queue::lock;
+use crate::security::Tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -55,13 +56,15 @@ struct Nodes {
 pub(super) struct Calls {
     nodes: Mutex<Nodes>,
     pub(super) timeout: Duration,
+    pub(super) tls: Option<Tls>,
 }
 
 impl Calls {
-    pub(super) fn new(timeout: Duration) -> Self {
+    pub(super) fn new(timeout: Duration, tls: Option<Tls>) -> Self {
         // The cap prevents overflow in deadline arithmetic.
         Self {
             nodes: Mutex::default(),
+            tls,
             timeout: timeout.min(Duration::from_secs(86_400)),
         }
     }
@@ -84,6 +87,7 @@ impl Calls {
         let deadline = Instant::now() + self.timeout + hedge;
         let (mut attempts, mut in_doubt) = (JoinSet::new(), Vec::new());
         let (mut busy, mut old) = (BTreeSet::new(), BTreeSet::new());
+        let (mut denied, mut denial) = (BTreeSet::new(), None);
         let (mut unavailable, mut fault) = (None, "timed out".to_owned());
         for at in (0..addresses.len()).cycle() {
             if Instant::now() + hedge < deadline && busy.insert(at) {
@@ -114,6 +118,16 @@ impl Calls {
                         return Err(Refusal::not_upgraded().into());
                     }
                 }
+                Err(error)
+                    if error.kind() == io::ErrorKind::PermissionDenied
+                        && error.raw_os_error().is_none() =>
+                {
+                    denial = Some(error.to_string());
+                    // Another node may have newer grants or another certificate.
+                    if denied.insert(at) && denied.len() == addresses.len() {
+                        break;
+                    }
+                }
                 Err(error) => fault = format!("{}: {error}", addresses[at]),
             }
             sleep_until(Instant::now() + RETRY_PAUSE).await;
@@ -121,6 +135,12 @@ impl Calls {
         attempts.shutdown().await;
         if is_write && in_doubt.iter().any(|flag| flag.load(Ordering::Acquire)) {
             return Err(CatalogError::Unknown);
+        }
+        if let Some(denial) = denial.filter(|_| unavailable.is_none()) {
+            let (reason, fix) = denial
+                .split_once("; ")
+                .unwrap_or((&denial, "check the certificate"));
+            return Err(Refusal::new(Check::Denied, reason, fix).into());
         }
         Err(unavailable.map_or(CatalogError::Unreachable(fault), CatalogError::Unavailable))
     }
@@ -139,12 +159,15 @@ impl Calls {
             matches!(*request, Request::WatchLease { .. }),
         );
         let slot = Arc::clone(nodes.channels.entry(key).or_default());
+        let tls = self.tls.clone();
         async move {
             let connect = async {
                 let mut slot = slot.lock().await;
                 match slot.as_ref().filter(|channel| channel.is_open()) {
                     Some(channel) => io::Result::Ok(channel.clone()),
-                    None => Ok(slot.insert(Channel::open(&address, cluster).await?).clone()),
+                    None => Ok(slot
+                        .insert(Channel::open(&address, cluster, tls).await?)
+                        .clone()),
                 }
             };
             let channel = timeout(CONNECT_TIMEOUT, connect).await??;

@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
 use super::dial;
+use crate::security::{Session, Tls};
 
 const READ_SIZE: usize = 64 << 10;
 /// Requests without a reply. A node refuses a connection with too many.
@@ -41,11 +42,16 @@ struct Connection {
     stream: TcpStream,
     assembler: Assembler<bytes::Bytes>,
     buffer: BytesMut,
+    tls: Option<Session>,
 }
 
 impl Channel {
     /// Connects, without a timeout. A node of release 0.1.0 gives [`io::ErrorKind::Unsupported`].
-    pub(crate) async fn open(address: &str, cluster: ClusterId) -> io::Result<Self> {
+    pub(crate) async fn open(
+        address: &str,
+        cluster: ClusterId,
+        tls: Option<Tls>,
+    ) -> io::Result<Self> {
         let tag = ClusterTag::of(cluster);
         let hello = Hello {
             cluster: cluster.0.to_le_bytes(),
@@ -56,12 +62,18 @@ impl Channel {
         };
         let mut frame = BytesMut::new();
         FrameWriter::new(tag).write(&hello, &mut frame);
-        let greeted =
-            dial::connect(address.to_owned(), frame.freeze(), TagPolicy::Exact(tag)).await?;
+        let greeted = dial::connect(
+            address.to_owned(),
+            frame.freeze(),
+            TagPolicy::Exact(tag),
+            tls,
+        )
+        .await?;
         let mut assembler = Assembler::new(TagPolicy::Exact(tag));
         assembler.push(greeted.received.into());
         let mut connection = Connection {
             stream: greeted.stream,
+            tls: greeted.tls,
             assembler,
             buffer: BytesMut::new(),
         };
@@ -118,7 +130,14 @@ impl Connection {
                         }
                         Message::Welcome(_) => Err(io::ErrorKind::Unsupported.into()),
                         Message::Refused(refused) => {
-                            Err(io::Error::other(String::from_utf8_lossy(&refused.detail)))
+                            let kind = match refused.reason == u16::from(v2::DENIED) {
+                                true => io::ErrorKind::PermissionDenied,
+                                false => io::ErrorKind::Other,
+                            };
+                            Err(io::Error::new(
+                                kind,
+                                String::from_utf8_lossy(&refused.detail),
+                            ))
                         }
                         _ => Err(io::ErrorKind::InvalidData.into()),
                     };
@@ -135,7 +154,8 @@ impl Connection {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.assembler.take_released().for_each(drop);
-        self.assembler.push(self.buffer.split().freeze());
+        self.assembler
+            .push(dial::decrypt(&mut self.tls, &mut self.buffer)?);
         Ok(())
     }
 
@@ -175,7 +195,8 @@ impl Connection {
                     let Some((body, reply)) = next else { return Ok(()) };
                     request += 1;
                     waiting.insert(request, (Vec::new(), reply));
-                    unsent.extend_from_slice(&v2::Message::Call(v2::Call { request, body }).frame(tag));
+                    let frame = v2::Message::Call(v2::Call { request, body }).frame(tag);
+                    unsent.extend_from_slice(&dial::encrypt(&mut self.tls, frame));
                 }
                 written = writer.write_buf(&mut unsent), if !unsent.is_empty() => { written?; }
                 read = reader.read_buf(&mut self.buffer) => {

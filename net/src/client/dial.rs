@@ -16,6 +16,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::security::{Session, Tls};
+
 /// All attempts start within this time, which is half of what the protocol allows for a handshake.
 const STAGGER: Duration = Duration::from_millis(500);
 
@@ -25,7 +27,8 @@ const READ_SIZE: usize = 16 << 10;
 #[derive(Debug)]
 pub(super) struct Greeted {
     pub(super) stream: TcpStream,
-    /// Everything read from the stream so far.
+    pub(super) tls: Option<Session>,
+    /// All plaintext read from the stream so far.
     pub(super) received: Vec<u8>,
     is_accepted: bool,
 }
@@ -54,9 +57,11 @@ pub(super) async fn connect(
     address: String,
     hello: Bytes,
     policy: TagPolicy,
+    tls: Option<Tls>,
 ) -> io::Result<Greeted> {
-    let addresses = lookup_host(address).await?.collect();
-    connect_any(addresses, hello, policy).await
+    let addresses = lookup_host(&address).await?.collect();
+    let start_tls = || tls.as_ref().map(|tls| tls.connect(&address)).transpose();
+    connect_any(addresses, hello, policy, start_tls).await
 }
 
 /// Returns the first connection whose hello is accepted. Failing that, prefers one that was opened
@@ -65,6 +70,7 @@ pub(super) async fn connect_any(
     addresses: Vec<SocketAddr>,
     hello: Bytes,
     policy: TagPolicy,
+    start_tls: impl Fn() -> io::Result<Option<Session>>,
 ) -> io::Result<Greeted> {
     let pause = STAGGER / addresses.len().max(1) as u32;
     let mut addresses = addresses.into_iter();
@@ -75,7 +81,7 @@ pub(super) async fn connect_any(
     ));
     loop {
         if let Some(address) = addresses.next() {
-            attempts.spawn(greet(address, hello.clone(), policy));
+            attempts.spawn(greet(address, hello.clone(), policy, start_tls()?));
         }
         let Ok(finished) = timeout(pause, attempts.join_next()).await else {
             continue;
@@ -83,16 +89,26 @@ pub(super) async fn connect_any(
         match finished.transpose()? {
             None => return failed,
             Some(Ok(greeted)) if greeted.is_accepted => return Ok(greeted),
+            // A TLS failure says more than a refused connection to the name's other address.
+            Some(Err(_))
+                if failed
+                    .as_ref()
+                    .is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied) => {}
             Some(result) => failed = failed.or(result),
         }
     }
 }
 
 /// Sends the hello and reads until the first frame is complete or the stream ends.
-async fn greet(address: SocketAddr, hello: Bytes, policy: TagPolicy) -> io::Result<Greeted> {
+async fn greet(
+    address: SocketAddr,
+    hello: Bytes,
+    policy: TagPolicy,
+    mut tls: Option<Session>,
+) -> io::Result<Greeted> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    stream.write_all(&hello).await?;
+    stream.write_all(&encrypt(&mut tls, hello)).await?;
     let mut assembler = Assembler::new(policy);
     let mut received = Vec::new();
     let mut buffer = BytesMut::new();
@@ -103,7 +119,10 @@ async fn greet(address: SocketAddr, hello: Bytes, policy: TagPolicy) -> io::Resu
         if stream.read_buf(&mut buffer).await? == 0 {
             break false;
         }
-        let chunk = buffer.split().freeze();
+        let chunk = decrypt(&mut tls, &mut buffer)?;
+        if let Some(tls) = &mut tls {
+            stream.write_all(&tls.encrypt(&[])).await?;
+        }
         received.extend_from_slice(&chunk);
         assembler.take_released().for_each(drop);
         assembler.push(chunk);
@@ -116,7 +135,28 @@ async fn greet(address: SocketAddr, hello: Bytes, policy: TagPolicy) -> io::Resu
     };
     Ok(Greeted {
         stream,
+        tls,
         received,
         is_accepted,
     })
+}
+
+/// The bytes to send for a frame.
+pub(super) fn encrypt(tls: &mut Option<Session>, frame: Bytes) -> Bytes {
+    match tls {
+        Some(tls) => tls.encrypt(&[frame]),
+        None => frame,
+    }
+}
+
+/// Empties the buffer, and returns its plaintext.
+pub(super) fn decrypt(tls: &mut Option<Session>, buffer: &mut BytesMut) -> io::Result<Bytes> {
+    let Some(tls) = tls else {
+        return Ok(buffer.split().freeze());
+    };
+    let mut plaintext = Vec::with_capacity(buffer.len());
+    tls.decrypt(buffer, |bytes| plaintext.extend_from_slice(bytes))
+        .map_err(|cause| io::Error::new(io::ErrorKind::PermissionDenied, cause))?;
+    buffer.clear();
+    Ok(plaintext.into())
 }

@@ -12,8 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ringwood_core::client::{
-    AskError, Client as Core, Cluster, Effect, Effects, Fetched, Input, LinkFault, NodeReport,
-    Outcome,
+    Client as Core, Cluster, Effect, Effects, Fetched, Input, LinkFault, NodeReport, Outcome,
 };
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::Received;
@@ -21,6 +20,7 @@ use ringwood_core::id::{ConnectionId, Nanos, Offset};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::error::Failed;
 use super::link::{Link, Read};
 use super::pending::Fate;
 use super::queue::{Command, LogQueue, Shared};
@@ -35,9 +35,9 @@ pub(super) type Faults = Vec<(String, LinkFault)>;
 /// Who waits for the outcome behind a token.
 enum Waiter {
     Batch { fate: Arc<Fate>, cost: usize },
-    Fetch(oneshot::Sender<Result<Fetched, AskError>>),
-    Transfer(oneshot::Sender<Result<(), AskError>>),
-    Trim(oneshot::Sender<Result<Offset, AskError>>),
+    Fetch(oneshot::Sender<Result<Fetched, Failed>>),
+    Transfer(oneshot::Sender<Result<(), Failed>>),
+    Trim(oneshot::Sender<Result<Offset, Failed>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
 }
 
@@ -272,12 +272,20 @@ impl Driver {
     fn perform(&mut self) -> bool {
         let any = !self.effects.is_empty();
         while let Some((effect, error)) = self.effects.take_with_error() {
+            let failed = |cause| match error {
+                Some(_) => Failed::Denied,
+                None => Failed::Other(cause),
+            };
             match effect {
                 Effect::Connect {
                     connection,
                     address,
                 } => {
-                    let link = Link::dial(address, self.core.tag_policy());
+                    let link = Link::dial(
+                        address,
+                        self.core.tag_policy(),
+                        self.shared.calls.tls.clone(),
+                    );
                     self.links.insert(connection, link);
                 }
                 Effect::Send {
@@ -306,17 +314,17 @@ impl Driver {
                 // Whoever asked may have gone: nobody misses the answer then.
                 Effect::Fetched { token, result } => {
                     if let Some(Waiter::Fetch(answer)) = self.waiters.remove(&token) {
-                        let _ = answer.send(result);
+                        let _ = answer.send(result.map_err(failed));
                     }
                 }
                 Effect::Transferred { token, result } => {
                     if let Some(Waiter::Transfer(answer)) = self.waiters.remove(&token) {
-                        let _ = answer.send(result);
+                        let _ = answer.send(result.map_err(failed));
                     }
                 }
                 Effect::Trimmed { token, result } => {
                     if let Some(Waiter::Trim(answer)) = self.waiters.remove(&token) {
-                        let _ = answer.send(result);
+                        let _ = answer.send(result.map_err(failed));
                     }
                 }
                 Effect::Surveyed { token, reports } => {

@@ -91,6 +91,34 @@ pub enum FetchError {
         /// Offset that the reader had reached.
         offset: u64,
     },
+    /// The user lacks the grant: `read` to fetch, `admin` to trim.
+    #[error("not authorised")]
+    Denied,
+}
+
+/// Why a fetch, trim or transfer has no answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Failed {
+    Denied,
+    Other(AskError),
+}
+
+impl From<Failed> for FetchError {
+    fn from(failed: Failed) -> Self {
+        match failed {
+            Failed::Denied => Self::Denied,
+            Failed::Other(error) => error.into(),
+        }
+    }
+}
+
+impl From<Failed> for TransferError {
+    fn from(failed: Failed) -> Self {
+        match failed {
+            Failed::Denied => Self::Denied,
+            Failed::Other(error) => error.into(),
+        }
+    }
 }
 
 impl FetchError {
@@ -105,6 +133,7 @@ impl FetchError {
             | Self::Damaged
             | Self::BadBlocks(_)
             | Self::Rewound { .. }
+            | Self::Denied
             | Self::Closed => false,
         }
     }
@@ -163,6 +192,9 @@ pub enum TransferError {
     /// The client is closed.
     #[error("the client is closed")]
     Closed,
+    /// The user lacks `admin` on the log.
+    #[error("not authorised")]
+    Denied,
 }
 
 impl From<AskError> for TransferError {

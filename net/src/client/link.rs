@@ -15,6 +15,7 @@ use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use tokio::net::TcpStream;
 
 use super::dial::{self, Greeted};
+use crate::security::{Session, Tls};
 
 /// Bytes read at a time; what is read is not copied again, so a piece is held until its frames
 /// are done with.
@@ -26,6 +27,9 @@ const READ_SIZE_MIN: usize = 4 << 10;
 /// Slices given to the system at a time.
 const SLICE_COUNT: usize = 64;
 
+/// Bytes encrypted at a time: few enough to be sent while they are in the cache.
+const ENCRYPT_SIZE: usize = 256 << 10;
+
 type Dial = Pin<Box<dyn Future<Output = io::Result<Greeted>> + Send>>;
 
 enum Stage {
@@ -33,6 +37,7 @@ enum Stage {
     New {
         address: String,
         policy: TagPolicy,
+        tls: Option<Tls>,
         is_reported: bool,
     },
     Dialling(Dial),
@@ -45,6 +50,9 @@ pub(super) struct Link {
     pub(super) assembler: Assembler<Bytes>,
     read: BytesMut,
     unsent: VecDeque<Bytes>,
+    tls: Option<Session>,
+    /// Frames that wait to be encrypted into `unsent`.
+    unencrypted: VecDeque<Bytes>,
 }
 
 /// What a look at the socket gave.
@@ -61,23 +69,30 @@ pub(super) enum Read {
 
 impl Link {
     /// Begins to dial `host:port`; all addresses of the name are tried.
-    pub(super) fn dial(address: String, policy: TagPolicy) -> Self {
+    pub(super) fn dial(address: String, policy: TagPolicy, tls: Option<Tls>) -> Self {
         Self {
             stage: Stage::New {
                 address,
                 policy,
+                tls,
                 is_reported: false,
             },
             assembler: Assembler::new(policy),
             read: BytesMut::new(),
             unsent: VecDeque::new(),
+            tls: None,
+            unencrypted: VecDeque::new(),
         }
     }
 
     /// Queues a frame.
     pub(super) fn push(&mut self, head: Bytes, payload: Vec<Bytes>) {
-        self.unsent.push_back(head);
-        self.unsent.extend(payload);
+        let queue = match self.tls {
+            Some(_) => &mut self.unencrypted,
+            None => &mut self.unsent,
+        };
+        queue.push_back(head);
+        queue.extend(payload);
     }
 
     /// Goes on with what comes in.
@@ -86,13 +101,14 @@ impl Link {
             Stage::New {
                 address,
                 policy,
+                tls,
                 is_reported,
             } => {
                 if !std::mem::replace(is_reported, true) {
                     return Read::Opened;
                 }
                 let hello = self.unsent.drain(..).flatten().collect();
-                let dial = dial::connect(std::mem::take(address), hello, *policy);
+                let dial = dial::connect(std::mem::take(address), hello, *policy, tls.take());
                 self.stage = Stage::Dialling(Box::pin(dial));
                 return self.poll_read(cx);
             }
@@ -101,6 +117,10 @@ impl Link {
                 Poll::Ready(Err(error)) => return Read::Ended(fault(&error)),
                 Poll::Ready(Ok(greeted)) => {
                     self.stage = Stage::Open(greeted.stream);
+                    self.tls = greeted.tls;
+                    if self.tls.is_some() {
+                        self.unencrypted.append(&mut self.unsent);
+                    }
                     self.assembler.push(greeted.received.into());
                     return Read::Bytes;
                 }
@@ -122,7 +142,10 @@ impl Link {
                     return Read::Ended(end.err().map_or(LinkFault::Closed, LinkFault::Garbled));
                 }
                 Ok(_) => {
-                    self.assembler.push(self.read.split().freeze());
+                    match dial::decrypt(&mut self.tls, &mut self.read) {
+                        Ok(plaintext) => self.assembler.push(plaintext),
+                        Err(error) => return Read::Ended(fault(&error)),
+                    }
                     return Read::Bytes;
                 }
                 // The readiness was stale and is cleared now: asking again leaves a waker.
@@ -137,7 +160,21 @@ impl Link {
         let Stage::Open(stream) = &self.stage else {
             return Ok(());
         };
-        while !self.unsent.is_empty() {
+        while !self.unsent.is_empty() || !self.unencrypted.is_empty() {
+            if let Some(tls) = self.tls.as_mut().filter(|_| self.unsent.is_empty()) {
+                let mut size = 0;
+                let is_last = |slice: &Bytes| {
+                    size += slice.len();
+                    size >= ENCRYPT_SIZE
+                };
+                let count = self
+                    .unencrypted
+                    .iter()
+                    .position(is_last)
+                    .map_or(self.unencrypted.len(), |at| at + 1);
+                let plaintext: Vec<_> = self.unencrypted.drain(..count).collect();
+                self.unsent.push_back(tls.encrypt(&plaintext));
+            }
             match stream.poll_write_ready(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Err(error)) => return Err(fault(&error)),

@@ -101,6 +101,8 @@ pub struct Client {
     handle: Arc<Handle>,
     /// The fencing token of appends through this handle; 0 for none.
     token: u64,
+    /// The user for whom this handle makes changes.
+    on_behalf_of: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -125,6 +127,7 @@ impl Client {
         Self {
             handle: Arc::new(Handle { shared }),
             token: 0,
+            on_behalf_of: None,
         }
     }
 
@@ -343,7 +346,7 @@ impl Client {
 struct Asked {
     group: GroupId,
     from: Offset,
-    result: oneshot::Receiver<Result<protocol::Fetched, protocol::AskError>>,
+    result: oneshot::Receiver<Result<protocol::Fetched, error::Failed>>,
 }
 
 impl Asked {

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
 use ringwood_core::client::{
-    AGE_SPREAD_MAX, AskError, Cluster, FetchRequest, Fetched, NodeReport, Outcome, Records,
-    RecordsBuilder, SEALED_SIZE_SOFT_MAX, Wish,
+    AGE_SPREAD_MAX, Cluster, FetchRequest, Fetched, NodeReport, Outcome, Records, RecordsBuilder,
+    SEALED_SIZE_SOFT_MAX, Wish,
 };
 use ringwood_core::client::{AppendError, Message, Options, check_batch};
 use ringwood_core::frame::code::NotCommittedReason;
@@ -23,6 +23,7 @@ use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 
 use super::calls::Calls;
+use super::error::Failed;
 use super::lease::Keeper;
 use super::pending::{Fate, Pending};
 use crate::clock;
@@ -162,17 +163,17 @@ pub(super) enum Command {
     Fetch {
         group: GroupId,
         request: FetchRequest,
-        answer: oneshot::Sender<Result<Fetched, AskError>>,
+        answer: oneshot::Sender<Result<Fetched, Failed>>,
     },
     Transfer {
         group: GroupId,
         to: NodeId,
-        answer: oneshot::Sender<Result<(), AskError>>,
+        answer: oneshot::Sender<Result<(), Failed>>,
     },
     Trim {
         group: GroupId,
         before: Offset,
-        answer: oneshot::Sender<Result<Offset, AskError>>,
+        answer: oneshot::Sender<Result<Offset, Failed>>,
     },
     Survey {
         wish: Wish,

@@ -175,7 +175,8 @@ impl Control {
             return;
         };
         let fetch = async {
-            let channel = Channel::open(address, self.setup.identity.cluster).await?;
+            let tls = self.setup.security.dialling().cloned();
+            let channel = Channel::open(address, self.setup.identity.cluster, tls).await?;
             channel
                 .call::<Catalog>(&Request::Local(Local::Snapshot))
                 .await

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
+use crate::security::{Principal, Tls};
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 /// With many leases, the pause between two scans is this many times as long as a scan.
@@ -99,7 +100,12 @@ impl Control {
             else {
                 continue;
             };
-            match self.change(clock::random_u64(), &change, None).await {
+            let me = self
+                .setup
+                .security
+                .dialling()
+                .map_or(Principal::Anonymous, Tls::principal);
+            match self.change(&me, clock::random_u64(), &change, None).await {
                 Ok(accepted) => self
                     .setup
                     .notices

@@ -21,7 +21,7 @@ mod survey;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -40,7 +40,9 @@ use crate::client::Client;
 use crate::gossip::MemberState;
 use crate::node::config::{Addresses, Identity};
 use crate::node::notices::Notices;
+use crate::node::secure;
 use crate::node::shards::{AbortOnPanic, ShardEvent, Shards};
+use crate::security::Security;
 
 /// How long the catalog or another node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,6 +56,7 @@ pub(crate) struct Setup {
     pub(crate) identity: Identity,
     pub(crate) addresses: Addresses,
     pub(crate) listening: SocketAddr,
+    pub(crate) security: Security,
     pub(crate) rack: String,
     pub(crate) shards: Shards,
     pub(crate) notices: Notices,
@@ -188,8 +191,8 @@ impl Control {
     async fn receive(self: &Rc<Self>, mut events: mpsc::UnboundedReceiver<ShardEvent>) {
         while let Some(event) = events.recv().await {
             match event {
-                ShardEvent::Call(caller, call) => {
-                    spawn_local(Rc::clone(self).answer(caller, call));
+                ShardEvent::Call(caller, principal, call) => {
+                    spawn_local(Rc::clone(self).answer(caller, principal, call));
                     continue;
                 }
                 ShardEvent::Leadership {
@@ -278,21 +281,14 @@ impl Control {
 
     /// Where this process reaches its own node.
     fn own_address(&self) -> String {
-        let mut address = self.setup.listening;
-        match address {
-            _ if !address.ip().is_unspecified() => {}
-            SocketAddr::V4(_) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-            SocketAddr::V6(_) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-        }
-        address.to_string()
+        secure::own_address(self.setup.listening)
     }
 
     /// The client of the catalog log. It learns of the other nodes from this one.
     async fn client(&self) -> &Client {
         let connect = || async {
-            let builder = Client::builder()
-                .endpoints([self.own_address()])
-                .with_catalog();
+            let builder =
+                secure::own_client(self.setup.listening, &self.setup.security).with_catalog();
             loop {
                 match builder
                     .clone()

@@ -14,7 +14,19 @@ use crate::clock;
 impl Control {
     /// Commits an entry, and waits until this node has applied it.
     pub(super) async fn propose(&self, id: u64, action: Action) -> Result<Outcome, CallError> {
-        let record = self.catalog().entry(id, clock::date(), action).encode();
+        self.propose_as(None, id, action).await
+    }
+
+    /// Like [`propose`](Self::propose), with an author for the history.
+    pub(super) async fn propose_as(
+        &self,
+        by: Option<String>,
+        id: u64,
+        action: Action,
+    ) -> Result<Outcome, CallError> {
+        let mut entry = self.catalog().entry(id, clock::date(), action);
+        entry.by = by;
+        let record = entry.encode();
         if record.len() > RECORD_SIZE_MAX {
             return Err(channel::too_large().into());
         }

@@ -32,6 +32,8 @@ impl Control {
             self.until(|| key(self.catalog().topology()) != key(&self.published()))
                 .await;
             let catalog = self.catalog().clone();
+            // Shards take the grants together with the topology.
+            self.setup.security.set_policy(Arc::clone(catalog.policy()));
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
             let is_first = !self.published().logs.contains_key(&CATALOG);
             let store = move |dir: &Path, shards: &Shards| {

@@ -1,8 +1,10 @@
 //! Answers the requests in `Call` frames.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
 use ringwood_core::catalog::call::{Accepted, CallError, Local, Request};
 use ringwood_core::catalog::{
     Action, Change, Check, Operation, OperationState, Outcome, Overview, Plan, Refusal,
@@ -29,9 +31,9 @@ fn encode(answer: &impl Serialize) -> Vec<u8> {
 }
 
 impl Control {
-    pub(super) async fn answer(self: Rc<Self>, caller: Caller, call: Call) {
+    pub(super) async fn answer(self: Rc<Self>, caller: Caller, sender: Principal, call: Call) {
         let result = match serde_json::from_slice(&call.body) {
-            Ok(request) => self.dispatch(request).await,
+            Ok(request) => self.dispatch(sender, request).await,
             Err(error) => {
                 let reason = format!(
                     "the node does not understand the request: {:.200}",
@@ -53,9 +55,23 @@ impl Control {
         }
     }
 
-    async fn dispatch(self: &Rc<Self>, request: Request) -> Result<Vec<u8>, CallError> {
+    async fn dispatch(
+        self: &Rc<Self>,
+        sender: Principal,
+        request: Request,
+    ) -> Result<Vec<u8>, CallError> {
+        let policy = Arc::clone(self.catalog().policy());
+        let principal = policy.authorise(sender, &request)?;
         Ok(match request {
-            Request::Overview => encode(&self.overview().await),
+            Request::Overview => {
+                let mut overview = self.overview().await;
+                policy.redact(&principal, &mut overview);
+                encode(&overview)
+            }
+            Request::Users => {
+                self.catch_up().await?;
+                encode(&self.catalog().policy().users_seen_by(&principal))
+            }
             Request::Revision => {
                 self.catch_up().await?;
                 encode(&self.revision())
@@ -74,15 +90,20 @@ impl Control {
                 id,
                 change,
                 if_version,
+                ..
             } => {
                 let accepted = match change {
                     Change::Upgrade => self.upgrade().await?,
-                    change => self.change(id, &change, if_version).await?,
+                    change => self.change(&principal, id, &change, if_version).await?,
                 };
                 self.propagate().await;
                 encode(&accepted)
             }
-            Request::Operation(id) => encode(&self.operation(id).await?),
+            Request::Operation(id) => {
+                let operation = self.operation(id).await?;
+                policy.check_operation(&principal, &operation)?;
+                encode(&operation)
+            }
             Request::SafeToStop(name) => {
                 // Without a catalog quorum, no replica is added or removed.
                 let _ = self.catch_up().await;
@@ -97,7 +118,11 @@ impl Control {
             Request::Leases => {
                 self.started().await?;
                 self.catch_up().await?;
-                encode(&self.catalog().leases().list())
+                let mut leases = self.catalog().leases().list();
+                leases.retain(|it| {
+                    policy.allows(&principal, Need::On(Right::Read, Resource::Lease, &it.name))
+                });
+                encode(&leases)
             }
             Request::WatchLease {
                 name,
@@ -163,6 +188,7 @@ impl Control {
 
     pub(super) async fn change(
         &self,
+        author: &Principal,
         id: u64,
         change: &Change,
         if_version: Option<u64>,
@@ -186,7 +212,7 @@ impl Control {
             else {
                 break;
             };
-            match self.propose(id, action).await {
+            match self.propose_as(author.author(), id, action).await {
                 Ok(Outcome::Operation(id)) => {
                     return Ok(Accepted::new(plan, Some(id), self.revision()));
                 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
 use crate::gossip::MemberState;
+use crate::security::Tls;
 
 /// Nodes that are asked at a time.
 pub(super) const PARALLEL_COUNT_MAX: usize = 128;
@@ -24,11 +25,15 @@ type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask<T: DeserializeOwned>(
     cluster: ClusterId,
+    tls: Option<Tls>,
     node: NodeId,
     addresses: Vec<String>,
     request: Local,
 ) -> io::Result<(String, T)> {
-    let open = |address: String| async move { (Channel::open(&address, cluster).await, address) };
+    let open = |address: String| {
+        let tls = tls.clone();
+        async move { (Channel::open(&address, cluster, tls).await, address) }
+    };
     let mut attempts: JoinSet<_> = addresses.into_iter().map(open).collect();
     let ask = async {
         let mut failure = io::Error::other("another node answers there");
@@ -73,6 +78,7 @@ impl Control {
             }
             let answer = ask(
                 self.setup.identity.cluster,
+                self.setup.security.dialling().cloned(),
                 node,
                 addresses,
                 request.clone(),
@@ -100,7 +106,14 @@ impl Control {
         let mut nodes = self.all_nodes();
         match change {
             // These cannot break a quorum, and programs make them often.
-            Some(Change::CreateLogs(..) | Change::DeleteLogs(_)) => nodes.clear(),
+            Some(
+                Change::CreateLogs(..)
+                | Change::DeleteLogs(_)
+                | Change::Grant { .. }
+                | Change::Revoke { .. }
+                | Change::SetPassword { .. }
+                | Change::DeleteUser(_),
+            ) => nodes.clear(),
             Some(Change::Register { name, address, .. }) => {
                 let catalog = self.catalog();
                 nodes.retain(|id| {
@@ -121,6 +134,7 @@ impl Control {
                     node,
                     ask(
                         self.setup.identity.cluster,
+                        self.setup.security.dialling().cloned(),
                         node,
                         vec![address.clone()],
                         Local::Replicas,

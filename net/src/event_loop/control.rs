@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringwood_core::catalog::access::Principal;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId, Term};
 use ringwood_core::placement::Placement;
@@ -38,7 +39,7 @@ pub(crate) enum Command {
 pub(crate) enum ShardEvent {
     Report(ShardId, Report),
     /// It counts against the limits until its last reply, even if the client has gone.
-    Call(Caller, Call),
+    Call(Caller, Principal, Call),
     Leadership {
         group: GroupId,
         term: Term,
@@ -77,6 +78,7 @@ impl ControlLink {
     pub(crate) fn forward(
         &mut self,
         connection: ConnectionId,
+        principal: Principal,
         call: Call,
     ) -> Result<(), &'static str> {
         let (shard, size) = (self.shard, call.body.len() + CALL_OVERHEAD);
@@ -92,6 +94,7 @@ impl ControlLink {
                     connection,
                     size,
                 },
+                principal,
                 call,
             ))
             .map_err(|_| "this node is not serving catalog requests")?;
@@ -129,8 +132,11 @@ impl EventLoop {
         }
     }
 
-    /// Brings links and routing in line with the topology that the shard has.
-    pub(crate) fn follow_topology(&mut self, now: Nanos, topology: &Topology) {
+    /// Brings links, routing and grants in line with the topology that the shard has.
+    pub(crate) fn follow_topology(&mut self, now: Nanos, topology: &Arc<Topology>) {
+        self.connections
+            .guard
+            .update(Arc::clone(topology), self.security.policy());
         self.router.set_placement(Placement::of(topology));
         self.connections
             .set_shard_count(topology.shard_count.into());
@@ -173,6 +179,7 @@ mod tests {
                 .take_while(|&request| {
                     link.forward(
                         ConnectionId(id),
+                        Principal::Anonymous,
                         Call {
                             request,
                             body: vec![0; size],
@@ -184,7 +191,7 @@ mod tests {
         };
         assert_eq!(fill(&mut link, 1, 0), CALL_COUNT_MAX);
         assert_eq!(fill(&mut link, 2, 1 << 20), 30);
-        while let Ok(ShardEvent::Call(caller, _)) = events.try_recv() {
+        while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {
             link.finish(caller);
         }
         assert_eq!((link.calls_size, link.call_counts.len()), (0, 0));

@@ -259,7 +259,9 @@ impl EventLoop {
                 continue;
             };
             if stream::is_ready(Some(&connection.socket), &connection.outbox) {
-                connection.outbox.take_batch(now, batch);
+                connection
+                    .outbox
+                    .take_encrypted(now, connection.tls.as_mut(), batch);
                 ring.send(Job::Send(id).token(), &connection.socket, batch.drain(..));
             }
         }
@@ -279,7 +281,10 @@ impl EventLoop {
             if !stream::is_ready(Some(&socket), &link.outbox) {
                 continue;
             }
-            link.outbox.take_batch(now, batch);
+            link.outbox.take_encrypted(now, link.tls.as_mut(), batch);
+            if batch.is_empty() {
+                continue;
+            }
             let token = Job::LinkSend {
                 lane: id,
                 generation,

@@ -30,6 +30,7 @@ use crate::gossip::board::Board;
 use crate::node::failure::NodeFailure;
 use crate::node::notices::Notices;
 use crate::ring::{Completion, IoError, Outcome, Ring, Socket, Token};
+use crate::security::Security;
 use crate::transport::conn::Connections;
 use crate::transport::peers::{LANES, LaneId, Loss, Peers};
 
@@ -136,6 +137,7 @@ pub(crate) struct Network {
     pub(crate) mesh: Mesh,
     pub(crate) control: ControlLink,
     pub(crate) board: Arc<Board>,
+    pub(crate) security: Security,
 }
 
 /// A shard and its I/O resources.
@@ -168,6 +170,7 @@ pub(crate) struct EventLoop {
     /// When to update the shard's wall-clock time next.
     date_at: Nanos,
     board: Arc<Board>,
+    security: Security,
     /// The version of the gossiped addresses in use.
     moved_version: u64,
     /// What the mesh held before this turn's time was read. A later request must wait for the next turn:
@@ -204,6 +207,7 @@ impl EventLoop {
             sweep_at: Nanos(0),
             date_at: Nanos(0),
             board: network.board,
+            security: network.security,
             moved_version: 0,
             queued: (0, 0),
         }
@@ -455,6 +459,11 @@ impl EventLoop {
         }
         link.on_connected(now);
         let peer = link.peer;
+        let name = self.connections.guard.topology().name_of(peer);
+        link.tls = self
+            .security
+            .dialling()
+            .map(|tls| tls.connect_peer(Some(name)));
         let socket = link.socket().expect("it is connected").clone();
         if socket.tune().is_err() {
             self.drop_link(now, id, None);

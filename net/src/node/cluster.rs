@@ -10,7 +10,8 @@ use super::config::{
     self, ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, Layout, VoterAddress,
 };
 use super::failure::{NodeFailure, StartError};
-use crate::node::{Node, cores_for, listen_on};
+use crate::node::{Node, NodeBuilder, cores_for, listen_on};
+use crate::security::Tls;
 
 /// Settings for an in-process [`Cluster`].
 #[derive(Clone, Debug)]
@@ -54,6 +55,8 @@ pub struct Cluster {
     shard_count: usize,
     voters: Vec<VoterAddress>,
     nodes: Vec<Option<Node>>,
+    /// Empty, or the credentials of each node.
+    tls: Vec<(Tls, PathBuf)>,
 }
 
 impl Cluster {
@@ -74,6 +77,17 @@ impl Cluster {
         dir: &Path,
         options: ClusterOptions,
         shard_count: usize,
+    ) -> Result<Self, StartError> {
+        Self::start_secure(dir, options, shard_count, Vec::new())
+    }
+
+    /// Like [`start_sharded`](Self::start_sharded), with each node's certificate and gossip key file.
+    #[doc(hidden)]
+    pub fn start_secure(
+        dir: &Path,
+        options: ClusterOptions,
+        shard_count: usize,
+        tls: Vec<(Tls, PathBuf)>,
     ) -> Result<Self, StartError> {
         if !(1..=VOTER_COUNT_MAX).contains(&options.node_count) {
             return Err(ConfigError::Count {
@@ -111,6 +125,7 @@ impl Cluster {
             voters,
             options,
             shard_count,
+            tls,
         };
         for number in 0..cluster.options.node_count {
             cluster.init_node(number)?;
@@ -211,9 +226,13 @@ impl Cluster {
         self.dir.join(node_name(number))
     }
 
-    fn builder(&self, number: usize) -> crate::node::NodeBuilder {
+    fn builder(&self, number: usize) -> NodeBuilder {
         let port = self.voters[number].address.parse::<SocketAddr>();
-        Node::builder(self.node_dir(number))
+        let mut builder = Node::builder(self.node_dir(number));
+        if let Some((tls, gossip_key)) = self.tls.get(number) {
+            builder = builder.tls(tls.clone()).gossip_key_file(gossip_key);
+        }
+        builder
             .expect_name(node_name(number))
             .voters(self.voters.clone())
             .listen(port.expect("it was an address when it was listened on"))

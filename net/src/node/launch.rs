@@ -23,6 +23,7 @@ use crate::event_loop::mesh::Mesh;
 use crate::event_loop::{ControlLink, EventLoop, Network};
 use crate::gossip::board::Board;
 use crate::ring::{Ring, RingOptions, Socket, SpinMode};
+use crate::security::Security;
 use crate::transport::conn::{Budget, Connections};
 use crate::transport::peers::Peers;
 use crate::transport::resolver::{self, Resolver};
@@ -46,6 +47,7 @@ pub(super) struct Plan {
     /// Peers that are dialled only at these addresses.
     pub(super) relayed: BTreeMap<NodeId, String>,
     pub(super) board: Arc<Board>,
+    pub(super) security: Security,
     pub(super) budget: Budget,
     pub(super) notices: Notices,
 }
@@ -54,7 +56,7 @@ pub(super) struct Plan {
 pub(super) struct ShardPlan {
     pub(super) id: ShardId,
     pub(super) topology: Arc<Topology>,
-    /// Only shard 0 accepts connections.
+    /// Only shard 0 accepts connections, and only without TLS.
     pub(super) listener: Option<Socket>,
     pub(super) mesh: Mesh,
     pub(super) control: ControlLink,
@@ -155,6 +157,7 @@ impl Plan {
             mesh,
             control,
             board: Arc::clone(&self.board),
+            security: self.security.clone(),
         };
         let mut event_loop = EventLoop::new(ring, shard, network, files, notices);
         event_loop.follow_topology(now, &topology);

@@ -14,6 +14,7 @@ pub(super) mod notices;
 pub mod observe;
 #[doc(hidden)]
 pub mod recover;
+pub(crate) mod secure;
 pub(crate) mod shards;
 mod threads;
 mod timing;
@@ -45,6 +46,8 @@ use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
 use crate::node::config::{Founding, catalog_file};
 use crate::ring::{IoError, RingOptions, Socket};
+use crate::security::acceptor::{self, Acceptor};
+use crate::security::{Security, Tls, TlsMode};
 use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 #[doc(hidden)]
 pub use cores::{core_count, cores_for};
@@ -73,6 +76,8 @@ pub struct NodeBuilder {
     client_memory: usize,
     rack: String,
     gossip_key_file: Option<PathBuf>,
+    tls: Option<Tls>,
+    tls_mode: TlsMode,
 }
 
 /// A running node. Dropping it stops it and waits.
@@ -89,6 +94,9 @@ pub struct Node {
     /// Dropped before `threads`, so that the others see a leave and not a failure.
     gossip: Service,
     threads: Threads,
+    security: Security,
+    /// Accepts connections in place of shard 0, if the node has TLS.
+    _acceptor: Option<Acceptor>,
 }
 
 impl Node {
@@ -113,6 +121,8 @@ impl Node {
             client_memory: CLIENT_MEMORY_DEFAULT,
             rack: String::new(),
             gossip_key_file: None,
+            tls: None,
+            tls_mode: TlsMode::default(),
         }
     }
 
@@ -362,6 +372,7 @@ impl NodeBuilder {
         let shard_count = usize::from(topology.shard_count);
         self.check(shard_count)
             .map_err(|why| ConfigError::unusable(&self.dir, why))?;
+        self.check_tls(&identity.node_name)?;
         let read_key = |path| key::read(path).map_err(|why| ConfigError::unusable(path, why));
         let key = self.gossip_key_file.as_deref().map(read_key).transpose()?;
         let cpus = self.cpus.unwrap_or_else(|| cores_for(0, 1, shard_count));
@@ -397,6 +408,14 @@ impl NodeBuilder {
         let (notices, notices_received) = Notices::new();
         restored.into_iter().for_each(|text| notices.report(text));
 
+        let tls_listener = self.tls.is_some().then(|| listener.clone());
+        let listener = self.tls.is_none().then_some(listener);
+        let security = Security::new(
+            self.tls,
+            self.tls_mode,
+            catalog.policy().clone(),
+            notices.clone(),
+        );
         let board = Board::new(ClusterTag::of(identity.cluster));
         let has_joined = founding.identity.logs.is_empty();
         let plan = launch::Plan {
@@ -431,10 +450,21 @@ impl NodeBuilder {
             cpus,
             relayed,
             board: board.clone(),
+            security: security.clone(),
             budget: Budget::new(self.client_memory, shard_count),
             notices: notices.clone(),
         };
         let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
+        let acceptor = tls_listener.map(|listener| {
+            Acceptor::start(acceptor::Plan {
+                listener,
+                security: security.clone(),
+                shards: threads.shards.clone(),
+                shards_stopping: threads.stopping.clone(),
+                client_memory: self.client_memory,
+            })
+        });
+        let acceptor = acceptor.transpose().map_err(StartError::Thread)?;
         let rack = if self.rack.is_empty() {
             catalog.rack_of(identity.node).to_owned()
         } else {
@@ -448,6 +478,7 @@ impl NodeBuilder {
             },
             addresses,
             listening: address,
+            security: security.clone(),
             rack: rack.clone(),
             shards: threads.shards.clone(),
             notices: notices.clone(),
@@ -466,6 +497,8 @@ impl NodeBuilder {
             id: identity.node,
             control,
             threads,
+            security,
+            _acceptor: acceptor,
             gossip,
             board,
             address,

@@ -1,5 +1,6 @@
 //! Rewrites a stopped node's catalog so that it continues without the nodes that are lost.
 
+use std::io::ErrorKind::{PermissionDenied, Unsupported};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -57,14 +58,20 @@ impl PlannedRecovery {
         let is_removed = |id: NodeId| !self.catalog.topology().nodes.contains_key(&id);
         let cluster = self.identity.cluster;
         let probe = |voter: Voter| async move {
-            let is_running =
-                match tokio::time::timeout(PROBE_TIMEOUT, Channel::open(&voter.address, cluster))
-                    .await
-                    .ok()?
-                {
-                    Ok(channel) => channel.node == voter.id,
-                    Err(error) => error.kind() == std::io::ErrorKind::Unsupported,
-                };
+            let is_running = match tokio::time::timeout(
+                PROBE_TIMEOUT,
+                Channel::open(&voter.address, cluster, None),
+            )
+            .await
+            .ok()?
+            {
+                Ok(channel) => channel.node == voter.id,
+                // A node of this cluster has answered: one of release 0.1.0, or one that requires TLS.
+                Err(error) => {
+                    matches!(error.kind(), Unsupported | PermissionDenied)
+                        && error.raw_os_error().is_none()
+                }
+            };
             is_running.then_some(voter.name)
         };
         let probes: JoinSet<_> = self

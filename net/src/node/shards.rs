@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::failure::{NodeFailure, StartError};
 use super::launch::{Plan, ShardPlan};
-use crate::event_loop::mesh::Mesh;
+use crate::event_loop::mesh::{Handover, Mesh};
 pub(crate) use crate::event_loop::{Caller, ShardEvent};
 use crate::event_loop::{Command, ControlLink};
 use crate::gossip::Member;
@@ -137,6 +137,13 @@ impl Shards {
             running
                 .mesh
                 .command(to.shard, Command::Reply { to, frame, is_last });
+        }
+    }
+
+    /// Gives a newly accepted connection to shard 0.
+    pub(crate) fn hand_over(&self, handover: Handover) {
+        if let Some(running) = self.0.upgrade() {
+            running.mesh.hand_over(ShardId(0), handover);
         }
     }
 

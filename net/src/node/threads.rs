@@ -37,7 +37,7 @@ impl Threads {
         node_name: &str,
         plan: Plan,
         topology: &Arc<Topology>,
-        listener: Socket,
+        listener: Option<Socket>,
     ) -> Result<(Self, UnboundedReceiver<ShardEvent>), StartError> {
         plan.check_journals()?;
         plan.timing.record_lease(&plan.root)?;
@@ -59,7 +59,7 @@ impl Threads {
             failures,
             uring: String::new(),
         };
-        let started = running.start_shards(topology, Some(listener));
+        let started = running.start_shards(topology, listener);
         // After an error, `threads` waits until this is gone.
         drop(running);
         threads.uring = started?;

@@ -64,7 +64,7 @@ impl Timing {
         } = *self;
         if let Some(bound) = [min, max]
             .iter()
-            .find(|it| !(ELECTION_MIN..=ELECTION_MAX).contains(it))
+            .find(|it| !(ELECTION_MIN..=ELECTION_MAX).contains(*it))
         {
             return Err(format!(
                 "an election timeout of {bound:?} is out of range; use {ELECTION_MIN:?} to {ELECTION_MAX:?}"

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ringwood_core::InlineVec;
+use ringwood_core::catalog::access::Principal;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
@@ -16,6 +17,7 @@ use ringwood_core::frame::{Frame, Gate, Lane};
 use ringwood_core::id::{ConnectionId, Nanos, ShardId};
 use ringwood_core::limits::{CONNECTION_QUEUE_SIZE_MAX, READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::router::Router;
+use ringwood_core::router::guard::{Credential, Guard, Remote, Verdict};
 use ringwood_core::shard::{Effect, Effects, Input, Outgoing, Shard};
 
 use super::stream::Outbox;
@@ -24,6 +26,7 @@ use crate::event_loop::ControlLink;
 use crate::event_loop::mesh::Handover;
 use crate::gossip::board::Board;
 use crate::ring::{Lease, Socket};
+use crate::security::Session;
 use budget::{Account, SMALL_SIZE};
 pub(crate) use budget::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 
@@ -40,6 +43,8 @@ const HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain
 pub(crate) struct Connection {
     pub(crate) socket: Socket,
     pub(crate) outbox: Outbox,
+    pub(crate) tls: Option<Session>,
+    remote: Remote,
     assembler: Assembler<Lease>,
     timeouts: Timeouts,
     /// Already reported as a slow reader.
@@ -81,6 +86,7 @@ pub(crate) struct Connections {
     next: u64,
     tag: ClusterTag,
     budget: Budget,
+    pub(crate) guard: Guard,
 }
 
 impl Connections {
@@ -94,6 +100,7 @@ impl Connections {
             next: 1,
             tag,
             budget,
+            guard: Guard::new(tag),
         }
     }
 
@@ -105,6 +112,8 @@ impl Connections {
         let connection = Connection {
             socket,
             outbox: Outbox::new(),
+            tls: None,
+            remote: Remote::new(Credential::Accepted(Principal::Anonymous)),
             assembler,
             timeouts: Timeouts::new(now),
             is_slow: false,
@@ -116,13 +125,12 @@ impl Connections {
         id
     }
 
-    /// Takes over a connection from another shard.
+    /// Takes over a connection from another thread.
     pub(crate) fn adopt(&mut self, now: Nanos, handover: Handover) -> ConnectionId {
         let id = self.open(now, handover.socket);
-        self.find(id)
-            .expect("just opened")
-            .assembler
-            .push_copy(&handover.received);
+        let connection = self.find(id).expect("just opened");
+        connection.assembler.push_copy(&handover.received);
+        (connection.tls, connection.remote) = (handover.tls, Remote::new(handover.credential));
         id
     }
 
@@ -152,10 +160,23 @@ impl Connections {
         let Some(connection) = self.list.get_mut(&id).filter(|it| !it.is_closing()) else {
             return Ok(None);
         };
-        if let Some(lease) = lease {
-            connection.assembler.push(lease);
+        let Connection { tls, assembler, .. } = connection;
+        match (tls, lease) {
+            (None, Some(lease)) => assembler.push(lease),
+            (None, None) => {}
+            (Some(tls), lease) => {
+                let is_wanted = !assembler.is_dead();
+                let ciphertext = lease.as_deref().filter(|_| is_wanted).unwrap_or_default();
+                if tls
+                    .decrypt(ciphertext, |plaintext| assembler.push_copy(plaintext))
+                    .is_err()
+                {
+                    assembler.abandon();
+                    recipient.effects.list.push(Effect::Close(id));
+                }
+            }
         }
-        let result = connection.step_frames(now, id, recipient);
+        let result = connection.step_frames(now, id, &self.guard, recipient);
         self.budget.reserve(connection);
         let phase = connection.timeouts.phase();
         let is_known_now = phase != Phase::Handshake && self.handshaking.remove(&id);
@@ -333,6 +354,7 @@ impl Connection {
         &mut self,
         now: Nanos,
         id: ConnectionId,
+        guard: &Guard,
         recipient: Recipient<'_>,
     ) -> Result<Option<Greeted>, Refusal> {
         let Recipient {
@@ -345,6 +367,19 @@ impl Connection {
         let (mut frame_count, mut greeted) = (0, None);
         while let Some(received) = self.assembler.next_any()? {
             let is_greeting = self.timeouts.phase() == Phase::Handshake;
+            match guard.check(&mut self.remote, is_greeting, &received) {
+                Verdict::Allow => {}
+                Verdict::Reply(frame) => {
+                    effects.list.push(reply(id, frame));
+                    frame_count += 1;
+                    continue;
+                }
+                Verdict::Close(frame) => {
+                    effects.list.extend([reply(id, frame), Effect::Close(id)]);
+                    self.assembler.abandon();
+                    break;
+                }
+            }
             match received {
                 Received::V1(ref frame) => {
                     if is_greeting && let Some(owner) = router.owner(frame) {
@@ -369,7 +404,10 @@ impl Connection {
                     effects.list.push(reply(id, board.members_frame()))
                 }
                 Received::V2(v2::Message::Call(call)) => {
-                    if let Err(detail) = control.forward(id, call) {
+                    let Credential::Accepted(principal) = &self.remote.credential else {
+                        unreachable!("the guard refuses all other connections")
+                    };
+                    if let Err(detail) = control.forward(id, principal.clone(), call) {
                         let input = Input::ConnectionRefused {
                             connection: id,
                             reason: RefusedReason::Overloaded,
@@ -405,6 +443,8 @@ impl Connection {
         Handover {
             received: self.assembler.unconsumed(),
             socket: self.socket,
+            tls: self.tls,
+            credential: self.remote.credential,
         }
     }
 

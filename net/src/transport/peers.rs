@@ -21,6 +21,7 @@ use super::stream::Outbox;
 use crate::gossip::board::Moved;
 use crate::node::notices::Notices;
 use crate::ring::{IoError, Lease, Socket};
+use crate::security::Session;
 
 /// Initial backoff, doubled after each failure.
 const BACKOFF_MIN: Nanos = Nanos::from_millis(5);
@@ -86,6 +87,7 @@ pub(crate) struct Link {
     needs_lookup: bool,
     lane: Lane,
     pub(crate) outbox: Outbox,
+    pub(crate) tls: Option<Session>,
     /// Incremented on each dial, to recognise stale completions.
     pub(crate) generation: u32,
     pub(crate) dropped_count: u64,
@@ -117,6 +119,7 @@ impl Link {
             needs_lookup: true,
             lane,
             outbox: Outbox::new(),
+            tls: None,
             generation: 0,
             dropped_count: 0,
             replies: LinkReplies::new(peer, None),
@@ -227,9 +230,16 @@ impl Link {
 
     /// Takes the peer's reply. Returns once why the link is unusable.
     pub(crate) fn on_received(&mut self, lease: &Lease) -> Option<(Option<RefusedReason>, String)> {
-        self.replies
-            .push(lease.as_ref())
-            .inspect(|_| self.skips_address = true)
+        let mut failure = None;
+        let mut take = |bytes: &[u8]| failure = failure.take().or(self.replies.push(bytes));
+        match &mut self.tls {
+            None => take(lease),
+            Some(tls) => {
+                let decrypted = tls.decrypt(lease, take);
+                failure = failure.or(decrypted.err().map(|why| (None, why)));
+            }
+        }
+        failure.inspect(|_| self.skips_address = true)
     }
 
     /// Handles a failed connection or dial. A long-lived connection is redialled at once, to learn

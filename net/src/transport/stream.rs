@@ -7,6 +7,7 @@ use ringwood_core::id::Nanos;
 use ringwood_core::shard::Outgoing;
 
 use crate::ring::Socket;
+use crate::security::Session;
 
 /// Slices of one gathered send: the kernel's bound on an iovec list.
 const SEND_SLICE_COUNT_MAX: usize = 1024;
@@ -129,6 +130,31 @@ impl Outbox {
             self.is_within_frame = !slice.ends_frame;
             batch.extend(self.slices.pop_front().map(|slice| slice.bytes));
         }
+    }
+
+    /// Like [`take_batch`](Self::take_batch), through TLS if the connection has it. Frames stay queued
+    /// until the handshake has verified the receiver, so the batch may be empty.
+    #[inline]
+    pub(crate) fn take_encrypted(
+        &mut self,
+        now: Nanos,
+        tls: Option<&mut Session>,
+        batch: &mut Vec<Bytes>,
+    ) {
+        let Some(tls) = tls.filter(|_| !self.is_sending()) else {
+            return self.take_batch(now, batch);
+        };
+        if tls.is_established() {
+            self.take_batch(now, batch);
+        }
+        let ciphertext = tls.encrypt(batch);
+        if batch.is_empty() {
+            // Handshake messages count as a send of their own.
+            self.size += ciphertext.len();
+            (self.size_sending, self.sending_since) = (ciphertext.len(), now);
+        }
+        batch.clear();
+        batch.extend(Some(ciphertext).filter(|it| !it.is_empty()));
     }
 
     /// Completes the in-flight send.

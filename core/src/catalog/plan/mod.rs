@@ -2,6 +2,7 @@
 
 mod logs;
 mod members;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,10 @@ impl Catalog {
             Change::SetShards(count) => planner.set_shards(*count),
             Change::ReplaceDeadAfter(delay) => planner.set_dead_delay(*delay),
             Change::Cancel(id) => planner.cancel(*id),
+            Change::Grant { user, grants } => planner.grant(user, grants),
+            Change::Revoke { user, grants } => planner.revoke(user, grants),
+            Change::SetPassword { user, verifiers } => planner.set_password(user, verifiers),
+            Change::DeleteUser(user) => planner.delete_user(user),
             Change::Upgrade => return planner.upgrade().map(|plan| (plan, None)),
         }?;
         let action = Action::Edit {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::catalog::access::DENIED_PREFIX;
 use crate::frame::Kind;
 use crate::frame::code::RefusedReason;
 use crate::frame::greeting::{Refused, Welcome};
@@ -42,6 +43,25 @@ pub enum LinkFault {
     Stopped,
 }
 
+impl LinkFault {
+    /// Starts the text of a failed TLS handshake.
+    #[doc(hidden)]
+    pub const TLS_PREFIX: &str = "TLS: ";
+
+    /// Whether TLS or access control refused the connection. Retrying rarely helps.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        match self {
+            Self::Unreachable(cause) => cause.starts_with(Self::TLS_PREFIX),
+            Self::Refused {
+                reason: None,
+                detail,
+            } => detail.starts_with(DENIED_PREFIX),
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -53,6 +73,7 @@ impl fmt::Display for LinkFault {
             Self::Senseless(kind) => write!(f, "invalid {kind} frame"),
             Self::Refused { reason, detail } => match reason {
                 Some(reason) => write!(f, "refused ({reason}): {detail}"),
+                None if self.is_denied() => f.write_str(detail),
                 None => write!(f, "refused: {detail}"),
             },
             Self::OtherCluster { expected, found } => write!(

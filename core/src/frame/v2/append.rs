@@ -47,6 +47,8 @@ codes! {
         SequenceConflict = 67 "sequence_conflict",
         /// The producer is new or was evicted, and the sequence is not 0.
         UnknownProducer = 68 "unknown_producer",
+        /// The user may not append to the log.
+        Denied = 69 "denied",
     }
 }
 

@@ -1,0 +1,117 @@
+//! What each catalog request needs. The matches have no catch-all, so a new request needs a rule.
+
+use super::{Need, Policy, Principal, Resource, Right};
+use crate::catalog::call::{Local, Request};
+use crate::catalog::{Change, Operation, OperationState, Overview, Refusal};
+use crate::lease::Command;
+
+impl Policy {
+    /// Checks a request, and returns for whom it is made.
+    pub fn authorise(&self, sender: Principal, request: &Request) -> Result<Principal, Refusal> {
+        let principal = match request {
+            Request::Apply {
+                on_behalf_of: Some(user),
+                ..
+            } => {
+                self.check(&sender, Need::Node)?;
+                Principal::User(user.clone())
+            }
+            _ => sender,
+        };
+        // A request may name nothing, and must still come from a known user.
+        for need in request_needs(request).into_iter().chain([Need::Status]) {
+            self.check(&principal, need)?;
+        }
+        Ok(principal)
+    }
+
+    /// Checks that a principal may see an operation: it runs, or is the principal's own.
+    pub fn check_operation(
+        &self,
+        principal: &Principal,
+        operation: &Operation,
+    ) -> Result<(), Refusal> {
+        if operation.state == OperationState::Running || operation.by == principal.author() {
+            return Ok(());
+        }
+        self.check(principal, Need::Admin)
+    }
+
+    /// Removes the history, unless the principal is an administrator.
+    pub fn redact(&self, principal: &Principal, overview: &mut Overview) {
+        if !self.allows(principal, Need::Admin) {
+            overview
+                .operations
+                .retain(|it| it.state == OperationState::Running);
+            overview.is_history_hidden = true;
+        }
+    }
+}
+
+fn request_needs(request: &Request) -> Vec<Need<'_>> {
+    match request {
+        // The answers of the last four are filtered.
+        Request::Revision
+        | Request::Plan(None)
+        | Request::SafeToStop(_)
+        | Request::Overview
+        | Request::Operation(_)
+        | Request::Leases
+        | Request::Users => vec![Need::Status],
+        Request::Plan(Some(change)) | Request::Apply { change, .. } => change_needs(change),
+        Request::BalanceLeaders => vec![Need::Admin],
+        Request::Lease { command, .. } => lease_needs(command),
+        Request::WatchLease { name, .. } => vec![Need::On(Right::Read, Resource::Lease, name)],
+        // A joining node starts from a snapshot, which an administrator may fetch for it.
+        Request::Local(Local::Snapshot) => vec![Need::Admin],
+        Request::Local(
+            Local::Replicas
+            | Local::Compare { .. }
+            | Local::AwaitRevision(_)
+            | Local::EnableCatalog
+            | Local::BalanceLeaders,
+        ) => vec![Need::Node],
+    }
+}
+
+fn change_needs(change: &Change) -> Vec<Need<'_>> {
+    match change {
+        Change::CreateLogs(names, _) | Change::AlterLogs(names, _) | Change::DeleteLogs(names) => {
+            let needs = names
+                .iter()
+                .map(|name| Need::On(Right::Admin, Resource::Log, name));
+            needs
+                .chain(names.is_empty().then_some(Need::Admin))
+                .collect()
+        }
+        Change::AddMembers(_)
+        | Change::RemoveMembers(_)
+        | Change::ReplaceMember { .. }
+        | Change::BalanceReplicas
+        | Change::SetAddress { .. }
+        | Change::Drain(_)
+        | Change::Undrain(_)
+        | Change::SetShards(_)
+        | Change::ReplaceDeadAfter(_)
+        | Change::Cancel(_)
+        | Change::Upgrade
+        | Change::Register { .. }
+        | Change::Grant { .. }
+        | Change::Revoke { .. }
+        | Change::SetPassword { .. }
+        | Change::DeleteUser(_) => vec![Need::Admin],
+        Change::ReplaceDead(_) => vec![Need::Node],
+    }
+}
+
+fn lease_needs(command: &Command) -> Vec<Need<'_>> {
+    let hold = |name| Need::On(Right::Append, Resource::Lease, name);
+    match command {
+        Command::Acquire { name, .. }
+        | Command::Renew { name, .. }
+        | Command::Release { name, .. } => vec![hold(name)],
+        Command::RenewAll(claims) if claims.is_empty() => vec![Need::Node],
+        Command::RenewAll(claims) => claims.iter().map(|(name, _)| hold(name)).collect(),
+        Command::Expire(_) => vec![Need::Node],
+    }
+}

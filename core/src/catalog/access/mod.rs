@@ -1,0 +1,236 @@
+//! Users and their grants, and what each catalog request needs. The rules for frames are in
+//! [`router::guard`](crate::router::guard).
+
+mod calls;
+mod grant;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::grant::{Grant, Resource, Right};
+use super::{Check, Refusal};
+use crate::topology::CATALOG_NAME;
+
+/// Users of a cluster. Every node keeps them in memory.
+pub const USER_COUNT_MAX: usize = 4096;
+/// Grants of one user. Each request scans them.
+pub const GRANT_COUNT_MAX: usize = 128;
+/// Bytes in a user's name.
+pub const USER_NAME_SIZE_MAX: usize = 128;
+/// The user that administers a new cluster.
+pub const FIRST_ADMIN: &str = "admin";
+/// The log in which the Kafka listeners keep consumer groups.
+pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
+/// Starts the names of the Kafka listeners' leases.
+pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
+/// Starts the text of every denial.
+pub const DENIED_PREFIX: &str = "not authorised: ";
+/// Marks a node in the history.
+const NODE_PREFIX: &str = "node:";
+
+/// Who sends a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Principal {
+    /// A plaintext connection to a node that accepts those. It may do everything.
+    Anonymous,
+    /// The holder of this node's certificate. It may do everything.
+    Node(String),
+    /// A user, who may do what the grants allow.
+    User(String),
+}
+
+impl Principal {
+    /// The name that the history records.
+    #[must_use]
+    pub fn author(&self) -> Option<String> {
+        match self {
+            Self::Anonymous => None,
+            Self::Node(name) => Some(format!("{NODE_PREFIX}{name}")),
+            Self::User(name) => Some(name.clone()),
+        }
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => f.write_str("an anonymous client"),
+            Self::Node(name) => write!(f, "node {name}"),
+            Self::User(name) => write!(f, "user {name}"),
+        }
+    }
+}
+
+/// What a request requires of a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need<'a> {
+    /// Any grant. This reveals the nodes, and the names and offsets of all logs.
+    Status,
+    /// A right on a name.
+    On(Right, Resource, &'a str),
+    /// `admin` on the cluster.
+    Admin,
+    /// No user may do it.
+    Node,
+}
+
+/// What a node needs to verify a SCRAM login (RFC 5802). It does not reveal the password.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verifier {
+    /// Such as `SCRAM-SHA-256`.
+    pub mechanism: String,
+    pub iterations: u32,
+    pub salt: Vec<u8>,
+    pub stored_key: Vec<u8>,
+    pub server_key: Vec<u8>,
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Verifier({}, ..)", self.mechanism)
+    }
+}
+
+/// A user as the catalog stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    pub(super) grants: BTreeSet<Grant>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) verifiers: Vec<Verifier>,
+}
+
+/// A user as clients see it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UserView {
+    /// The common name of its certificate, or its SASL user name.
+    pub name: String,
+    /// What it may do.
+    pub grants: Vec<Grant>,
+    /// Whether it can log in to the Kafka port with SASL/SCRAM.
+    pub has_password: bool,
+}
+
+/// All users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy(pub(super) BTreeMap<String, User>);
+
+impl Default for Policy {
+    fn default() -> Self {
+        let admin = User {
+            grants: [Grant::cluster(Right::Admin)].into(),
+            verifiers: Vec::new(),
+        };
+        Self([(FIRST_ADMIN.to_owned(), admin)].into())
+    }
+}
+
+/// Whether a user may have this name.
+#[must_use]
+pub fn is_valid_user_name(name: &str) -> bool {
+    (1..=USER_NAME_SIZE_MAX).contains(&name.len())
+        && name.trim() == name
+        && !name.contains(char::is_control)
+        && !name.starts_with(NODE_PREFIX)
+}
+
+/// Whether the cluster itself uses the name. No prefix grant covers such a name.
+fn is_internal(resource: Resource, name: &str) -> bool {
+    match resource {
+        Resource::Log => name == CATALOG_NAME || name == KAFKA_GROUPS_LOG,
+        Resource::Lease => name.starts_with(KAFKA_LEASE_PREFIX),
+        Resource::Group | Resource::Cluster => false,
+    }
+}
+
+impl User {
+    pub(super) fn is_admin(&self) -> bool {
+        self.grants.contains(&Grant::cluster(Right::Admin))
+    }
+
+    pub(super) fn meets(&self, need: Need<'_>) -> bool {
+        match need {
+            Need::Status => !self.grants.is_empty(),
+            Need::On(right, resource, name) => {
+                let covers = |grant: &Grant| grant.covers(right, resource, name);
+                !is_internal(resource, name) && self.grants.iter().any(covers) || self.is_admin()
+            }
+            Need::Admin => self.is_admin(),
+            Need::Node => false,
+        }
+    }
+}
+
+impl Policy {
+    /// Whether the principal meets the need.
+    #[must_use]
+    pub fn allows(&self, principal: &Principal, need: Need<'_>) -> bool {
+        match principal {
+            Principal::Anonymous | Principal::Node(_) => true,
+            Principal::User(name) => self.0.get(name).is_some_and(|user| user.meets(need)),
+        }
+    }
+
+    /// Like [`allows`](Self::allows), with an explanation.
+    pub fn check(&self, principal: &Principal, need: Need<'_>) -> Result<(), Refusal> {
+        let user = match principal {
+            Principal::User(user) if !self.allows(principal, need) => user,
+            _ => return Ok(()),
+        };
+        let ask = |words: &str| {
+            format!("ask an administrator to run 'ringwood user grant {user} {words}'")
+        };
+        let (reason, fix) = match need {
+            Need::Status => ("has no grants".into(), ask("RIGHT --logs PREFIX")),
+            Need::On(_, resource, name) if is_internal(resource, name) => (
+                format!("may not use the internal {resource} {name:.255}"),
+                "only administrators of the cluster may".into(),
+            ),
+            Need::On(right, resource, name) => (
+                format!("lacks '{right}' on {resource} {name:.255}"),
+                ask(&format!("{right} --{resource}s {name:.255}")),
+            ),
+            Need::Admin => (
+                "is not an administrator of the cluster".into(),
+                ask("admin --cluster"),
+            ),
+            Need::Node => (
+                "is not a node".into(),
+                "only nodes send this request".into(),
+            ),
+        };
+        Err(Refusal::new(
+            Check::Denied,
+            format!("{DENIED_PREFIX}user {user} {reason}"),
+            fix,
+        ))
+    }
+
+    /// A user's verifier for a SASL mechanism.
+    #[must_use]
+    pub fn verifier(&self, user: &str, mechanism: &str) -> Option<&Verifier> {
+        let mut verifiers = self.0.get(user)?.verifiers.iter();
+        verifiers.find(|it| it.mechanism == mechanism)
+    }
+
+    /// All users for an administrator, and otherwise only the principal itself.
+    #[must_use]
+    pub fn users_seen_by(&self, principal: &Principal) -> Vec<UserView> {
+        let sees_all = self.allows(principal, Need::Admin);
+        let is_seen =
+            |name: &String| sees_all || matches!(principal, Principal::User(own) if own == name);
+        let users = self.0.iter().filter(|(name, _)| is_seen(name));
+        users
+            .map(|(name, user)| UserView {
+                name: name.clone(),
+                grants: user.grants.iter().cloned().collect(),
+                has_password: !user.verifiers.is_empty(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,316 @@
+//! Decides whether a frame may reach the shard.
+//!
+//! The shard that owns a connection checks each request before the router sees it, so a forwarded
+//! request has been checked too. The control thread checks the contents of a `Call`.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::catalog::access::{DENIED_PREFIX, Need, Policy, Principal, Resource, Right};
+use crate::frame::client::{AppendReply, FetchReply, TransferReply, TrimReply};
+use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, TransferOutcome, TrimOutcome};
+use crate::frame::greeting::Refused;
+use crate::frame::header::ClusterTag;
+use crate::frame::message::{Body, DETAIL_SIZE_MAX, Message};
+use crate::frame::v2::{self, DENIED, Received};
+use crate::frame::writer::FrameWriter;
+use crate::id::{GroupId, NodeId};
+use crate::placement::Placement;
+use crate::topology::{CATALOG, Topology};
+
+/// What the transport knows about the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The node accepts it as this principal.
+    Accepted(Principal),
+    /// Plaintext, to a node that requires TLS.
+    Plaintext,
+    /// TLS without a client certificate, or with one that names nobody.
+    NoCertificate,
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+pub struct Remote {
+    /// Who it is.
+    pub credential: Credential,
+    /// The node in its `Hello`; 0 for a client.
+    claimed: NodeId,
+    reads_v2: bool,
+}
+
+impl Remote {
+    /// A connection that has sent nothing yet.
+    #[must_use]
+    pub fn new(credential: Credential) -> Self {
+        Self {
+            credential,
+            claimed: NodeId(0),
+            reads_v2: false,
+        }
+    }
+}
+
+/// What to do with a frame.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Pass it on.
+    Allow,
+    /// Drop it, and send this reply.
+    Reply(Bytes),
+    /// Drop it, send this `Refused` frame, and close the connection.
+    Close(Bytes),
+}
+
+enum Rule {
+    Always(Need<'static>),
+    OnLog(Right, GroupId),
+}
+
+/// Why a request about a log is answered here.
+#[derive(Clone, Copy)]
+enum Failure {
+    Denied,
+    /// This shard has yet to learn the log's name. Another shard may know it, so the request must
+    /// not be forwarded.
+    NotKnownYet,
+    UnknownLog,
+}
+
+/// One shard's copy of the grants, and of the names that they refer to.
+#[derive(Debug)]
+pub struct Guard {
+    tag: ClusterTag,
+    topology: Arc<Topology>,
+    policy: Arc<Policy>,
+}
+
+impl Guard {
+    /// A guard that knows no node and no log.
+    #[must_use]
+    pub fn new(tag: ClusterTag) -> Self {
+        Self {
+            tag,
+            topology: Arc::new(Topology::fixed(&[], &[], &Placement::SINGLE)),
+            policy: Arc::default(),
+        }
+    }
+
+    /// `topology` must be the shard's: a node that is unknown here is left for the shard to refuse.
+    pub fn update(&mut self, topology: Arc<Topology>, policy: Arc<Policy>) {
+        (self.topology, self.policy) = (topology, policy);
+    }
+
+    /// The topology of the last update.
+    #[must_use]
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    /// Checks a frame. `is_handshake` holds until the shard has accepted the connection.
+    #[inline]
+    pub fn check(
+        &self,
+        remote: &mut Remote,
+        is_handshake: bool,
+        received: &Received<'_>,
+    ) -> Verdict {
+        match &remote.credential {
+            Credential::Accepted(Principal::Anonymous) => Verdict::Allow,
+            _ if is_handshake => self.check_handshake(remote, received),
+            Credential::Accepted(Principal::Node(_)) => Verdict::Allow,
+            Credential::Accepted(user) => self.check_request(user, remote.reads_v2, received),
+            Credential::Plaintext | Credential::NoCertificate => {
+                self.check_handshake(remote, received)
+            }
+        }
+    }
+
+    /// A peer is checked at both frames of its handshake, since the topology may change in between.
+    fn check_handshake(&self, remote: &mut Remote, received: &Received<'_>) -> Verdict {
+        if let Received::V1(frame) = received
+            && let Ok(Message::Hello(hello)) = frame.message()
+        {
+            remote.claimed = NodeId(hello.node.to_native());
+            remote.reads_v2 = hello.version_max >= v2::VERSION;
+        }
+        let is_peer = remote.claimed != NodeId(0);
+        let problem = match &remote.credential {
+            Credential::Plaintext if is_peer => {
+                "plaintext was sent to a port that requires TLS; start the calling node with --tls-cert, and --tls-mode prefer or require".into()
+            }
+            Credential::Plaintext => "plaintext was sent to a port that requires TLS; give the client a certificate".into(),
+            Credential::NoCertificate => "the client presented no certificate with a valid common name".into(),
+            Credential::Accepted(principal) if !is_peer => {
+                let checked = self.policy.check(principal, Need::Status);
+                return checked.map_or_else(|it| self.close(&it.to_string()), |()| Verdict::Allow);
+            }
+            Credential::Accepted(principal) => match (principal, self.topology.nodes.get(&remote.claimed)) {
+                (Principal::Node(name), node) if node.is_none_or(|it| it.name == *name) => return Verdict::Allow,
+                _ => format!("the caller claims to be node {}, but its certificate is for {principal}", self.topology.name_of(remote.claimed)),
+            },
+        };
+        self.close(&format!("{DENIED_PREFIX}{problem}"))
+    }
+
+    fn check_request(&self, user: &Principal, reads_v2: bool, received: &Received<'_>) -> Verdict {
+        let (rule, message) = match received {
+            // The control thread explains its denials, and leaves the connection open.
+            Received::V2(v2::Message::Call(_)) => return Verdict::Allow,
+            Received::V2(message) => (Rule::Always(need_of_v2(message)), None),
+            Received::V1(frame) => match frame.message() {
+                Ok(message) => (rule_of(&message), Some(message)),
+                Err(refusal) => return self.refused(refusal.reason().code(), &refusal.to_string()),
+            },
+        };
+        let mut failure = Failure::Denied;
+        let need = match rule {
+            Rule::Always(need) => need,
+            Rule::OnLog(right, group) => match self.topology.logs.get(&group) {
+                Some(log) => Need::On(right, Resource::Log, &log.name),
+                None => {
+                    let may_exist = group >= self.topology.next_group
+                        && self.topology.logs.contains_key(&CATALOG);
+                    failure = if may_exist {
+                        Failure::NotKnownYet
+                    } else {
+                        Failure::UnknownLog
+                    };
+                    Need::Admin
+                }
+            },
+        };
+        let Err(refusal) = self.policy.check(user, need) else {
+            return Verdict::Allow;
+        };
+        let is_readable = reads_v2 || !matches!(failure, Failure::Denied);
+        let reply = message
+            .filter(|_| is_readable)
+            .and_then(|it| self.reply(&it, failure));
+        reply.map_or_else(|| self.close(&refusal.to_string()), Verdict::Reply)
+    }
+
+    /// `None` if the request's reply has no field for an error.
+    fn reply(&self, message: &Message<'_>, failure: Failure) -> Option<Bytes> {
+        let code = |denied: u8, not_leader: u8, unknown_log: u8| match failure {
+            Failure::Denied => denied,
+            Failure::NotKnownYet => not_leader,
+            Failure::UnknownLog => unknown_log,
+        };
+        Some(match message {
+            Message::Append(body) => self.frame(&AppendReply {
+                request: body.request.to_native(),
+                outcome: Outcome::NotCommitted.code(),
+                reason: code(
+                    DENIED,
+                    NotCommittedReason::NotLeader.code(),
+                    NotCommittedReason::UnknownLog.code(),
+                ),
+                ..AppendReply::default()
+            }),
+            Message::Fetch(body) => self.frame(&FetchReply {
+                request: body.request.to_native(),
+                outcome: code(
+                    DENIED,
+                    FetchOutcome::NotLeader.code(),
+                    FetchOutcome::UnknownLog.code(),
+                ),
+                ..FetchReply::default()
+            }),
+            Message::TrimRequest(body) => self.frame(&TrimReply {
+                request: body.request.to_native(),
+                outcome: code(
+                    DENIED,
+                    TrimOutcome::NotLeader.code(),
+                    TrimOutcome::UnknownLog.code(),
+                ),
+                ..TrimReply::default()
+            }),
+            Message::Transfer(body) => self.frame(&TransferReply {
+                request: body.request.to_native(),
+                outcome: code(
+                    DENIED,
+                    TransferOutcome::NotLeader.code(),
+                    TransferOutcome::UnknownLog.code(),
+                ),
+                ..TransferReply::default()
+            }),
+            _ => return None,
+        })
+    }
+
+    fn close(&self, detail: &str) -> Verdict {
+        self.refused(DENIED.into(), detail)
+    }
+
+    fn refused(&self, reason: u16, detail: &str) -> Verdict {
+        let detail = detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)].into();
+        Verdict::Close(self.frame(&Refused { detail, reason }))
+    }
+
+    fn frame(&self, body: &impl Body) -> Bytes {
+        let mut frame = BytesMut::new();
+        FrameWriter::new(self.tag).write(body, &mut frame);
+        frame.freeze()
+    }
+}
+
+/// Has no catch-all, so a new kind needs a rule.
+fn rule_of(message: &Message<'_>) -> Rule {
+    let records = |right, group: u32| match GroupId(group) {
+        CATALOG => Rule::Always(Need::Node),
+        group => Rule::OnLog(right, group),
+    };
+    let admin = |group: u32| Rule::OnLog(Right::Admin, GroupId(group));
+    match message {
+        Message::Append(body) => records(Right::Append, body.group.to_native()),
+        // Returns no record. Writers use it to find the leader and the log's end.
+        Message::Fetch(body) if body.from == u64::MAX => Rule::Always(Need::Status),
+        Message::Fetch(body) => records(Right::Read, body.group.to_native()),
+        Message::TrimRequest(body) => records(Right::Admin, body.group.to_native()),
+        Message::Transfer(body) => admin(body.group.to_native()),
+        Message::AcceptLoss(body) => admin(body.group.to_native()),
+        Message::BlockRequest(body) => admin(body.group.to_native()),
+        Message::StatusRequest(_) => Rule::Always(Need::Status),
+        Message::ScrubRequest(_) => Rule::Always(Need::Admin),
+        Message::Hello(_)
+        | Message::Welcome(_)
+        | Message::Refused(_)
+        | Message::Heartbeat(_)
+        | Message::HeartbeatAck(_)
+        | Message::AppendEntries(_)
+        | Message::AppendEntriesAck(_)
+        | Message::VoteRequest(_)
+        | Message::VoteReply(_)
+        | Message::TimeoutNow(_)
+        | Message::BlockReply(_)
+        | Message::Restore(_)
+        | Message::StateReport(_)
+        | Message::BlockSums(_)
+        | Message::Referral(_)
+        | Message::ReferralEnd(_)
+        | Message::AppendReply(_)
+        | Message::FetchReply(_)
+        | Message::Status(_)
+        | Message::TransferReply(_)
+        | Message::TrimReply(_) => Rule::Always(Need::Node),
+    }
+}
+
+fn need_of_v2(message: &v2::Message) -> Need<'static> {
+    use v2::Message;
+    match message {
+        Message::MembersRequest(_) | Message::MetadataRequest(_) | Message::Call(_) => Need::Status,
+        Message::Expect(_)
+        | Message::Settings(_)
+        | Message::KeepLeader(_)
+        | Message::Accept(_)
+        | Message::Members(_)
+        | Message::Addresses(_)
+        | Message::MemberReport(_)
+        | Message::Changed(_)
+        | Message::CallReply(_)
+        | Message::Probe(_) => Need::Node,
+    }
+}

@@ -1,0 +1,231 @@
+//! The thread that accepts the connections of a node with TLS, and reloads its certificate.
+//!
+//! Anyone can make a server sign a handshake, so that work stays off the shard threads. A connection
+//! goes to shard 0 once its handshake is complete, or its first byte shows that it is plaintext.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use ringwood_core::catalog::access::Principal;
+use ringwood_core::limits::STRANGER_COUNT_MAX;
+use ringwood_core::router::guard::Credential;
+use rustix::process::{Resource, getrlimit};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, spawn_blocking, yield_now};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::tls::RELOAD_INTERVAL;
+use super::{Security, Session, explain};
+use crate::clock;
+use crate::event_loop::mesh::Handover;
+use crate::node::shards::{AbortOnPanic, Shards};
+use crate::ring::Socket;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most that one handshake holds: rustls buffers a message of up to 64 KiB.
+const HANDSHAKE_SIZE_MAX: usize = 96 << 10;
+/// The content type of a TLS handshake record. No frame starts with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+/// How often the thread checks whether the node has failed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The end of a certificate is announced this long before, or in the last fifth of a shorter life.
+const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// What the thread starts from.
+pub(crate) struct Plan {
+    pub(crate) listener: Socket,
+    pub(crate) security: Security,
+    pub(crate) shards: Shards,
+    pub(crate) shards_stopping: Arc<AtomicBool>,
+    pub(crate) client_memory: usize,
+}
+
+/// The running thread. Dropping it closes the port.
+#[derive(Debug)]
+pub(crate) struct Acceptor(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Acceptor {
+    pub(crate) fn start(plan: Plan) -> io::Result<Self> {
+        let listener = std::net::TcpListener::from(plan.listener.as_fd().try_clone_to_owned()?);
+        listener.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let listener = {
+            let _context = runtime.enter();
+            TcpListener::from_std(listener)
+        };
+        let listener = match listener {
+            Ok(listener) => listener,
+            Err(error) => {
+                // The caller may be in a runtime, where dropping another one panics.
+                runtime.shutdown_background();
+                return Err(error);
+            }
+        };
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::Builder::new()
+            .name("tls".into())
+            .spawn(move || {
+                let _abort = AbortOnPanic;
+                let failed = async {
+                    while !plan.shards_stopping.load(Ordering::Acquire) {
+                        sleep(CHECK_INTERVAL).await;
+                    }
+                };
+                runtime.block_on(async {
+                    tokio::select! {
+                        _ = stopped => {}
+                        () = failed => {}
+                        () = accept(listener, &plan) => {}
+                        () = reload(&plan.security) => {}
+                    }
+                });
+                drop(plan);
+                runtime.shutdown_background();
+            })?;
+        Ok(Self(Some((stop, thread))))
+    }
+}
+
+impl Drop for Acceptor {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Handshakes may use half of the client memory and a quarter of the file descriptors. Beyond that the
+/// oldest is dropped, so stalled ones cannot lock out a peer.
+async fn accept(listener: TcpListener, plan: &Plan) {
+    let descriptors = getrlimit(Resource::Nofile)
+        .current
+        .map_or(usize::MAX, |it| it as usize);
+    let count_max = STRANGER_COUNT_MAX
+        .min(plan.client_memory / 2 / HANDSHAKE_SIZE_MAX)
+        .min(descriptors / 4);
+    let mut pending: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        let accepted = listener.accept().await;
+        pending.retain(|task| !task.is_finished());
+        if pending.len() >= count_max || accepted.is_err() {
+            pending.pop_front().inspect(AbortHandle::abort);
+        }
+        let Ok((stream, from)) = accepted else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let (security, shards) = (plan.security.clone(), plan.shards.clone());
+        let task = tokio::spawn(async move {
+            if let Ok(Ok(handover)) =
+                timeout(HANDSHAKE_TIMEOUT, handshake(stream, from.ip(), &security)).await
+            {
+                shards.hand_over(handover);
+            }
+        });
+        pending.push_back(task.abort_handle());
+        yield_now().await;
+    }
+}
+
+async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::Result<Handover> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let (stream, tls, credential) = match security.server_config() {
+        Some(config) if first == [HANDSHAKE_RECORD] => match TlsAcceptor::from(config)
+            .accept(stream)
+            .into_fallible()
+            .await
+        {
+            Ok(stream) => {
+                let (stream, connection) = stream.into_inner();
+                let principal =
+                    security.principal(connection.peer_certificates().unwrap_or_default());
+                (
+                    stream,
+                    Some(Session::server(connection)),
+                    principal.map_or(Credential::NoCertificate, Credential::Accepted),
+                )
+            }
+            Err((error, mut stream)) => {
+                if let Some(cause) = explain::handshake_failure(&error) {
+                    security.report_refusal("connection", from, &cause);
+                    // Closing with unread input would reset the connection, and could lose the alert.
+                    stream.shutdown().await?;
+                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+                }
+                return Err(error);
+            }
+        },
+        _ if security.accepts_plaintext() => {
+            (stream, None, Credential::Accepted(Principal::Anonymous))
+        }
+        // The shard answers its hello with the reason.
+        _ => (stream, None, Credential::Plaintext),
+    };
+    let socket = Socket::from(OwnedFd::from(stream.into_std()?));
+    Ok(Handover {
+        socket,
+        received: Vec::new(),
+        tls,
+        credential,
+    })
+}
+
+async fn reload(security: &Security) {
+    let (Some(tls), notices) = (&security.0.tls, &security.0.notices) else {
+        return;
+    };
+    let (mut failure, mut failure_count, mut warned_at) = (None, 0_u32, None::<Instant>);
+    loop {
+        let (start, end) = tls.validity();
+        let remaining = end - clock::date().0.cast_signed();
+        if remaining < EXPIRY_WARNING_SECONDS.min((end - start) / 5)
+            && warned_at.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
+        {
+            warned_at = Some(Instant::now());
+            notices.report(format!(
+                "warning: this node's certificate expires on {}; replace its files",
+                explain::date(end)
+            ));
+        }
+        sleep(RELOAD_INTERVAL).await;
+        let reloading = tls.clone();
+        let Ok(result) = spawn_blocking(move || reloading.reload()).await else {
+            continue;
+        };
+        if result == Ok(true) {
+            warned_at = None;
+            notices.report(format!(
+                "reloaded the TLS files; the certificate expires on {}",
+                explain::date(tls.validity().1)
+            ));
+        }
+        let is_repeated = result.as_ref().err() == failure.as_ref();
+        failure_count = if is_repeated {
+            failure_count.saturating_add(1)
+        } else {
+            0
+        };
+        failure = result.err();
+        // A certificate and its key are replaced one after the other, so one failure means nothing.
+        if let (Some(error), 1) = (&failure, failure_count) {
+            notices.report(format!("warning: keeping the previous TLS files: {error}"));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What a certificate says about its holder.
+
+use ringwood_core::catalog::access::{Principal, is_valid_user_name};
+use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
+
+/// The organisational unit (OU) that marks a node's certificate.
+pub const NODE_UNIT: &str = "ringwood-node";
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed =
+        parse_x509_certificate(der).map_err(|_| "the certificate is damaged; copy the file again");
+    Ok(parsed?.1)
+}
+
+/// The node or user in the subject's common name (CN).
+pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
+    let certificate = parse(der)?;
+    let subject = certificate.subject();
+    let names: Vec<_> = subject.iter_common_name().map(|it| it.as_str()).collect();
+    let name = match names[..] {
+        [Ok(name)] if is_valid_user_name(name) => name.to_owned(),
+        _ => {
+            return Err(
+                "the certificate has no usable common name; its subject needs exactly one CN"
+                    .into(),
+            );
+        }
+    };
+    let is_node = subject
+        .iter_organizational_unit()
+        .any(|it| it.as_str() == Ok(NODE_UNIT));
+    Ok(if is_node {
+        Principal::Node(name)
+    } else {
+        Principal::User(name)
+    })
+}
+
+/// Catches the mistakes that a handshake would report only as a bad certificate.
+pub(super) fn check_leaf(der: &[u8]) -> Result<(), String> {
+    let certificate = parse(der)?;
+    if certificate.version() != X509Version::V3 {
+        return Err("the certificate is not X.509 version 3; sign it with an extension, such as extendedKeyUsage in 'openssl x509 -extfile'".into());
+    }
+    if certificate.is_ca() {
+        return Err("this is a CA's certificate; give one that the CA has issued to a node or user, with CA:FALSE".into());
+    }
+    Ok(())
+}
+
+pub(super) fn check_authority(der: &[u8]) -> Result<(), String> {
+    let certificate = parse(der)?;
+    // A version 1 root has no extensions.
+    if certificate.is_ca() || certificate.subject() == certificate.issuer() {
+        return Ok(());
+    }
+    Err("this is not a CA's certificate; give the one that signed the nodes' certificates".into())
+}
+
+/// The start and end of its validity, in seconds since 1970.
+pub(super) fn validity(der: &[u8]) -> Result<(i64, i64), String> {
+    let certificate = parse(der)?;
+    let validity = certificate.validity();
+    Ok((
+        validity.not_before.timestamp(),
+        validity.not_after.timestamp(),
+    ))
+}

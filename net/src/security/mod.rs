@@ -1,0 +1,165 @@
+//! TLS and access control. `docs/SECURITY.md` describes the certificates and the grants.
+//!
+//! ```no_run
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! use ringwood_net::security::Tls;
+//! use ringwood_net::{Node, client::Client};
+//!
+//! let tls = Tls::load("certs/ca.crt", "certs/node-1.crt", "certs/node-1.key")?;
+//! let node = Node::builder("data").tls(tls).gossip_key_file("certs/gossip.key").start()?;
+//!
+//! let tls = Tls::load("certs/ca.crt", "certs/alice.crt", "certs/alice.key")?;
+//! let client = Client::builder().endpoints(["localhost:7401"]).tls(tls).connect().await?;
+//! # Ok(())
+//! # }
+//! ```
+
+pub(crate) mod acceptor;
+mod certificate;
+mod explain;
+mod pem;
+mod session;
+mod tls;
+mod verifier;
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+#[doc(inline)]
+pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
+use ringwood_core::catalog::access::{Need, Policy};
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+
+#[doc(hidden)]
+pub use self::certificate::NODE_UNIT;
+#[doc(hidden)]
+pub use self::explain::handshake_failure;
+#[doc(hidden)]
+pub use self::session::Session;
+pub use self::tls::{Tls, TlsError};
+use crate::client::lock;
+use crate::node::notices::Notices;
+
+/// At most one refused connection is reported in this time.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How strictly a node uses TLS. A running cluster moves through these in order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TlsMode {
+    /// Accepts TLS and plaintext, and connects to other nodes in plaintext.
+    Allow,
+    /// Accepts TLS and plaintext, and connects to other nodes with TLS.
+    Prefer,
+    /// Uses only TLS.
+    #[default]
+    Require,
+}
+
+/// A node's current certificate and grants, for listeners that run beside it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Security(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    tls: Option<Tls>,
+    mode: TlsMode,
+    policy: Mutex<Arc<Policy>>,
+    notices: Notices,
+    reported_at: Mutex<Option<Instant>>,
+}
+
+impl Security {
+    pub(crate) fn new(
+        tls: Option<Tls>,
+        mode: TlsMode,
+        policy: Arc<Policy>,
+        notices: Notices,
+    ) -> Self {
+        let (policy, reported_at) = (Mutex::new(policy), Mutex::default());
+        Self(Arc::new(Shared {
+            tls,
+            mode,
+            policy,
+            notices,
+            reported_at,
+        }))
+    }
+
+    /// The configuration for the next TLS connection; `None` on a plaintext node. It requests a
+    /// client certificate, but does not require one.
+    #[must_use]
+    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        self.0.tls.as_ref().map(Tls::server_config)
+    }
+
+    /// Whether plaintext clients are served. They are [`Principal::Anonymous`].
+    #[must_use]
+    pub fn accepts_plaintext(&self) -> bool {
+        self.0.tls.is_none() || self.0.mode != TlsMode::Require
+    }
+
+    /// Whom a client's certificates name. A handshake under [`server_config`](Self::server_config) must
+    /// have verified them.
+    #[must_use]
+    pub fn principal(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
+        certificate::principal(chain.first()?).ok()
+    }
+
+    /// Whether the principal has a right on the log, group or lease of this name.
+    #[must_use]
+    pub fn allows(
+        &self,
+        principal: &Principal,
+        right: Right,
+        resource: Resource,
+        name: &str,
+    ) -> bool {
+        self.policy()
+            .allows(principal, Need::On(right, resource, name))
+    }
+
+    /// Whether the principal may see the nodes, and the names and offsets of the logs.
+    #[must_use]
+    pub fn allows_status(&self, principal: &Principal) -> bool {
+        self.policy().allows(principal, Need::Status)
+    }
+
+    /// Whether the principal administers the whole cluster.
+    #[must_use]
+    pub fn is_admin(&self, principal: &Principal) -> bool {
+        self.policy().allows(principal, Need::Admin)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&lock(&self.0.policy))
+    }
+
+    /// Tells the operator why a connection was refused, unless one was reported recently.
+    #[doc(hidden)]
+    pub fn report_refusal(&self, what: &str, from: IpAddr, cause: &str) {
+        let mut reported_at = lock(&self.0.reported_at);
+        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            *reported_at = Some(Instant::now());
+            self.0
+                .notices
+                .report(format!("refused a {what} from {from}: {cause}"));
+        }
+    }
+
+    pub(crate) fn set_policy(&self, policy: Arc<Policy>) {
+        *lock(&self.0.policy) = policy;
+    }
+
+    /// The credentials for connections to nodes; `None` for plaintext.
+    pub(crate) fn dialling(&self) -> Option<&Tls> {
+        self.0
+            .tls
+            .as_ref()
+            .filter(|_| self.0.mode != TlsMode::Allow)
+    }
+}

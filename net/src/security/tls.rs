@@ -1,0 +1,277 @@
+//! A certificate, its key and the trusted CAs, loaded from files that may be replaced.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ringwood_core::catalog::access::Principal;
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
+
+use super::verifier::NodeVerifier;
+use super::{NODE_UNIT, Session, certificate, explain, pem};
+use crate::client::lock;
+
+/// How often the files are read again.
+pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+const UNSUPPORTED_KEY: &str = "the key is damaged or not supported; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits";
+
+/// A file that cannot be used. The message names it, the cause and a fix.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {cause}", path.display())]
+pub struct TlsError {
+    pub(crate) path: PathBuf,
+    pub(crate) cause: String,
+}
+
+/// The TLS credentials of a node or client. Cheap to clone.
+///
+/// New connections use replaced files after about a second. While the files are invalid, the previous
+/// ones stay in use.
+#[derive(Clone)]
+pub struct Tls(Arc<Shared>);
+
+struct Shared {
+    /// The CA, certificate and key.
+    paths: [PathBuf; 3],
+    loaded: Mutex<Arc<Loaded>>,
+    read_at: Mutex<Instant>,
+}
+
+struct Loaded {
+    contents: [Vec<u8>; 3],
+    principal: Principal,
+    validity: (i64, i64),
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tls").field(&self.0.paths).finish()
+    }
+}
+
+impl Tls {
+    /// Reads PEM files: one or more CA certificates; a certificate, followed by any intermediates; and
+    /// its unencrypted key (PKCS #8, PKCS #1 or SEC 1).
+    ///
+    /// # Errors
+    /// If a file is unreadable or invalid. A node's certificate must also be current and from these CAs.
+    pub fn load(
+        ca: impl Into<PathBuf>,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Result<Self, TlsError> {
+        let paths = [ca.into(), certificate.into(), key.into()];
+        let loaded = Loaded::parse(&paths, read(&paths)?)?;
+        Ok(Self(Arc::new(Shared {
+            paths,
+            loaded: Mutex::new(Arc::new(loaded)),
+            read_at: Mutex::new(Instant::now()),
+        })))
+    }
+
+    /// The node or user that the certificate names.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        self.loaded().principal.clone()
+    }
+
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&lock(&self.0.loaded))
+    }
+
+    pub(super) fn server_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.loaded().server)
+    }
+
+    pub(super) fn validity(&self) -> (i64, i64) {
+        self.loaded().validity
+    }
+
+    /// Checks that the certificate is this node's.
+    pub(crate) fn check_node(&self, name: &str) -> Result<(), TlsError> {
+        check_principal(
+            &self.0.paths[1],
+            &self.principal(),
+            &Principal::Node(name.to_owned()),
+        )
+    }
+
+    /// Reads the files again, and returns whether they have changed.
+    pub(super) fn reload(&self) -> Result<bool, TlsError> {
+        let (contents, old) = (read(&self.0.paths)?, self.loaded());
+        if contents == old.contents {
+            return Ok(false);
+        }
+        let new = Loaded::parse(&self.0.paths, contents)?;
+        check_principal(&self.0.paths[1], &new.principal, &old.principal)?;
+        *lock(&self.0.loaded) = Arc::new(new);
+        Ok(true)
+    }
+
+    /// Starts a client's connection to `HOST:PORT`.
+    #[doc(hidden)]
+    pub fn connect(&self, address: &str) -> std::io::Result<Session> {
+        if matches!(self.loaded().principal, Principal::Node(_)) {
+            return Ok(self.connect_peer(None));
+        }
+        let mut read_at = lock(&self.0.read_at);
+        if read_at.elapsed() >= RELOAD_INTERVAL {
+            *read_at = Instant::now();
+            // A client has nowhere to report this. An outdated certificate fails the handshake.
+            let _ = self.reload();
+        }
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+            .map_err(std::io::Error::other)?;
+        Ok(Session::client(self.start(host), None))
+    }
+
+    /// Starts a node's connection to the node of this name, or to any node.
+    pub(crate) fn connect_peer(&self, name: Option<&str>) -> Session {
+        Session::client(
+            self.start(any_host()),
+            name.map(|it| Principal::Node(it.to_owned())),
+        )
+    }
+
+    fn start(&self, host: ServerName<'static>) -> ClientConnection {
+        ClientConnection::new(Arc::clone(&self.loaded().client), host)
+            .expect("the configuration is valid")
+    }
+}
+
+/// For connections whose host is not checked. An IP address is not sent in the handshake.
+fn any_host() -> ServerName<'static> {
+    Ipv4Addr::UNSPECIFIED.into()
+}
+
+fn at<E: Into<String>>(path: &Path) -> impl Fn(E) -> TlsError {
+    |cause| TlsError {
+        path: path.to_owned(),
+        cause: cause.into(),
+    }
+}
+
+fn read(paths: &[PathBuf; 3]) -> Result<[Vec<u8>; 3], TlsError> {
+    let [ca, certificate, key] = paths
+        .each_ref()
+        .map(|path| pem::read(path).map_err(at(path)));
+    // The other two paths are often derived from the certificate's.
+    let certificate = certificate?;
+    Ok([ca?, certificate, key?])
+}
+
+fn check_principal(path: &Path, found: &Principal, expected: &Principal) -> Result<(), TlsError> {
+    let fix = match expected {
+        _ if found == expected => return Ok(()),
+        Principal::Node(name) => format!(
+            "use one from 'ringwood cert issue --node {name}', or with OU={NODE_UNIT} and CN={name}"
+        ),
+        _ => "keep the name when you renew it".into(),
+    };
+    Err(at(path)(format!(
+        "the certificate is for {found}, not {expected}; {fix}"
+    )))
+}
+
+impl Loaded {
+    fn parse(
+        [ca_path, path, key_path]: &[PathBuf; 3],
+        contents: [Vec<u8>; 3],
+    ) -> Result<Self, TlsError> {
+        let chain = pem::certificates(&contents[1]).map_err(at(path))?;
+        let (leaf, intermediates) = chain.split_first().expect("there is at least one");
+        certificate::check_leaf(leaf).map_err(at(path))?;
+        let principal = certificate::principal(leaf).map_err(at(path))?;
+        let validity = certificate::validity(leaf).map_err(at(path))?;
+
+        let mut roots = RootCertStore::empty();
+        for root in pem::certificates(&contents[0]).map_err(at(ca_path))? {
+            certificate::check_authority(&root).map_err(at(ca_path))?;
+            roots
+                .add(root)
+                .map_err(|error| at(ca_path)(error.to_string()))?;
+        }
+        let roots = Arc::new(roots);
+
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
+        )]
+        let mut provider = rustls::crypto::ring::default_provider();
+        // The fastest suite on processors with AES instructions.
+        provider
+            .cipher_suites
+            .sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let provider = Arc::new(provider);
+        let invalid = |error| match error {
+            Error::InvalidCertificate(error) => at(path)(format!(
+                "the certificate {}",
+                explain::certificate_problem(&error)
+            )),
+            Error::InconsistentKeys(_) => at(key_path)(format!(
+                "this is not the key of {}; give its own key",
+                path.display()
+            )),
+            _ => at(key_path)(UNSUPPORTED_KEY),
+        };
+        let key = pem::private_key(&contents[2]).map_err(at(key_path))?;
+        let key = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(invalid)?;
+        let key = Arc::new(SingleCertAndKey::from(key));
+
+        let is_node = matches!(principal, Principal::Node(_));
+        let callers =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let callers = callers
+            .allow_unauthenticated()
+            .build()
+            .expect("there is a root");
+        let callees = NodeVerifier {
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+            checks_host: !is_node,
+        };
+        if is_node {
+            let now = UnixTime::now();
+            callers
+                .verify_client_cert(leaf, intermediates, now)
+                .map_err(invalid)?;
+            callees
+                .verify_server_cert(leaf, intermediates, &any_host(), &[], now)
+                .map_err(invalid)?;
+        }
+
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports them")
+            .with_client_cert_verifier(callers)
+            .with_cert_resolver(key.clone());
+        // A resumed session would skip the check of the client's certificate.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .expect("the provider supports it")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(callees))
+            .with_client_cert_resolver(key);
+        client.resumption = Resumption::disabled();
+        Ok(Self {
+            contents,
+            principal,
+            validity,
+            server: Arc::new(server),
+            client: Arc::new(client),
+        })
+    }
+}
