@@ -14,8 +14,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Cli, Verb};
 use crate::cli::{flags, output, panics, streams};
 use crate::command::{
-    admin, append, bench, check, consumer, dev, doctor, dump, elect, gossip, init, inspect, lease,
-    log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
+    admin, append, bench, cert, check, consumer, dev, doctor, dump, elect, gossip, init, inspect,
+    lease, log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
 };
 
 fn main() -> ExitCode {
@@ -55,6 +55,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Leader(args) => admin::leader::run(args, &global).await,
             Verb::Op(args) => admin::op::run(args, &global).await,
             Verb::Cluster(args) => admin::cluster::run(args, &global).await,
+            Verb::User(args) => admin::user::run(args, &global).await,
+            Verb::Cert(args) => cert::run(args),
             Verb::Lease(args) => lease::run(args, &global).await,
             Verb::Elect(args) => return elect::run(args, &global).await,
             Verb::Consumer(args) => consumer::run(args, &global).await,

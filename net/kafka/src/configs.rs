@@ -12,11 +12,12 @@ use kafka_protocol::messages::{
 use ringwood_net::client::admin::{Change, LogOptions, LogView};
 
 use crate::Broker;
+use crate::access::User;
 use crate::topics::first_partition;
 use crate::wire::request::{Resource, Setting};
 use crate::wire::{Code, Error, status, text};
 
-const RESOURCE_TOPIC: i8 = 2;
+pub(crate) const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_DEFAULT: i8 = 5;
@@ -106,6 +107,7 @@ impl Broker {
         resources: Vec<Resource<String>>,
     ) -> DescribeConfigsResponse {
         let overview = self.client.overview().await;
+        let protocol = self.security.server_config().map_or("PLAINTEXT", |_| "SSL");
         let entries = |kind, name: &str| match kind {
             RESOURCE_TOPIC => Ok(topic_entries(first_partition(
                 overview.as_ref().map_err(Clone::clone)?,
@@ -115,7 +117,7 @@ impl Broker {
                 entry("auto.create.topics.enable", self.settings.auto_create),
                 entry(
                     "advertised.listeners",
-                    format!("PLAINTEXT://{}", self.settings.advertised),
+                    format!("{protocol}://{}", self.settings.advertised),
                 ),
                 entry("num.partitions", self.settings.partitions),
             ]),
@@ -140,6 +142,7 @@ impl Broker {
 
     pub(crate) async fn alter_configs(
         &self,
+        user: &User,
         resources: Vec<Resource<Setting>>,
         is_dry_run: bool,
     ) -> IncrementalAlterConfigsResponse {
@@ -154,6 +157,7 @@ impl Broker {
                     ));
                 }
                 self.change(
+                    user,
                     Change::AlterLogs(
                         self.existing_logs(&name)?,
                         apply(LogOptions::default(), &settings)?,
@@ -177,6 +181,7 @@ impl Broker {
     /// The older API, which resets the settings that are not given.
     pub(crate) async fn replace_configs(
         &self,
+        user: &User,
         mut resources: Vec<Resource<Setting>>,
         is_dry_run: bool,
     ) -> AlterConfigsResponse {
@@ -188,7 +193,7 @@ impl Broker {
             );
         }
         let results = self
-            .alter_configs(resources, is_dry_run)
+            .alter_configs(user, resources, is_dry_run)
             .await
             .responses
             .into_iter()

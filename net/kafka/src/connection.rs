@@ -2,20 +2,24 @@
 //! processed while earlier ones wait.
 
 use std::net::IpAddr;
-use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ResponseHeader};
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsResponse, HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse,
+    OffsetCommitResponse, OffsetFetchResponse, ResponseHeader, SyncGroupResponse,
+};
 use kafka_protocol::protocol::Encodable;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use ringwood_net::security::Right;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use crate::Broker;
+use crate::access::{Denied, User};
 use crate::fetch::Fetcher;
+use crate::login::{Login, Reply};
 use crate::produce::{self, Producer, Submitted};
 use crate::wire::Code;
 use crate::wire::request::{self, Header, Query, Request, VERSIONS};
@@ -31,29 +35,56 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 enum Work {
-    Produce(Submitted),
-    Query(Query),
+    Produce(Submitted, Denied),
+    Query(Query, User, Denied),
+    Sasl(Reply),
+    /// An API that needs no login.
+    Versions(bool),
 }
 
 /// Any protocol error closes the connection, as it does in Kafka.
-pub(crate) async fn serve(broker: Rc<Broker>, mut stream: TcpStream, peer: IpAddr) {
-    let _ = stream.set_nodelay(true);
-    let (reader, mut writer) = stream.split();
-    let (queue, mut queued) = mpsc::channel(PIPELINE_COUNT_MAX);
+pub(crate) async fn serve(
+    broker: &Broker,
+    reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    mut login: Login,
+) {
+    let ((queue, mut queued), peer) = (mpsc::channel(PIPELINE_COUNT_MAX), login.peer);
     let receive = async {
         let (queue, mut reader, mut producer) = (
             queue,
             BufReader::with_capacity(SMALL_SIZE, reader),
             Producer::default(),
         );
-        while let Some((bytes, memory)) = read_request(&mut reader, &broker.request_memory).await
-            && let Some((header, request)) = request::decode(bytes)
+        while let size_max = login
+            .principal
+            .as_ref()
+            .map_or(SMALL_SIZE, |_| REQUEST_SIZE_MAX)
+            && let Some((bytes, memory)) =
+                read_request(&mut reader, size_max, &broker.request_memory).await
+            && let Some((header, mut request)) = request::decode(bytes)
         {
-            let work = match request {
-                Request::Produce { acks, topics } => {
-                    Work::Produce(Box::pin(producer.submit(&broker, acks, topics)).await)
+            let user = login.principal.clone().map(|principal| User {
+                principal,
+                policy: broker.security.policy(),
+            });
+            let denied = user.as_ref().map(|user| user.restrict(&mut request));
+            let work = match (request, user.zip(denied)) {
+                (Request::Sasl(request), _) => {
+                    Work::Sasl(login.on_sasl(broker, header.version, request))
                 }
-                Request::Other(query) => Work::Query(query),
+                (Request::Other(Query::ApiVersions { is_supported }), None) => {
+                    Work::Versions(is_supported)
+                }
+                (_, None) => {
+                    login.report(broker, "it did not authenticate; give it a certificate, or use SASL_SSL with SCRAM");
+                    break;
+                }
+                (Request::Produce { acks, topics }, Some((_, denied))) => Work::Produce(
+                    Box::pin(producer.submit(broker, acks, topics)).await,
+                    denied,
+                ),
+                (Request::Other(query), Some((user, denied))) => Work::Query(query, user, denied),
             };
             let _ = queue.send(Box::new((header, work, memory))).await;
         }
@@ -62,24 +93,45 @@ pub(crate) async fn serve(broker: Rc<Broker>, mut stream: TcpStream, peer: IpAdd
         tokio::time::sleep(TRANSFER_TIMEOUT).await;
     };
     let reply = async {
-        let (mut fetcher, mut is_open) = (Fetcher::new(&broker), true);
+        let (mut fetcher, mut is_open) = (Fetcher::new(broker), true);
         while is_open {
             let (header, work, _memory) = *timeout(IDLE_TIMEOUT, queued.recv()).await.ok()??;
             let frame = match work {
-                Work::Query(query) => {
-                    Box::pin(answer(&broker, &mut fetcher, peer, &header, query)).await?
+                Work::Query(_, _, denied) if denied.is_group => deny_group(&header, denied)?,
+                Work::Query(query, user, denied) => {
+                    Box::pin(answer(
+                        broker,
+                        &mut fetcher,
+                        peer,
+                        &header,
+                        query,
+                        &user,
+                        denied,
+                    ))
+                    .await?
                 }
-                Work::Produce(submitted) => {
+                Work::Versions(is_supported) => encode(&header, api_versions(is_supported))?,
+                Work::Sasl(reply) => {
+                    is_open = !reply.is_failure();
+                    match reply {
+                        Reply::Handshake(response) => encode(&header, response)?,
+                        Reply::Authenticate(response) => encode(&header, response)?,
+                    }
+                }
+                Work::Produce(submitted, denied) => {
                     let response;
                     (response, is_open) = submitted.finish().await;
+                    // Closing is the only way to tell a producer that wants no reply.
+                    is_open &= response.is_some() || denied.is_empty();
                     let Some(response) = response else { continue };
-                    encode(&header, response)?
+                    encode(&header, denied.add_to(response))?
                 }
             };
-            timeout(TRANSFER_TIMEOUT, writer.write_all(&frame))
-                .await
-                .ok()?
-                .ok()?;
+            let write = async {
+                writer.write_all(&frame).await?;
+                writer.flush().await
+            };
+            timeout(TRANSFER_TIMEOUT, write).await.ok()?.ok()?;
         }
         Some(())
     };
@@ -90,13 +142,33 @@ pub(crate) async fn serve(broker: Rc<Broker>, mut stream: TcpStream, peer: IpAdd
     }
 }
 
+/// Answers a request about a forbidden group.
+fn deny_group(header: &Header, denied: Denied) -> Option<Vec<u8>> {
+    let code = Code::GroupAuthorizationFailed.code();
+    match header.key {
+        ApiKey::JoinGroup => encode(header, JoinGroupResponse::default().with_error_code(code)),
+        ApiKey::SyncGroup => encode(header, SyncGroupResponse::default().with_error_code(code)),
+        ApiKey::Heartbeat => encode(header, HeartbeatResponse::default().with_error_code(code)),
+        ApiKey::LeaveGroup => encode(header, LeaveGroupResponse::default().with_error_code(code)),
+        ApiKey::OffsetCommit => encode(header, denied.add_to(OffsetCommitResponse::default())),
+        ApiKey::OffsetFetch => {
+            let code = if header.version >= 2 { code } else { 0 };
+            encode(
+                header,
+                denied.add_to(OffsetFetchResponse::default().with_error_code(code)),
+            )
+        }
+        _ => None,
+    }
+}
+
 /// The buffer grows with the bytes that arrive, not with the size that is claimed.
 async fn read_request<'a>(
     reader: &mut (impl AsyncRead + Unpin),
+    size_max: usize,
     budget: &'a Semaphore,
 ) -> Option<(Bytes, SemaphorePermit<'a>)> {
-    let size =
-        Some(reader.read_u32().await.ok()? as usize).filter(|size| *size <= REQUEST_SIZE_MAX)?;
+    let size = Some(reader.read_u32().await.ok()? as usize).filter(|size| *size <= size_max)?;
     let (mut bytes, mut memory) = (
         Vec::with_capacity(size.min(SMALL_SIZE)),
         budget.try_acquire_many(0).ok()?,
@@ -141,38 +213,57 @@ async fn answer(
     peer: IpAddr,
     header: &Header,
     query: Query,
+    user: &User,
+    denied: Denied,
 ) -> Option<Vec<u8>> {
     match query {
         Query::ApiVersions { is_supported } => encode(header, api_versions(is_supported)),
-        Query::Metadata { topics, may_create } => {
-            encode(header, broker.metadata(topics, may_create).await)
-        }
+        Query::Metadata { topics, may_create } => encode(
+            header,
+            denied.add_to(broker.metadata(user, topics, may_create).await),
+        ),
         Query::InitProducerId { is_transactional } => {
             encode(header, produce::init_producer(is_transactional))
         }
-        Query::Fetch(request) => encode(header, fetcher.fetch(broker, request).await),
-        Query::ListOffsets(topics) => encode(header, broker.list_offsets(topics).await),
-        Query::DeleteRecords(topics) => encode(header, broker.delete_records(topics).await),
-        Query::CreateTopics { topics, is_dry_run } => {
-            encode(header, broker.create_topics(topics, is_dry_run).await)
+        Query::Fetch(request) => {
+            encode(header, denied.add_to(fetcher.fetch(broker, request).await))
         }
-        Query::CreatePartitions { topics, is_dry_run } => {
-            encode(header, broker.create_partitions(topics, is_dry_run).await)
+        Query::ListOffsets(topics) => {
+            encode(header, denied.add_to(broker.list_offsets(topics).await))
         }
-        Query::DeleteTopics(names) => encode(header, broker.delete_topics(names).await),
-        Query::DescribeConfigs(resources) => {
-            encode(header, broker.describe_configs(resources).await)
+        Query::DeleteRecords(topics) => {
+            encode(header, denied.add_to(broker.delete_records(topics).await))
         }
+        Query::CreateTopics { topics, is_dry_run } => encode(
+            header,
+            denied.add_to(broker.create_topics(user, topics, is_dry_run).await),
+        ),
+        Query::CreatePartitions { topics, is_dry_run } => encode(
+            header,
+            denied.add_to(broker.create_partitions(user, topics, is_dry_run).await),
+        ),
+        Query::DeleteTopics(names) => encode(
+            header,
+            denied.add_to(broker.delete_topics(user, names).await),
+        ),
+        Query::DescribeConfigs(resources) => encode(
+            header,
+            denied.add_to(broker.describe_configs(resources).await),
+        ),
         Query::AlterConfigs {
             resources,
             is_dry_run,
-        } if header.key == ApiKey::AlterConfigs => {
-            encode(header, broker.replace_configs(resources, is_dry_run).await)
-        }
+        } if header.key == ApiKey::AlterConfigs => encode(
+            header,
+            denied.add_to(broker.replace_configs(user, resources, is_dry_run).await),
+        ),
         Query::AlterConfigs {
             resources,
             is_dry_run,
-        } => encode(header, broker.alter_configs(resources, is_dry_run).await),
+        } => encode(
+            header,
+            denied.add_to(broker.alter_configs(user, resources, is_dry_run).await),
+        ),
         Query::FindCoordinator { is_for_group } => {
             encode(header, broker.find_coordinator(is_for_group).await)
         }
@@ -187,16 +278,30 @@ async fn answer(
             header,
             broker.leave_group(header.version, &group, members).await,
         ),
-        Query::OffsetCommit(caller, topics) => {
-            encode(header, broker.commit_offsets(&caller, topics).await)
-        }
-        Query::OffsetFetch(group, topics) => encode(
+        Query::OffsetCommit(caller, topics) => encode(
             header,
-            broker.fetch_offsets(header.version, &group, topics).await,
+            denied.add_to(broker.commit_offsets(&caller, topics).await),
         ),
-        Query::ListGroups { states } => encode(header, broker.list_groups(&states).await),
-        Query::DescribeGroups(names) => encode(header, broker.describe_groups(names).await),
-        Query::DeleteGroups(names) => encode(header, broker.delete_groups(names).await),
+        Query::OffsetFetch(group, topics) => {
+            let mut response = broker.fetch_offsets(header.version, &group, topics).await;
+            response
+                .topics
+                .retain(|it| user.on_topic(Right::Read, &it.name));
+            encode(header, denied.add_to(response))
+        }
+        Query::ListGroups { states } => {
+            let mut response = broker.list_groups(&states).await;
+            response
+                .groups
+                .retain(|it| user.on_group(Right::Read, &it.group_id));
+            encode(header, response)
+        }
+        Query::DescribeGroups(names) => {
+            encode(header, denied.add_to(broker.describe_groups(names).await))
+        }
+        Query::DeleteGroups(names) => {
+            encode(header, denied.add_to(broker.delete_groups(names).await))
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! A Kafka listener for a Ringwood node. Partition `N` of topic `T` is the log `T-N`.
 //!
-//! It is an ordinary client of the cluster, and runs on a thread of its own.
+//! It is an ordinary client of the cluster, and runs on a thread of its own. It uses the node's
+//! certificate, and enforces the cluster's grants.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,35 +16,43 @@
 //! | --- | --- |
 //! | `wire` | bounded decoding of requests and record batches |
 //! | `connection` | framing, and the order of replies |
+//! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `metadata` | brokers, topics and leaders |
 //! | `produce`, `fetch` | records |
 //! | `topics`, `configs` | administration |
 //! | `group` | consumer groups and their offsets |
 
+mod access;
 mod configs;
 mod connection;
 mod fetch;
 mod group;
+mod login;
 mod metadata;
 mod produce;
+mod scram;
 mod topics;
 mod wire;
 
+use std::cell::Cell;
+use std::collections::VecDeque;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringwood_core::id::NodeId;
 use ringwood_net::Node;
-use ringwood_net::client::Client;
+use ringwood_net::client::{Client, ClientBuilder};
+use ringwood_net::security::Security;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::{JoinSet, LocalSet};
+use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
 pub use self::metadata::brokers;
+pub use self::scram::set_password;
 #[doc(hidden)]
 pub use self::wire::decode_for_fuzzing;
 
@@ -52,6 +61,8 @@ pub use self::wire::decode_for_fuzzing;
 pub const THREAD_NAME: &str = "kafka";
 
 const CONNECTION_COUNT_MAX: usize = 16_384;
+/// Connections that have not authenticated. Beyond this, the oldest is closed.
+const PENDING_COUNT_MAX: usize = 512;
 /// Bytes of all requests that are being received or answered, beyond a small allowance for each.
 const REQUEST_MEMORY_MAX: usize = 256 << 20;
 /// Bytes of records that wait for their commit.
@@ -89,6 +100,9 @@ struct Broker {
     node: NodeId,
     settings: Settings,
     client: Client,
+    security: Security,
+    /// Makes the SCRAM salt of an unknown user look like a real one.
+    decoy_secret: [u8; 32],
     request_memory: Semaphore,
     metadata: metadata::Cache,
     coordinator: group::Coordinator,
@@ -143,12 +157,7 @@ impl ListenerBuilder {
                 format!("Kafka clients cannot connect to {advertised}"),
             ));
         }
-        let (id, mut endpoint) = (node.id(), node.address());
-        match endpoint {
-            _ if !endpoint.ip().is_unspecified() => {}
-            SocketAddr::V4(_) => endpoint.set_ip(Ipv4Addr::LOCALHOST.into()),
-            SocketAddr::V6(_) => endpoint.set_ip(Ipv6Addr::LOCALHOST.into()),
-        }
+        let (id, client, security) = (node.id(), node.client_builder(), node.security());
         let ((stop, stopped), (report, started)) = (oneshot::channel(), std::sync::mpsc::channel());
         let run = move || -> io::Result<_> {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -156,7 +165,10 @@ impl ListenerBuilder {
                 .build()?;
             let socket = runtime.block_on(async { tokio::net::TcpListener::from_std(socket) })?;
             Ok(move || {
-                LocalSet::new().block_on(&runtime, serve(socket, id, endpoint, settings, stopped));
+                LocalSet::new().block_on(
+                    &runtime,
+                    serve(socket, id, client, security, settings, stopped),
+                );
                 runtime.shutdown_background();
             })
         };
@@ -192,12 +204,12 @@ impl Drop for Listener {
 async fn serve(
     socket: tokio::net::TcpListener,
     node: NodeId,
-    endpoint: SocketAddr,
+    builder: ClientBuilder,
+    security: Security,
     settings: Settings,
     mut stopped: oneshot::Receiver<()>,
 ) {
-    let builder = Client::builder()
-        .endpoints([endpoint.to_string()])
+    let builder = builder
         .queue_bytes(QUEUE_SIZE)
         .append_timeout(APPEND_TIMEOUT);
     let client = loop {
@@ -213,6 +225,8 @@ async fn serve(
         node,
         settings,
         client: client.clone(),
+        security,
+        decoy_secret: scram::random(),
         request_memory: Semaphore::new(REQUEST_MEMORY_MAX),
         metadata: metadata::Cache::default(),
         coordinator: group::Coordinator::default(),
@@ -228,11 +242,19 @@ async fn serve(
 
 async fn accept(broker: &Rc<Broker>, socket: tokio::net::TcpListener) {
     let mut connections = JoinSet::new();
+    let mut pending: VecDeque<(AbortHandle, Rc<Cell<bool>>)> = VecDeque::new();
     loop {
         tokio::select! {
             accepted = socket.accept() => match accepted {
                 Ok((stream, peer)) if connections.len() < CONNECTION_COUNT_MAX => {
-                    connections.spawn_local(connection::serve(Rc::clone(broker), stream, peer.ip()));
+                    pending.retain(|(task, is_pending)| is_pending.get() && !task.is_finished());
+                    if pending.len() == PENDING_COUNT_MAX {
+                        pending.pop_front().inspect(|(task, _)| task.abort());
+                    }
+                    let is_pending = Rc::new(Cell::new(true));
+                    let serve = login::serve(Rc::clone(broker), stream, peer.ip(), Rc::clone(&is_pending));
+                    pending.push_back((connections.spawn_local(serve), is_pending));
+                    yield_now().await;
                 }
                 Ok(_) => {}
                 // Such as a lack of file descriptors.

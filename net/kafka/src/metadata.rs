@@ -18,9 +18,11 @@ use ringwood_core::limits::NAME_SIZE_MAX;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
 use ringwood_net::client::{Client, ClusterStatus, LogStatus, ReplicaState};
+use ringwood_net::security::Right;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use crate::access::User;
 use crate::group::COORDINATOR_LEASE;
 use crate::wire::{Code, Error, code, status, text};
 use crate::{Broker, RETRY_PAUSE};
@@ -198,6 +200,7 @@ impl Broker {
 
     pub(crate) async fn metadata(
         &self,
+        user: &User,
         topics: Option<Vec<String>>,
         may_create: bool,
     ) -> MetadataResponse {
@@ -210,10 +213,13 @@ impl Broker {
         if missing().next().is_some() {
             self.refresh().await;
         }
-        for name in missing().filter(|_| may_create && self.settings.auto_create) {
+        for name in missing().filter(|name| {
+            may_create && self.settings.auto_create && user.on_topic(Right::Admin, name)
+        }) {
             let logs = (0..self.settings.partitions).map(|index| log_name(name, index.into()));
             if self
                 .client
+                .on_behalf_of(&user.principal)
                 .create_logs(logs, LogOptions::default())
                 .await
                 .is_err()
@@ -229,6 +235,7 @@ impl Broker {
                 .logs
                 .keys()
                 .filter_map(|log| Some(log.strip_suffix("-0")?.to_owned()))
+                .filter(|topic| user.sees_topic(topic))
                 .collect()
         };
         let brokers = view.brokers.iter().map(|(node, (host, port))| {

@@ -16,6 +16,7 @@ use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check, LogOptions, LogView, Overview};
 
+use crate::access::User;
 use crate::metadata::{check_topic, log_name};
 use crate::wire::request::{ByPartition, NewTopic};
 use crate::wire::{Code, Error, code, status, text};
@@ -33,6 +34,7 @@ impl From<CatalogError> for Error {
             Check::Duplicate => Code::TopicAlreadyExists,
             Check::NotFound => Code::UnknownTopicOrPartition,
             Check::TooFewNodes | Check::Invalid => Code::InvalidReplicationFactor,
+            Check::Denied => Code::TopicAuthorizationFailed,
             Check::Limit => Code::InvalidPartitions,
             _ => Code::PolicyViolation,
         };
@@ -54,10 +56,20 @@ pub(crate) fn first_partition<'a>(
 }
 
 impl Broker {
-    pub(crate) async fn change(&self, change: Change, is_dry_run: bool) -> Result<(), Error> {
+    pub(crate) async fn change(
+        &self,
+        user: &User,
+        change: Change,
+        is_dry_run: bool,
+    ) -> Result<(), Error> {
         match is_dry_run {
             true => drop(self.client.plan(&change).await?),
-            false => drop(self.client.apply(&change).await?),
+            false => drop(
+                self.client
+                    .on_behalf_of(&user.principal)
+                    .apply(&change)
+                    .await?,
+            ),
         }
         Ok(())
     }
@@ -70,6 +82,7 @@ impl Broker {
 
     async fn create(
         &self,
+        user: &User,
         topic: &NewTopic,
         partitions: Range<i32>,
         options: LogOptions,
@@ -92,6 +105,7 @@ impl Broker {
             ));
         }
         self.change(
+            user,
             Change::CreateLogs(
                 partitions
                     .map(|index| log_name(&topic.name, index))
@@ -105,6 +119,7 @@ impl Broker {
 
     pub(crate) async fn create_topics(
         &self,
+        user: &User,
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     ) -> CreateTopicsResponse {
@@ -121,6 +136,7 @@ impl Broker {
             };
             let created = async {
                 self.create(
+                    user,
                     &topic,
                     0..count,
                     configs::apply(options, &topic.settings)?,
@@ -141,6 +157,7 @@ impl Broker {
 
     pub(crate) async fn create_partitions(
         &self,
+        user: &User,
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     ) -> CreatePartitionsResponse {
@@ -156,6 +173,7 @@ impl Broker {
                         .retain_for(limits.seconds.map(Duration::from_secs));
                 }
                 self.create(
+                    user,
                     &topic,
                     self.logs_of(&topic.name).len() as i32..topic.partitions,
                     options,
@@ -170,12 +188,16 @@ impl Broker {
         response
     }
 
-    pub(crate) async fn delete_topics(&self, names: Vec<String>) -> DeleteTopicsResponse {
+    pub(crate) async fn delete_topics(
+        &self,
+        user: &User,
+        names: Vec<String>,
+    ) -> DeleteTopicsResponse {
         self.refresh().await;
         let mut response = DeleteTopicsResponse::default();
         for name in names {
             let deleted = async {
-                self.change(Change::DeleteLogs(self.existing_logs(&name)?), false)
+                self.change(user, Change::DeleteLogs(self.existing_logs(&name)?), false)
                     .await
             };
             let mut result = DeletableTopicResult::default().with_name(Some(text(&name)));

@@ -149,6 +149,13 @@ impl Client {
         ClusterInfo::clone(&self.shared().cluster())
     }
 
+    /// The credentials with which it connects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tls(&self) -> Option<crate::security::Tls> {
+        self.shared().calls.tls.clone()
+    }
+
     // ---- writing
 
     /// Appends one record and waits for its outcome. If the future is dropped, the record may or

@@ -49,6 +49,8 @@ struct Loaded {
     contents: [Vec<u8>; 3],
     principal: Principal,
     validity: (i64, i64),
+    /// Whether these CAs accepted the certificate from a caller when it was loaded.
+    as_caller: Result<(), TlsError>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
@@ -95,6 +97,12 @@ impl Tls {
 
     pub(super) fn validity(&self) -> (i64, i64) {
         self.loaded().validity
+    }
+
+    /// Checks that the trusted CAs had issued the certificate, and that it was current when loaded.
+    #[doc(hidden)]
+    pub fn verify(&self) -> Result<(), TlsError> {
+        self.loaded().as_caller.clone()
     }
 
     /// Checks that the certificate is this node's.
@@ -241,11 +249,13 @@ impl Loaded {
             algorithms: provider.signature_verification_algorithms,
             checks_host: !is_node,
         };
+        let now = UnixTime::now();
+        let as_caller = callers
+            .verify_client_cert(leaf, intermediates, now)
+            .map(drop)
+            .map_err(invalid);
         if is_node {
-            let now = UnixTime::now();
-            callers
-                .verify_client_cert(leaf, intermediates, now)
-                .map_err(invalid)?;
+            as_caller.clone()?;
             callees
                 .verify_server_cert(leaf, intermediates, &any_host(), &[], now)
                 .map_err(invalid)?;
@@ -270,6 +280,7 @@ impl Loaded {
             contents,
             principal,
             validity,
+            as_caller,
             server: Arc::new(server),
             client: Arc::new(client),
         })

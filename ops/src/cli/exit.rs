@@ -23,10 +23,6 @@ pub(crate) enum Exit {
     /// The log has no leader; nothing was changed.
     NoLeader = 7,
     /// Not authenticated or not authorised.
-    #[expect(
-        dead_code,
-        reason = "reserved: no verb asks for credentials yet, the number is taken"
-    )]
     Auth = 8,
     /// Interrupted by Ctrl-C.
     Interrupted = 130,
@@ -49,7 +45,7 @@ Exit codes:
     5  refused; nothing was done
     6  outcome unknown, or still running
     7  no leader
-    8  not authorised (reserved)
+    8  not authenticated, or not authorised
   130  interrupted";
 
 /// A failed command: exit code, cause and suggested fix.

@@ -14,6 +14,7 @@ use ringwood_net::client::check_address;
 
 use crate::cli::exit::EXIT_CODES_HELP;
 use crate::cli::output::Output;
+use crate::cli::tls;
 use crate::cli::units::parse_duration;
 use crate::command;
 
@@ -51,6 +52,8 @@ pub(crate) enum Verb {
     Leader(command::admin::leader::Args),
     Op(command::admin::op::Args),
     Cluster(command::admin::cluster::Args),
+    User(command::admin::user::Args),
+    Cert(command::cert::Args),
     Lease(command::lease::Args),
     Elect(command::elect::Args),
     Consumer(command::consumer::Args),
@@ -100,6 +103,9 @@ pub(crate) struct Global {
         ignore_case = true
     )]
     pub(crate) output: Output,
+
+    #[command(flatten)]
+    pub(crate) tls: tls::Files,
 }
 
 impl Global {
@@ -129,7 +135,23 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("verify", &["endpoints", "timeout"]),
     ("dump", &["endpoints", "timeout"]),
     ("sim", &["endpoints", "timeout"]),
+    ("cert", &["endpoints", "timeout", "output"]),
+    ("cert init", &["endpoints", "timeout", "output"]),
+    ("cert issue", &["endpoints", "timeout", "output"]),
 ];
+
+/// Verbs without `--endpoints` that still use the TLS flags.
+const WITH_TLS: [&str; 3] = ["init", "serve", "verify"];
+
+/// The ids of the global flags that do not apply to a verb.
+fn inapplicable(verb: &str) -> Vec<&'static str> {
+    let listed = INAPPLICABLE.iter().find(|(name, _)| *name == verb);
+    let mut ids = listed.map_or(Vec::new(), |(_, ids)| ids.to_vec());
+    if ids.contains(&"endpoints") && !WITH_TLS.contains(&verb) {
+        ids.extend(tls::IDS);
+    }
+    ids
+}
 
 pub(crate) fn parse() -> Result<Cli, clap::Error> {
     parse_from(std::env::args_os())
@@ -139,8 +161,11 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
     let mut command = command();
     let line = lists::normalise_line(&command, line);
     let matches = command.try_get_matches_from_mut(line)?;
-    reject_inapplicable(&mut command, &matches)?;
+    let rejected = reject_inapplicable(&mut command, &matches)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
+    if !rejected.contains(&tls::IDS[0]) {
+        cli.global.tls.complete_from_environment();
+    }
     cli.global.endpoints.retain(|endpoint| !endpoint.is_empty());
     if cli.global.endpoints.is_empty() {
         let text = "--endpoints or RINGWOOD_ENDPOINTS is empty; give at least one HOST:PORT";
@@ -158,16 +183,15 @@ fn command() -> Command {
         .filter(|arg| arg.is_global_set())
         .cloned()
         .collect();
-    INAPPLICABLE
-        .iter()
-        .fold(root, |root, (verb, inapplicable)| {
-            let hidden = globals
-                .iter()
-                .filter(|arg| inapplicable.contains(&arg.get_id().as_str()))
-                .map(|arg| arg.clone().hide(true));
-            let path: Vec<&str> = verb.split(' ').collect();
-            with_args(root, &path, hidden.collect())
-        })
+    INAPPLICABLE.iter().fold(root, |root, (verb, _)| {
+        let inapplicable = inapplicable(verb);
+        let hidden = globals
+            .iter()
+            .filter(|arg| inapplicable.contains(&arg.get_id().as_str()))
+            .map(|arg| arg.clone().hide(true));
+        let path: Vec<&str> = verb.split(' ').collect();
+        with_args(root, &path, hidden.collect())
+    })
 }
 
 /// Adds `args` to the subcommand at `path`.
@@ -178,25 +202,26 @@ fn with_args(command: Command, path: &[&str], args: Vec<Arg>) -> Command {
     }
 }
 
-fn reject_inapplicable(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
+/// Returns the flags that do not apply to the verb, if none of them was given.
+fn reject_inapplicable(
+    command: &mut Command,
+    matches: &ArgMatches,
+) -> Result<Vec<&'static str>, clap::Error> {
     let (mut path, mut matches) = (Vec::new(), matches);
     while let Some((next, of_next)) = matches.subcommand() {
         path.push(next);
         matches = of_next;
     }
     let verb = path.join(" ");
-    let inapplicable = INAPPLICABLE
-        .iter()
-        .find(|(name, _)| *name == verb)
-        .map_or(&[][..], |(_, ids)| ids);
-    for id in inapplicable {
+    let inapplicable = inapplicable(&verb);
+    for id in &inapplicable {
         // An environment variable may be meant for other verbs, so it is not rejected.
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
-            let text = format!("'{verb}' does not accept '--{id}'");
+            let text = format!("'{verb}' does not accept '--{}'", id.replace('_', "-"));
             return Err(command.error(ErrorKind::ArgumentConflict, text));
         }
     }
-    Ok(())
+    Ok(inapplicable)
 }
 
 /// Parses HOST:PORT without resolving the host.

@@ -9,4 +9,5 @@ pub(crate) mod refusal;
 pub(crate) mod signals;
 pub(crate) mod streams;
 pub(crate) mod time;
+pub(crate) mod tls;
 pub(crate) mod units;

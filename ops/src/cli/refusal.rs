@@ -126,12 +126,17 @@ fn is_wrong_file_type(errno: i32) -> bool {
 
 /// Splits an error message at its first semicolon into cause and default fix.
 pub(crate) fn refused(error: impl Display) -> Failure {
+    with_exit(Exit::Refused, error)
+}
+
+/// The same with another exit code.
+pub(crate) fn with_exit(exit: Exit, error: impl Display) -> Failure {
     let message = error.to_string();
     match message.split_once("; ") {
         Some((cause, fix)) => {
-            Failure::new(Exit::Refused, cause).fix(fix.strip_prefix("fix: ").unwrap_or(fix))
+            Failure::new(exit, cause).fix(fix.strip_prefix("fix: ").unwrap_or(fix))
         }
-        None => Failure::new(Exit::Refused, message),
+        None => Failure::new(exit, message),
     }
 }
 

@@ -87,7 +87,8 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     .fix("check the alarms in 'ringwood status', or use a longer --timeout"));
             }
             let sent = client.accept_loss(&log.name).await;
-            sent.map_err(|error| connect::fetch_failure(&log.name, 0, error))?;
+            let reports = sent.map_err(|error| connect::fetch_failure(&log.name, 0, error))?;
+            connect::require_authorised(&reports)?;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         survey = connect::survey(&client).await;

@@ -1,6 +1,7 @@
 //! `consumer`: Kafka consumer groups and their lag.
 
 use ringwood_kafka::ConsumerGroup;
+use ringwood_net::client::FetchError;
 use serde_json::{Value, json};
 
 use super::admin::print;
@@ -32,8 +33,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
     let groups = ringwood_kafka::consumer_groups(&client).await;
-    let groups =
-        groups.map_err(|error| connect::fetch_failure("the log of consumer groups", 0, error))?;
+    let groups = groups.map_err(|error| match error {
+        FetchError::Denied => Failure::new(
+            Exit::Auth,
+            "not authorised: only administrators of the cluster may read all groups",
+        )
+        .fix("describe your own groups with a Kafka client"),
+        error => connect::fetch_failure("the log of consumer groups", 0, error),
+    })?;
     let Subcommand::Describe { group: name } = args.subcommand else {
         let mut table = output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"]);
         for it in &groups {

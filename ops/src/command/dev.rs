@@ -7,6 +7,7 @@ use ringwood_core::limits::VOTER_COUNT_MAX;
 use ringwood_net::client::admin::Change;
 use ringwood_net::cluster::{check_shard_count, default_logs, stored_shard_count};
 use ringwood_net::node::core_count;
+use ringwood_net::security::Tls;
 use ringwood_net::{Cluster, ClusterOptions, Node};
 use tokio::time::Instant;
 
@@ -18,6 +19,7 @@ use crate::cli::refusal;
 use crate::cli::signals::Stop;
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{Home, addresses};
+use crate::local::secure::Secure;
 use crate::remote::connect;
 
 /// Interval between progress messages while waiting for leaders.
@@ -70,6 +72,9 @@ pub(crate) struct Args {
     /// Serve metrics and the live page on this port and the following ones; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     http_port: u16,
+    /// Use TLS and grants, with certificates in DIR/certs; the cluster then stays secure
+    #[arg(long)]
+    secure: bool,
     /// Run each node in its own process
     #[arg(long)]
     processes: bool,
@@ -88,7 +93,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .kafka_port
         .map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
     let pages = addresses(args.http_port, home.node_count)?;
-    let mut nodes = Nodes::start(&args, &home, &brokers, &pages).await?;
+    let secure = Secure::prepare(&home, args.secure)?;
+    let secure = secure.as_ref();
+    let mut nodes = Nodes::start(&args, &home, &brokers, &pages, secure).await?;
     let mut listeners = Vec::new();
     let mut servers = Vec::new();
     if let Nodes::Embedded(cluster) = &nodes {
@@ -104,9 +111,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
     }
     tokio::select! {
-        () = wait_for_leaders(nodes.endpoints(), &brokers) => {
+        () = wait_for_leaders_with(nodes.endpoints(), &brokers, secure.map(|it| it.nodes[0].0.clone())) => {
             // A closed pipe does not stop the cluster.
-            let _ = output::print(&ready(&nodes, &home, &brokers, &pages))?;
+            let _ = output::print(&ready(&nodes, &home, &brokers, &pages, secure))?;
             tokio::select! {
                 _ = stop.requested() => {}
                 failure = nodes.watch() => return Err(failure),
@@ -161,6 +168,7 @@ impl Nodes {
         home: &Home,
         brokers: &[String],
         pages: &[String],
+        secure: Option<&Secure>,
     ) -> Result<Self, Failure> {
         let shard_count = args
             .shards
@@ -183,6 +191,7 @@ impl Nodes {
             let node_args = pages.iter().enumerate().map(|(position, page)| {
                 let mut words = brokers.get(position).map_or_else(Vec::new, kafka_args);
                 words.push(format!("--http={page}"));
+                words.extend(secure.map(|it| it.serve_arg(position)));
                 words
             });
             let options = ChildrenOptions {
@@ -200,7 +209,8 @@ impl Nodes {
             logs: default_logs(),
             buffered_io: args.buffered_io,
         };
-        Cluster::start_sharded(&home.path, options, shard_count)
+        let tls = secure.map(|it| it.nodes.clone()).unwrap_or_default();
+        Cluster::start_secure(&home.path, options, shard_count, tls)
             .map(Self::Embedded)
             .map_err(refusal::of_start)
     }
@@ -256,6 +266,10 @@ async fn watch_embedded(cluster: &mut Cluster) -> Failure {
 
 /// Waits until every log has a leader. There is no timeout, because a busy disk delays elections.
 pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String]) {
+    wait_for_leaders_with(endpoints, brokers, None).await;
+}
+
+async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: Option<Tls>) {
     let mut next_message_at = Instant::now() + PROGRESS_INTERVAL;
     let mut say = |why: &str| {
         if Instant::now() > next_message_at {
@@ -264,7 +278,7 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
         }
     };
     let client = loop {
-        match connect::open_at(&endpoints).await {
+        match connect::open_at_with(&endpoints, tls.clone()).await {
             Ok(client) => break client,
             Err(error) => say(&error.to_string()),
         }
@@ -296,7 +310,13 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
 }
 
 /// The `ready` line, followed by commands to try.
-fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> String {
+fn ready(
+    nodes: &Nodes,
+    home: &Home,
+    brokers: &[String],
+    pages: &[String],
+    secure: Option<&Secure>,
+) -> String {
     let endpoints = nodes.endpoints();
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
@@ -321,6 +341,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> St
             endpoints.join(",")
         ));
     }
+    text.extend(secure.map(Secure::exports));
     for (words, note) in [
         ("append log-0", "  seq 1000 | "),
         ("read log-0 --from 990", "  "),
@@ -330,6 +351,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String], pages: &[String]) -> St
         text.push_str(&format!("{note}{program} {words}\n"));
     }
     if let Some(broker) = brokers.first() {
+        let broker = broker.clone() + &secure.map(Secure::kcat_args).unwrap_or_default();
         text += &format!("  echo hello | kcat -b {broker} -P -t greetings\n");
         text += &format!("  kcat -b {broker} -C -t greetings -e\n");
     }

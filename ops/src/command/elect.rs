@@ -105,6 +105,7 @@ async fn supervise(
         .args(&args.command)
         .env("RINGWOOD_TOKEN", lease.token().to_string())
         .env("RINGWOOD_ENDPOINTS", global.endpoints.join(","))
+        .envs(global.tls.environment())
         .process_group(0)
         // Reading the terminal would suspend a background process group.
         .stdin(if std::io::stdin().is_terminal() {

@@ -55,6 +55,9 @@ pub(crate) fn append_failure(what: &str, error: AppendError) -> Failure {
         return Failure::new(Exit::NoLeader, format!("{what}: the log has no leader"))
             .fix("run 'ringwood status' to check that a majority of nodes is up");
     }
+    if error == AppendError::Denied {
+        return connect::denied(format!("{what}: {error}"), "append");
+    }
     let fix = match error {
         AppendError::StaleToken { .. } => {
             "a writer needs at least that token (--fence); 'ringwood lease acquire' issues a new one"

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use ringwood_core::id::ClusterId;
+use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
@@ -50,6 +51,7 @@ struct Sources {
     cluster: ClusterId,
     addresses: VecDeque<String>,
     timeout: Duration,
+    tls: Option<Tls>,
 }
 
 impl Sources {
@@ -64,13 +66,19 @@ impl Sources {
             cluster: cluster.id,
             addresses: global.endpoints.iter().cloned().chain(others).collect(),
             timeout: global.timeout.unwrap_or(NODE_TIMEOUT),
+            tls: global.tls.load()?,
         })
     }
 
     async fn view(&mut self) -> Result<View, Failure> {
         let (mut errors, mut has_old_node) = (Vec::new(), false);
         for _ in 0..self.addresses.len() {
-            let fetched = gossip::fetch(self.cluster, self.addresses[0].clone(), self.timeout);
+            let fetched = gossip::fetch(
+                self.cluster,
+                self.addresses[0].clone(),
+                self.timeout,
+                self.tls.clone(),
+            );
             match fetched.await.expect("a panic aborts the process") {
                 Ok(Some(view)) => return Ok(view),
                 Ok(None) => has_old_node = true,

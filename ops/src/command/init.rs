@@ -7,6 +7,7 @@ use ringwood_net::client::admin::MemberState;
 use ringwood_net::cluster::default_logs;
 use ringwood_net::config::ConfigError;
 use ringwood_net::node::core_count;
+use ringwood_net::security::Principal;
 use ringwood_net::{JoinError, Layout, VoterAddress};
 
 use super::admin;
@@ -23,7 +24,7 @@ use crate::remote::connect;
 /// to connect to each other.
 ///
 /// To add a node later, give --join and --address instead, run 'serve', and then 'member add' or
-/// 'member replace'.
+/// 'member replace'. Joining a secure cluster needs --tls-cert with the new node's certificate.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -145,8 +146,24 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         ..global.clone()
     })
     .await;
-    let client =
-        client.map_err(|failure| failure.fix("give --join the address of a running member"))?;
+    let client = client.map_err(|failure| match failure.exit() {
+        Exit::Unreachable => failure.fix("give --join the address of a running member"),
+        Exit::Auth if global.tls.tls_cert.is_none() => {
+            failure.fix("add --tls-cert with the new node's certificate")
+        }
+        _ => failure,
+    })?;
+    let principal = global.tls.load()?.map(|tls| tls.principal());
+    if let Some(Principal::Node(name)) = principal
+        .as_ref()
+        .filter(|it| **it != Principal::Node(args.node.clone()))
+    {
+        return Err(Failure::new(
+            Exit::Auth,
+            format!("the certificate is for node {name}, not {}", args.node),
+        )
+        .fix("use the new node's own certificate"));
+    }
     let cluster = client.cluster().name;
     if let Some(expected) = args.cluster.filter(|name| *name != cluster) {
         return Err(Failure::new(
@@ -176,7 +193,8 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         Some(old) => format!("ringwood member replace {} {name}", old.name),
         None => format!("ringwood member add {name}, or ringwood member replace OLD {name}"),
     };
-    output::message(format!("next: ringwood serve {dir}\nthen: {then}"));
+    let tls = principal.map_or_else(String::new, |_| format!(" --tls-cert {name}.crt"));
+    output::message(format!("next: ringwood serve {dir}{tls}\nthen: {then}"));
     Ok(Exit::Ok)
 }
 

@@ -37,6 +37,10 @@ pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
 }
 
 impl Flags {
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.kafka
+    }
+
     pub(super) fn bind(self) -> Result<Option<ListenerBuilder>, Failure> {
         let Some(address) = self.kafka else {
             return Ok(None);

@@ -51,7 +51,7 @@ struct NodeScrub<'a> {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
-    let begun = connect::scrub(&client).await;
+    let begun = connect::scrub(&client).await?;
     let mut survey = connect::survey(&client).await;
     while args.wait && !is_done(&begun, &survey) {
         tokio::time::sleep(POLL_INTERVAL).await;

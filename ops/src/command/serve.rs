@@ -15,7 +15,7 @@ use ringwood_net::{Node, VoterAddress};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use super::init::parse_voter;
-use super::{http, kafka};
+use super::{http, kafka, tls};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{parse_address, parse_name};
 use crate::cli::output;
@@ -71,7 +71,7 @@ pub(crate) struct Args {
     #[arg(value_parser = parse_retained_age)]
     retain_for: Vec<(String, Duration)>,
 
-    /// Encrypt gossip with this key (create it with 'openssl rand -hex 32'); set on every node
+    /// Encrypt gossip with this key (create it with 'openssl rand -hex 32'); set on every node [default with TLS: gossip.key beside the certificate]
     #[arg(long, value_name = "FILE")]
     gossip_key_file: Option<PathBuf>,
 
@@ -127,6 +127,8 @@ pub(crate) struct Args {
     /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true, value_parser = parse_pid)]
     die_with: Option<Pid>,
+    #[command(flatten)]
+    tls: tls::Flags,
     #[command(flatten)]
     kafka: kafka::Flags,
     #[command(flatten)]
@@ -230,6 +232,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         return Ok(Exit::Interrupted);
     }
 
+    let kafka_address = args.kafka.address();
     let kafka = args.kafka.bind()?;
     let http = args.http.bind()?;
     let mut ring = RingOptions {
@@ -253,6 +256,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if let Some(size) = args.client_memory {
         builder = builder.client_memory(usize::try_from(size).unwrap_or(usize::MAX));
     }
+    builder = args.tls.apply(builder, args.gossip_key_file.as_deref())?;
     if let Some(path) = args.gossip_key_file {
         builder = builder.gossip_key_file(path);
     }
@@ -293,6 +297,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
         warn_of_storage(&args.dir);
+        tls::warn_of_plaintext(&node, kafka_address);
         if let Some(memory) = node.memory() {
             output::message(memory);
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant, SystemTime};
 
-use ringwood_core::id::ClusterId;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::MemberState;
 
@@ -108,19 +107,20 @@ async fn collect(client: &Client) -> Survey {
         stalls.confirm(&survey);
     }
     stalls.report(&mut survey);
-    add_gossip(&mut survey, client.cluster().id).await;
+    add_gossip(&mut survey, client).await;
     survey
 }
 
 /// Asks the reachable nodes at once; in a large cluster, a sample of them.
-async fn add_gossip(survey: &mut Survey, cluster: ClusterId) {
+async fn add_gossip(survey: &mut Survey, client: &Client) {
+    let cluster = client.cluster().id;
     let reachable = survey.nodes.iter().filter(|node| node.reachable);
     let requests: Vec<_> = reachable
         .take(ROW_COUNT_SHORT)
         .map(|node| {
             (
                 node.name.clone(),
-                gossip::fetch(cluster, node.address.clone(), GOSSIP_TIMEOUT),
+                gossip::fetch(cluster, node.address.clone(), GOSSIP_TIMEOUT, client.tls()),
             )
         })
         .collect();

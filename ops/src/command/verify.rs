@@ -170,6 +170,7 @@ fn repair_shard(
                         repairer.identity,
                         &args.repair_from,
                         global.timeout(),
+                        global.tls.load()?.as_ref(),
                     )?),
                 };
                 match repairer.repair(&log, damaged, donors) {

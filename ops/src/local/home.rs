@@ -38,7 +38,10 @@ impl Home {
             .take_while(|number| path.join(format!("node-{number}")).is_dir())
             .count();
         if existing == 0 {
-            if !is_unused(&path).map_err(io)? {
+            // A start with `--secure` that failed leaves only its certificates.
+            let entries = std::fs::read_dir(&path).map_err(io)?;
+            let names = entries.flatten().map(|entry| entry.file_name());
+            if !is_unused(&path).map_err(io)? && !names.eq([super::secure::DIRECTORY]) {
                 return Err(Failure::new(
                     Exit::Refused,
                     format!("{shown} is not empty and holds no cluster"),

@@ -1,4 +1,6 @@
 //! A cluster on this machine, for `dev` and the benchmarks.
 
+pub(crate) mod authority;
 pub(crate) mod children;
 pub(crate) mod home;
+pub(crate) mod secure;

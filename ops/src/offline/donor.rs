@@ -8,6 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ringwood_core::catalog::access::DENIED_PREFIX;
+use ringwood_core::client::LinkFault;
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::peer::{BlockReply, BlockRequest};
@@ -15,6 +17,7 @@ use ringwood_core::id::{GroupId, Index};
 use ringwood_core::log::block::blocks;
 use ringwood_core::log::offline::Missing;
 use ringwood_net::config::Identity;
+use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::remote::wire::{Wire, describe_reply};
@@ -41,6 +44,7 @@ impl Donors {
         identity: &Identity,
         endpoints: &[String],
         timeout: Duration,
+        tls: Option<&Tls>,
     ) -> Result<Self, Failure> {
         let mut ahead: Vec<String> = endpoints.iter().rev().cloned().collect();
         let mut tried: Vec<String> = Vec::new();
@@ -51,7 +55,7 @@ impl Donors {
                 continue;
             }
             tried.push(address.clone());
-            match Wire::connect(identity.cluster, &address, timeout) {
+            match Wire::connect_with(identity.cluster, &address, timeout, tls) {
                 Ok((wire, welcome)) => {
                     let others = welcome.nodes.iter();
                     let others = others.filter(|node| node.id != identity.node.0);
@@ -73,6 +77,13 @@ impl Donors {
             }
         }
         let list: Vec<Donor> = list.into_iter().map(|(_, donor)| donor).collect();
+        if list.is_empty()
+            && [DENIED_PREFIX, LinkFault::TLS_PREFIX]
+                .iter()
+                .any(|it| last_error.contains(it))
+        {
+            return Err(crate::cli::refusal::with_exit(Exit::Auth, last_error));
+        }
         if list.is_empty() {
             return Err(Failure::new(Exit::Unreachable, last_error)
                 .fix("set --repair-from to running nodes of the same cluster"));

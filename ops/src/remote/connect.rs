@@ -6,45 +6,93 @@ use std::time::Duration;
 use ringwood_core::client::LinkFault;
 use ringwood_net::client::admin::Overview;
 use ringwood_net::client::{Client, ClientBuilder, ConnectError, FetchError, NodeReport};
+use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
+use crate::cli::refusal;
 use crate::remote::survey::{Answer, Cluster, Survey};
 
 /// Connects to `--endpoints`, waiting for one node to reply.
 pub(crate) async fn open(global: &Global) -> Result<Client, Failure> {
-    builder(global).connect().await.map_err(connect_failure)
+    builder(global)?.connect().await.map_err(connect_failure)
 }
 
 /// As `open`, but the client stores nothing after a record that failed.
 pub(crate) async fn open_for_append(global: &Global) -> Result<Client, Failure> {
-    let builder = builder(global).stop_on_failure();
+    let builder = builder(global)?.stop_on_failure();
     builder.connect().await.map_err(connect_failure)
 }
 
 /// As `open`, optionally with lease reads.
 pub(crate) async fn open_for_read(global: &Global, uses_leases: bool) -> Result<Client, Failure> {
-    let builder = builder(global).lease_reads(uses_leases);
+    let builder = builder(global)?.lease_reads(uses_leases);
     builder.connect().await.map_err(connect_failure)
 }
 
-fn builder(global: &Global) -> ClientBuilder {
-    Client::builder()
+fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
+    let builder = Client::builder()
         .endpoints(global.endpoints.iter().cloned())
         .append_timeout(global.append_timeout())
-        .request_timeout(global.timeout())
+        .request_timeout(global.timeout());
+    Ok(global
+        .tls
+        .load()?
+        .into_iter()
+        .fold(builder, ClientBuilder::tls))
 }
 
 /// Connects to nodes that this process started, with a short timeout.
 pub(crate) async fn open_at(endpoints: &[String]) -> Result<Client, ConnectError> {
-    let builder = Client::builder().endpoints(endpoints);
+    open_at_with(endpoints, None).await
+}
+
+/// As `open_at`, optionally with TLS.
+pub(crate) async fn open_at_with(
+    endpoints: &[String],
+    tls: Option<Tls>,
+) -> Result<Client, ConnectError> {
+    let builder = tls
+        .into_iter()
+        .fold(Client::builder().endpoints(endpoints), ClientBuilder::tls);
     builder
         .request_timeout(Duration::from_secs(1))
         .connect()
         .await
 }
 
+/// The failure for the first node that refused this client's credentials or grants.
+fn denial<'a>(mut faults: impl Iterator<Item = (&'a String, &'a LinkFault)>) -> Option<Failure> {
+    let (address, fault) = faults.find(|(_, fault)| fault.is_denied())?;
+    Some(refusal::with_exit(
+        Exit::Auth,
+        format!("{address}: {fault}"),
+    ))
+}
+
+/// Fails if a node has denied the request.
+pub(crate) fn require_authorised(reports: &[NodeReport]) -> Result<(), Failure> {
+    let faults = reports
+        .iter()
+        .filter_map(|it| Some((&it.address, it.result.as_ref().err()?)));
+    // A node whose own certificate is wrong only counts as unreachable.
+    denial(faults.filter(|(_, fault)| matches!(fault, LinkFault::Refused { .. })))
+        .map_or(Ok(()), Err)
+}
+
+/// `cause` says what was denied, and `right` which grant would allow it.
+pub(crate) fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
+    Failure::new(Exit::Auth, cause).fix(format!(
+        "this needs '{right}' on the log; 'ringwood user list' shows your grants"
+    ))
+}
+
 fn connect_failure(error: ConnectError) -> Failure {
+    if let ConnectError::Unreachable { faults } = &error
+        && let Some(failure) = denial(faults.iter().map(|(address, fault)| (address, fault)))
+    {
+        return failure;
+    }
     match error {
         ConnectError::NoEndpoint | ConnectError::TooManyEndpoints { .. } => {
             Failure::new(Exit::Usage, error)
@@ -114,8 +162,10 @@ pub(crate) async fn survey_with(client: &Client, overview: Option<&Overview>) ->
 }
 
 /// Like `survey`, but also starts a scrub on every node.
-pub(crate) async fn scrub(client: &Client) -> Survey {
-    merge_reports(client, client.scrub().await)
+pub(crate) async fn scrub(client: &Client) -> Result<Survey, Failure> {
+    let reports = client.scrub().await;
+    require_authorised(&reports)?;
+    Ok(merge_reports(client, reports))
 }
 
 pub(crate) fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey {
@@ -183,6 +233,7 @@ pub(crate) fn fetch_failure(log: &str, from: u64, error: FetchError) -> Failure 
         FetchError::TimedOut => {
             failure(Exit::Unreachable).fix("check 'ringwood status', or use a longer --timeout")
         }
+        FetchError::Denied => denied(format!("not authorised to read {log}"), "read"),
         FetchError::UnknownLog => failure(Exit::Refused).fix("'ringwood status' lists the logs"),
         FetchError::Damaged => failure(Exit::Refused)
             .fix("'ringwood status' lists the damaged blocks and their state on each node"),
@@ -200,6 +251,7 @@ pub(crate) fn trim_failure(log: &str, before: u64, error: FetchError) -> Failure
             format!("offset {before} is past the end of {log}, {end_offset}"),
         )
         .fix("check the offset and the log's name; nothing was trimmed"),
+        FetchError::Denied => denied(format!("not authorised to trim {log}"), "admin"),
         error => fetch_failure(log, before, error),
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringwood_core::frame::v2::{MemberStatus, Members};
 use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
+use ringwood_net::security::Tls;
 use serde::Serialize;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -108,9 +109,10 @@ pub(crate) fn fetch(
     cluster: ClusterId,
     address: String,
     timeout: Duration,
+    tls: Option<Tls>,
 ) -> JoinHandle<Result<Option<View>, String>> {
     spawn_blocking(move || {
-        let (mut wire, welcome) = Wire::connect(cluster, &address, timeout)?;
+        let (mut wire, welcome) = Wire::connect_with(cluster, &address, timeout, tls.as_ref())?;
         let reply = wire
             .members()
             .map_err(|error| format!("{address} {error}"))?;

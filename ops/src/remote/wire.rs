@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::greeting::{Hello, Welcome};
 use ringwood_core::frame::header::ClusterTag;
@@ -15,6 +15,7 @@ use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::frame::{Frame, Lane};
 use ringwood_core::id::ClusterId;
 use ringwood_core::shard::WIRE_VERSION;
+use ringwood_net::security::{Session, Tls};
 
 /// Bytes read from a socket at a time.
 const READ_SIZE: usize = 64 << 10;
@@ -22,6 +23,7 @@ const READ_SIZE: usize = 64 << 10;
 /// A connection that has completed the handshake.
 pub(crate) struct Wire {
     socket: TcpStream,
+    tls: Option<Session>,
     assembler: Assembler<Vec<u8>>,
     writer: FrameWriter,
     tag: ClusterTag,
@@ -36,6 +38,16 @@ impl Wire {
         address: &str,
         timeout: Duration,
     ) -> Result<(Self, Welcome), String> {
+        Self::connect_with(cluster, address, timeout, None)
+    }
+
+    /// As `connect`, optionally with TLS.
+    pub(crate) fn connect_with(
+        cluster: ClusterId,
+        address: &str,
+        timeout: Duration,
+        tls: Option<&Tls>,
+    ) -> Result<(Self, Welcome), String> {
         let failed = |error: std::io::Error| format!("{address}: {error}");
         let mut socket = Err(std::io::Error::other("the name has no address"));
         for candidate in address.to_socket_addrs().map_err(failed)? {
@@ -48,6 +60,10 @@ impl Wire {
         let tag = ClusterTag::of(cluster);
         let mut wire = Self {
             socket,
+            tls: tls
+                .map(|tls| tls.connect(address))
+                .transpose()
+                .map_err(failed)?,
             assembler: Assembler::new(TagPolicy::Exact(tag)),
             writer: FrameWriter::new(tag),
             tag,
@@ -74,11 +90,14 @@ impl Wire {
     pub(crate) fn send<B: Body>(&mut self, body: &B) -> Result<(), String> {
         let mut bytes = BytesMut::new();
         self.writer.write(body, &mut bytes);
-        self.write(&bytes)
+        self.write(bytes.freeze())
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let sent = self.socket.write_all(bytes);
+    fn write(&mut self, mut bytes: Bytes) -> Result<(), String> {
+        if let Some(tls) = &mut self.tls {
+            bytes = tls.encrypt(&[bytes]);
+        }
+        let sent = self.socket.write_all(&bytes);
         sent.map_err(|error| format!("did not accept the request: {error}"))
     }
 
@@ -87,7 +106,7 @@ impl Wire {
         if !self.is_v2 {
             return Ok(None);
         }
-        self.write(&v2::Message::MembersRequest(MembersRequest::default()).frame(self.tag))?;
+        self.write(v2::Message::MembersRequest(MembersRequest::default()).frame(self.tag))?;
         self.receive_any(|received| match received {
             Received::V2(v2::Message::Members(members)) => Some(Ok(Some(members))),
             Received::V2(_) => None,
@@ -129,7 +148,13 @@ impl Wire {
                 Ok(0) => return Err("closed the connection".into()),
                 Ok(size) => {
                     chunk.truncate(size);
-                    self.assembler.push(chunk);
+                    let Some(tls) = &mut self.tls else {
+                        self.assembler.push(chunk);
+                        continue;
+                    };
+                    tls.decrypt(&chunk, |plaintext| self.assembler.push_copy(plaintext))?;
+                    // Continues the TLS handshake.
+                    self.write(Bytes::new())?;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {

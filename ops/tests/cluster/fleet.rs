@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringwood_net::client::Client;
+use ringwood_net::client::{Client, ClientBuilder};
+use ringwood_net::security::Tls;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -21,6 +22,8 @@ use crate::{PATIENCE, Served, feed, pid_of, stderr, tempdir};
 pub(crate) struct Fleet {
     pub(crate) running: BTreeMap<String, Served>,
     pub(crate) addresses: BTreeMap<String, String>,
+    /// The user in `certs` as whom clients connect; `None` for plaintext.
+    pub(crate) tls: Option<String>,
     home: TempDir,
 }
 
@@ -41,8 +44,43 @@ impl Fleet {
         Self {
             running,
             addresses: names.zip(nodes.addresses).collect(),
+            tls: None,
             home,
         }
+    }
+
+    /// Creates the founders' directories, and starts nothing.
+    pub(crate) fn init(count: usize, init_args: &str) -> Self {
+        let home = tempdir();
+        let nodes = Nodes::init(CURRENT, home.path(), count, init_args);
+        let names = (1..).map(|number| format!("n{number}"));
+        Self {
+            running: BTreeMap::new(),
+            addresses: names.zip(nodes.addresses).collect(),
+            tls: None,
+            home,
+        }
+    }
+
+    pub(crate) fn load_tls(&self, name: &str) -> Tls {
+        let path = |file: String| self.dir("certs").join(file);
+        Tls::load(
+            path("ca.crt".into()),
+            path(format!("{name}.crt")),
+            path(format!("{name}.key")),
+        )
+        .unwrap()
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        let builder = Client::builder()
+            .endpoints(self.endpoints())
+            .append_timeout(PATIENCE)
+            .request_timeout(PATIENCE);
+        self.tls
+            .iter()
+            .map(|name| self.load_tls(name))
+            .fold(builder, ClientBuilder::tls)
     }
 
     pub(crate) fn dir(&self, name: &str) -> PathBuf {
@@ -102,6 +140,11 @@ impl Fleet {
     pub(crate) fn command(&self, args: &str) -> Command {
         let mut command = command(CURRENT, args);
         command.current_dir(self.home.path());
+        command.envs(
+            self.tls
+                .iter()
+                .map(|name| ("RINGWOOD_TLS_CERT", format!("certs/{name}.crt"))),
+        );
         if !self.running.is_empty() {
             command.env("RINGWOOD_ENDPOINTS", self.endpoints().join(","));
         }
@@ -182,15 +225,15 @@ impl Fleet {
     }
 
     pub(crate) async fn client(&self) -> Client {
-        connect(self.endpoints()).await
+        self.builder().connect().await.unwrap()
     }
 
     /// Appends numbered records to each log, and reads them back, until the result is finished.
     pub(crate) fn load(&self, logs: &'static [&'static str]) -> Load {
-        let (endpoints, stop) = (self.endpoints(), Arc::new(AtomicBool::new(false)));
+        let (builder, stop) = (self.builder(), Arc::new(AtomicBool::new(false)));
         let stopped = Arc::clone(&stop);
         let work = async move {
-            let client = connect(endpoints).await;
+            let client = builder.connect().await.unwrap();
             let mut tails: Vec<_> = logs.iter().map(|log| client.tail(log, 0)).collect();
             let mut count = 0;
             while count == 0 || !stopped.load(Ordering::Relaxed) {
@@ -220,16 +263,6 @@ impl Fleet {
         });
         Load { logs, stop, thread }
     }
-}
-
-async fn connect(endpoints: Vec<String>) -> Client {
-    Client::builder()
-        .endpoints(endpoints)
-        .append_timeout(PATIENCE)
-        .request_timeout(PATIENCE)
-        .connect()
-        .await
-        .unwrap()
 }
 
 pub(crate) struct Load {

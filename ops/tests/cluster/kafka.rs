@@ -11,7 +11,7 @@ use crate::fleet::Fleet;
 use crate::nodes::{command, eventually, reserve_ports, succeed, unused_address};
 use crate::{Dev, PATIENCE, Served, next_line, tempdir};
 
-fn has_clients() -> bool {
+pub(crate) fn has_clients() -> bool {
     let works = |command: &mut Command| command.output().is_ok_and(|it| it.status.success());
     let found = works(&mut command("kcat", "-V"))
         && works(command("python3", "-c").arg("import confluent_kafka, kafka"));

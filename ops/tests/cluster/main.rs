@@ -159,7 +159,7 @@ impl Drop for Dev {
 
 fn ringwood(endpoints: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringwood"));
-    command.env_remove("RINGWOOD_ENDPOINTS");
+    nodes::clear_environment(&mut command);
     if !endpoints.is_empty() {
         command.env("RINGWOOD_ENDPOINTS", endpoints);
     }

@@ -106,10 +106,15 @@ pub(crate) fn reserve_ports() -> String {
 
 pub(crate) fn command(program: &str, args: &str) -> Command {
     let mut command = Command::new(program);
+    clear_environment(command.args(args.split_whitespace()));
     command
-        .args(args.split_whitespace())
-        .env_remove("RINGWOOD_ENDPOINTS");
-    command
+}
+
+/// Keeps the developer's own cluster out of the tests.
+pub(crate) fn clear_environment(command: &mut Command) {
+    for name in ["ENDPOINTS", "TLS_CERT", "TLS_KEY", "TLS_CA"] {
+        command.env_remove(format!("RINGWOOD_{name}"));
+    }
 }
 
 /// Starts a `serve` command and waits until it is ready.

@@ -1,1 +1,121 @@
 //! TLS and access control.
+
+mod certificates;
+mod grants;
+mod kafka;
+mod nodes;
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use bytes::{Bytes, BytesMut};
+use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::frame::message::{Body, Message};
+use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::writer::FrameWriter;
+use ringwood_net::config::Identity;
+use ringwood_net::security::{Session, Tls};
+
+use crate::PATIENCE;
+use crate::fleet::Fleet;
+use crate::nodes::{eventually, skip_journal_fill, start};
+
+/// Nodes `n1`, `n2`, ... that require TLS. Commands run as `admin`.
+fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> Fleet {
+    let mut fleet = Fleet::init(count, init_args);
+    fleet.run("cert init");
+    for name in fleet.addresses.clone().into_keys() {
+        issue_node(&fleet, &name);
+        serve(
+            &mut fleet,
+            &name,
+            &format!("--tls-cert certs/{name}.crt {serve_args}"),
+        );
+    }
+    fleet.tls = Some("admin".into());
+    fleet.await_health();
+    fleet
+}
+
+fn issue_node(fleet: &Fleet, name: &str) {
+    fleet.run(&format!(
+        "cert issue --force --node {name} --host {}",
+        fleet.addresses[name]
+    ));
+}
+
+/// Starts or restarts a node, with its stderr in `NAME.log`.
+fn serve(fleet: &mut Fleet, name: &str, args: &str) {
+    fleet
+        .running
+        .remove(name)
+        .into_iter()
+        .for_each(crate::Served::end);
+    skip_journal_fill(&fleet.dir(name));
+    let log = File::create(fleet.dir(&format!("{name}.log"))).unwrap();
+    let served = start(
+        fleet
+            .command(&format!("serve {name} --spin never {args}"))
+            .stderr(log),
+    );
+    fleet.running.insert(name.into(), served);
+}
+
+fn log_of(fleet: &Fleet, name: &str) -> String {
+    fs::read_to_string(fleet.dir(&format!("{name}.log"))).unwrap()
+}
+
+#[track_caller]
+fn await_log(fleet: &Fleet, name: &str, text: &str) {
+    eventually(&format!("{name} logs {text:?}"), || {
+        log_of(fleet, name).contains(text)
+    });
+}
+
+/// A TLS connection that sends frames as they are given.
+struct Raw {
+    stream: TcpStream,
+    tls: Session,
+    writer: FrameWriter,
+    assembler: Assembler<Bytes>,
+}
+
+impl Raw {
+    fn connect(address: &str, tls: &Tls, node: &Identity) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let (writer, assembler) = (
+            FrameWriter::new(ClusterTag::of(node.cluster)),
+            Assembler::new(TagPolicy::Learn),
+        );
+        Self {
+            stream,
+            tls: tls.connect(address).unwrap(),
+            writer,
+            assembler,
+        }
+    }
+
+    /// Sends a frame, and passes the next version 1 frame to `take`.
+    fn call<T>(&mut self, body: &impl Body, take: impl FnOnce(Message<'_>) -> T) -> T {
+        let (mut frame, mut buffer) = (BytesMut::new(), [0; 4096]);
+        self.writer.write(body, &mut frame);
+        loop {
+            self.stream
+                .write_all(&self.tls.encrypt(&[frame.split().freeze()]))
+                .unwrap();
+            while let Some(received) = self.assembler.next_any().unwrap() {
+                if let Received::V1(frame) = received {
+                    return take(frame.message().unwrap());
+                }
+            }
+            let size = self.stream.read(&mut buffer).unwrap();
+            assert!(size > 0, "the node closed the connection");
+            self.tls
+                .decrypt(&buffer[..size], |it| self.assembler.push_copy(it))
+                .unwrap();
+        }
+    }
+}

@@ -15,7 +15,7 @@ use super::rebalance::Membership;
 use crate::metadata::log_name;
 use crate::wire::Code;
 
-pub(super) const LOG: &str = "__kafka_groups";
+pub(super) const LOG: &str = ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 const GROUP_COUNT_MAX: usize = 100_000;
 const NAME_SIZE_MAX: usize = 1024;
 /// Offsets in one record, which must fit even with the longest metadata.

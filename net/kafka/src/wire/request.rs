@@ -33,6 +33,9 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::CreatePartitions, 0, 3),
     (ApiKey::DeleteGroups, 0, 2),
     (ApiKey::IncrementalAlterConfigs, 0, 1),
+    // Served from version 1. librdkafka does not log in unless version 0 is listed.
+    (ApiKey::SaslHandshake, 0, 1),
+    (ApiKey::SaslAuthenticate, 0, 2),
 ];
 
 /// A value for each partition of each topic.
@@ -56,7 +59,15 @@ pub(crate) enum Request {
         acks: i16,
         topics: ByPartition<Bytes>,
     },
+    Sasl(Sasl),
     Other(Query),
+}
+
+#[derive(Debug)]
+pub(crate) enum Sasl {
+    /// Names a mechanism.
+    Handshake(String),
+    Authenticate(Bytes),
 }
 
 /// A request that is answered only after all earlier ones.
@@ -181,7 +192,12 @@ pub(crate) fn decode(bytes: Bytes) -> Option<(Header, Request)> {
             },
         ));
     }
-    Some((header, Request::Other(query(key, r)?)))
+    let request = match key {
+        ApiKey::SaslHandshake => Request::Sasl(Sasl::Handshake(r.string()?)),
+        ApiKey::SaslAuthenticate => Request::Sasl(Sasl::Authenticate(r.bytes()?)),
+        _ => Request::Other(query(key, r)?),
+    };
+    Some((header, request))
 }
 
 fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {

@@ -168,6 +168,9 @@ fn excess(survey: &Survey) -> usize {
 
 fn transfer_failure(error: TransferError) -> Failure {
     let exit = match error {
+        TransferError::Denied => {
+            return connect::denied("not authorised to transfer this log", "admin");
+        }
         TransferError::NoLeader => Exit::NoLeader,
         TransferError::Unreachable => Exit::Unreachable,
         TransferError::TimedOut => Exit::Unknown,

@@ -3,7 +3,7 @@
 use ringwood_net::client::admin::{Change, MemberState, MemberView, Overview};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, op, overview, print};
+use super::{Ask, Flags, history, op, overview, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_address, parse_name};
 use crate::cli::output::{self, Wide};
@@ -73,7 +73,7 @@ enum Subcommand {
         #[command(flatten)]
         flags: Flags,
     },
-    /// List past changes to the members and settings
+    /// List past changes to the members, settings and users, and who made them
     History,
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 &page(&overview, all),
             );
         }
-        Subcommand::History => return op::print_list(global, &overview(&client).await?.operations),
+        Subcommand::History => return op::print_list(global, &history(&client).await?),
         Subcommand::Add { names, flags } => (Change::AddMembers(names), flags),
         Subcommand::Remove { names, flags } => (Change::RemoveMembers(names), flags),
         Subcommand::Replace { old, new, flags } => (Change::ReplaceMember { old, new }, flags),

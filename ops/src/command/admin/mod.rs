@@ -7,10 +7,13 @@ pub(crate) mod logs;
 pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod op;
+pub(crate) mod user;
 
 use std::io::{IsTerminal, Write};
 
-use ringwood_net::client::admin::{Change, Check, OperationState, Overview, Plan, Tolerance};
+use ringwood_net::client::admin::{
+    Change, Check, Operation, OperationState, Overview, Plan, Tolerance,
+};
 use ringwood_net::client::{CatalogError, Client};
 use serde_json::{Value, json};
 
@@ -44,6 +47,7 @@ enum Ask {
 
 pub(crate) fn failure(error: CatalogError) -> Failure {
     match error {
+        CatalogError::Refused(it) if it.check == Check::Denied => Failure::new(Exit::Auth, it.reason).fix(it.fix),
         CatalogError::Refused(refusal) => Failure::new(Exit::Refused, refusal.reason).fix(refusal.fix),
         CatalogError::Unavailable(_) => Failure::new(Exit::NoLeader, error)
             .fix("start a majority of the catalog's nodes, which 'ringwood member list' shows; nothing was changed"),
@@ -59,6 +63,19 @@ async fn overview(client: &Client) -> Result<Overview, Failure> {
         output::message(format!("warning: this may be out of date: {problem}"));
     }
     Ok(overview)
+}
+
+/// The past operations, which only administrators may see.
+async fn history(client: &Client) -> Result<Vec<Operation>, Failure> {
+    let overview = overview(client).await?;
+    if overview.is_history_hidden {
+        return Err(Failure::new(
+            Exit::Auth,
+            "not authorised: only administrators of the cluster may see the history",
+        )
+        .fix("ask one to run 'ringwood user grant USER admin --cluster'"));
+    }
+    Ok(overview.operations)
 }
 
 /// Prints a result in the chosen format. A closed pipe does not change the exit code.

@@ -7,7 +7,7 @@ use ringwood_net::client::admin::{Change, Operation, OperationState};
 use ringwood_net::client::{CatalogError, Client};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, failure, overview, print};
+use super::{Ask, Flags, failure, history, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
@@ -50,7 +50,10 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
-    let mut operations = overview(&client).await?.operations;
+    let mut operations = match args.subcommand {
+        Subcommand::Watch { id: Some(_) } => Vec::new(),
+        _ => history(&client).await?,
+    };
     operations.retain(|operation| operation.logs_total > 0);
     let or_latest = |id: Option<u64>| {
         id.or(operations.last().map(|it| it.id))
@@ -137,7 +140,7 @@ fn date(seconds: u64) -> String {
 }
 
 pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Exit, Failure> {
-    let mut table = output::table(&["ID", "STARTED", "STATE", "CHANGE", "PROGRESS"]);
+    let mut table = output::table(&["ID", "STARTED", "BY", "STATE", "CHANGE", "PROGRESS"]);
     let mut documents: Vec<Value> = Vec::new();
     for it in operations {
         let moved = if it.logs_total > 0 {
@@ -148,6 +151,7 @@ pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Ex
         table.add_row([
             it.id.to_string(),
             date(it.started_at),
+            it.by.clone().unwrap_or_else(|| "-".into()),
             it.state.to_string(),
             it.summary.clone(),
             moved,
@@ -155,6 +159,7 @@ pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Ex
         documents.push(json!({
             "id": it.id,
             "summary": it.summary,
+            "by": it.by,
             "state": it.state,
             "started_at": date(it.started_at),
             "ended_at": it.ended_at.map(date),

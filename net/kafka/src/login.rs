@@ -1,0 +1,203 @@
+//! Finds out who a connection is: from its certificate, or by SASL/SCRAM.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use ringwood_net::security::{Principal, handshake_failure};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
+use crate::wire::request::Sasl;
+use crate::wire::{Code, text};
+use crate::{Broker, connection};
+
+/// For the TLS handshake and the login together.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The content type of a TLS handshake record. No request is large enough to start with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+enum Step {
+    Start,
+    Chosen(Mechanism),
+    Challenged(Box<Challenge>),
+    Done,
+}
+
+/// The authentication state of one connection.
+pub(crate) struct Login {
+    pub(crate) peer: IpAddr,
+    /// `None` until it has authenticated. A SASL login takes precedence over a certificate.
+    pub(crate) principal: Option<Rc<Principal>>,
+    /// Cleared when it first has a principal.
+    is_pending: Rc<Cell<bool>>,
+    step: Step,
+}
+
+/// The answer to a SASL request.
+pub(crate) enum Reply {
+    Handshake(SaslHandshakeResponse),
+    Authenticate(SaslAuthenticateResponse),
+}
+
+impl Reply {
+    /// The connection closes after a failure.
+    pub(crate) fn is_failure(&self) -> bool {
+        match self {
+            Self::Handshake(it) => it.error_code != 0,
+            Self::Authenticate(it) => it.error_code != 0,
+        }
+    }
+}
+
+/// Serves a connection, and closes it unless it authenticates in time.
+pub(crate) async fn serve(
+    broker: Rc<Broker>,
+    stream: TcpStream,
+    peer: IpAddr,
+    is_pending: Rc<Cell<bool>>,
+) {
+    let login = Login {
+        peer,
+        principal: None,
+        is_pending: Rc::clone(&is_pending),
+        step: Step::Start,
+    };
+    let overdue = async {
+        sleep(LOGIN_TIMEOUT).await;
+        is_pending.get()
+    };
+    tokio::select! {
+        _ = login.connect(&broker, stream) => {}
+        true = overdue => {}
+    }
+}
+
+impl Login {
+    async fn connect(mut self, broker: &Broker, mut stream: TcpStream) -> Option<()> {
+        let _ = stream.set_nodelay(true);
+        let (security, mut first) = (&broker.security, [0]);
+        if security.server_config().is_some() {
+            stream
+                .peek(&mut first)
+                .await
+                .ok()
+                .filter(|count| *count > 0)?;
+        }
+        match security.server_config() {
+            Some(config) if first == [HANDSHAKE_RECORD] => {
+                let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
+                let stream = accepted
+                    .map_err(|error| {
+                        handshake_failure(&error).map(|cause| self.report(broker, &cause))
+                    })
+                    .ok()?;
+                self.set_principal(
+                    security.principal(stream.get_ref().1.peer_certificates().unwrap_or_default()),
+                );
+                let (reader, writer) = tokio::io::split(stream);
+                connection::serve(broker, reader, writer, self).await;
+            }
+            _ if security.accepts_plaintext() => {
+                self.set_principal(Some(Principal::Anonymous));
+                let (reader, writer) = stream.split();
+                connection::serve(broker, reader, writer, self).await;
+            }
+            _ => {
+                self.report(broker, "plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
+                // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
+                let _ = stream.try_read(&mut [0; 1024]);
+                let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
+            }
+        }
+        Some(())
+    }
+
+    fn set_principal(&mut self, principal: Option<Principal>) {
+        self.is_pending
+            .set(self.is_pending.get() && principal.is_none());
+        self.principal = principal.map(Rc::new);
+    }
+
+    pub(crate) fn report(&self, broker: &Broker, cause: &str) {
+        broker
+            .security
+            .report_refusal("Kafka client", self.peer, cause);
+    }
+
+    pub(crate) fn on_sasl(&mut self, broker: &Broker, version: i16, request: Sasl) -> Reply {
+        match (request, std::mem::replace(&mut self.step, Step::Done)) {
+            (Sasl::Handshake(name), step) => {
+                self.set_principal(None);
+                let code = match MECHANISMS.iter().find(|it| it.name == name) {
+                    _ if !matches!(step, Step::Start) => Code::IllegalSaslState.code(),
+                    // Version 0 continues outside the Kafka protocol.
+                    _ if version == 0 => Code::UnsupportedVersion.code(),
+                    None => Code::UnsupportedSaslMechanism.code(),
+                    Some(mechanism) => {
+                        self.step = Step::Chosen(*mechanism);
+                        0
+                    }
+                };
+                let names = MECHANISMS.iter().map(|it| text(it.name));
+                Reply::Handshake(
+                    SaslHandshakeResponse::default()
+                        .with_error_code(code)
+                        .with_mechanisms(names.collect()),
+                )
+            }
+            (Sasl::Authenticate(message), step) => {
+                let response = SaslAuthenticateResponse::default();
+                Reply::Authenticate(match self.authenticate(broker, step, &message) {
+                    Ok(message) => response.with_auth_bytes(Bytes::from(message)),
+                    Err(cause) => {
+                        self.set_principal(None);
+                        self.report(broker, cause);
+                        response
+                            .with_error_code(Code::SaslAuthenticationFailed.code())
+                            .with_error_message(Some(text(cause)))
+                    }
+                })
+            }
+        }
+    }
+
+    /// Errors name no user, because people sometimes type a password there.
+    fn authenticate(
+        &mut self,
+        broker: &Broker,
+        step: Step,
+        message: &[u8],
+    ) -> Result<String, &'static str> {
+        match step {
+            Step::Chosen(mechanism) => {
+                let verifier_of = |user: &str| {
+                    let known = broker
+                        .security
+                        .policy()
+                        .verifier(user, mechanism.name)
+                        .cloned();
+                    known.unwrap_or_else(|| mechanism.decoy(&broker.decoy_secret, user))
+                };
+                let challenge = Challenge::new(mechanism, message, &scram::nonce(), verifier_of)
+                    .ok_or("the SCRAM message is malformed")?;
+                let reply = challenge.message.clone();
+                self.step = Step::Challenged(Box::new(challenge));
+                Ok(reply)
+            }
+            Step::Challenged(challenge) => {
+                let reply = challenge
+                    .verify(message)
+                    .ok_or("wrong user name or password")?;
+                self.set_principal(Some(Principal::User(challenge.user)));
+                Ok(reply)
+            }
+            Step::Start | Step::Done => Err("no SASL exchange is in progress"),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The flags and environment variables that name a client's TLS files.
+
+use std::path::{Path, PathBuf};
+
+use ringwood_net::security::Tls;
+
+use super::exit::{Exit, Failure};
+use super::refusal;
+
+/// The argument ids, and the variables that stand in for them.
+pub(crate) const IDS: [&str; 3] = ["tls_cert", "tls_key", "tls_ca"];
+pub(crate) const VARIABLES: [&str; 3] =
+    ["RINGWOOD_TLS_CERT", "RINGWOOD_TLS_KEY", "RINGWOOD_TLS_CA"];
+
+/// The files that `cert init` writes, and that other flags default to.
+pub(crate) const CA_FILE: &str = "ca.crt";
+pub(crate) const GOSSIP_KEY_FILE: &str = "gossip.key";
+
+// Clap does not read the variables: they must not reach `serve` or a benchmark's own cluster.
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "tls_files")]
+pub(crate) struct Files {
+    /// Connect with TLS, using this certificate [env: RINGWOOD_TLS_CERT]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// Its private key [default: the .key file beside it] [env: RINGWOOD_TLS_KEY]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// CA certificates to trust [default: ca.crt beside it] [env: RINGWOOD_TLS_CA]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+}
+
+impl Files {
+    /// Takes the files that no flag names from the environment. Its key belongs to its certificate, so
+    /// `--tls-cert` overrides both.
+    pub(crate) fn complete_from_environment(&mut self) {
+        let [certificate, key, ca] = VARIABLES.map(|name| {
+            std::env::var_os(name)
+                .filter(|it| !it.is_empty())
+                .map(PathBuf::from)
+        });
+        if self.tls_cert.is_none() {
+            (self.tls_cert, self.tls_key) = (certificate, self.tls_key.take().or(key));
+        }
+        self.tls_ca = self.tls_ca.take().or(ca);
+    }
+
+    /// The variables with which a child process connects in the same way. An empty one counts as unset.
+    pub(crate) fn environment(&self) -> impl Iterator<Item = (&str, PathBuf)> {
+        let paths =
+            [&self.tls_cert, &self.tls_key, &self.tls_ca].map(|it| it.clone().unwrap_or_default());
+        VARIABLES
+            .into_iter()
+            .zip(paths)
+            .filter(|_| self.tls_cert.is_some())
+    }
+
+    /// `None` for plaintext.
+    pub(crate) fn load(&self) -> Result<Option<Tls>, Failure> {
+        match &self.tls_cert {
+            Some(certificate) => {
+                load(certificate, self.tls_key.as_deref(), self.tls_ca.as_deref()).map(Some)
+            }
+            None if self.tls_key.is_none() && self.tls_ca.is_none() => Ok(None),
+            None => Err(Failure::new(
+                Exit::Usage,
+                "a TLS key or CA was given without a certificate",
+            )
+            .fix("add --tls-cert")),
+        }
+    }
+}
+
+/// Loads a certificate. The other files default to those beside it.
+pub(crate) fn load(
+    certificate: &Path,
+    key: Option<&Path>,
+    ca: Option<&Path>,
+) -> Result<Tls, Failure> {
+    let key = key.map_or_else(|| certificate.with_extension("key"), Path::to_owned);
+    let ca = ca.map_or_else(|| certificate.with_file_name(CA_FILE), Path::to_owned);
+    Tls::load(ca, certificate, key).map_err(refusal::refused)
+}

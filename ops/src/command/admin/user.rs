@@ -1,0 +1,321 @@
+//! `user`: lists users, and changes their grants and passwords.
+
+use std::io::{IsTerminal, Read};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ringwood_core::catalog::access::{USER_NAME_SIZE_MAX, is_valid_user_name};
+use ringwood_net::client::admin::{Change, UserView};
+use ringwood_net::clock;
+use ringwood_net::security::{Grant, Resource, Right};
+use serde_json::{Value, json};
+
+use super::{Ask, Flags, failure, print};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::output::{self, Output};
+use crate::cli::signals;
+use crate::remote::connect;
+
+const PASSWORD_SIZE_MAX: usize = 1024;
+
+/// List users, and change their grants and passwords
+///
+/// A user is the common name (CN) of a certificate, or a SASL user name on the Kafka port. Without a
+/// grant, a user may do nothing. Grants do not apply to plaintext connections.
+#[derive(Debug, clap::Args)]
+#[command(
+    verbatim_doc_comment,
+    after_help = "\
+Examples:
+  ringwood user grant alice read,append --logs orders
+  ringwood user grant bob read --logs '*' --groups billing
+  ringwood user grant carol admin --cluster
+  ringwood user password bob < password.txt"
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// List the users and their grants; only an administrator sees other users
+    List,
+    /// Give a user rights on all names that start with a prefix
+    Grant(Grants),
+    /// Remove grants
+    Revoke(Grants),
+    /// Set a user's password for SASL/SCRAM on the Kafka port; it is read from stdin
+    Password {
+        /// The user
+        #[arg(value_parser = parse_user)]
+        user: String,
+        /// Create a random password, and print it
+        #[arg(long, conflicts_with = "remove")]
+        generate: bool,
+        /// Remove the password
+        #[arg(long)]
+        remove: bool,
+    },
+    /// Remove a user's grants and password
+    Delete {
+        /// The user
+        #[arg(value_parser = parse_user)]
+        user: String,
+        #[command(flatten)]
+        flags: Flags,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("resource").required(true).multiple(true))]
+struct Grants {
+    /// The user
+    #[arg(value_parser = parse_user)]
+    user: String,
+    /// One or more of read, append and admin
+    #[arg(required = true, value_name = "RIGHT,..", value_delimiter = ',', value_parser = parse_right)]
+    rights: Vec<Right>,
+    /// Logs and Kafka topics with these prefixes; '*' for all
+    #[arg(long, visible_alias = "topics", aliases = ["log", "topic"], group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    logs: Vec<String>,
+    /// Kafka consumer groups with these prefixes; '*' for all
+    #[arg(long, alias = "group", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    groups: Vec<String>,
+    /// Leases and elections with these prefixes; '*' for all
+    #[arg(long, alias = "lease", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    leases: Vec<String>,
+    /// The cluster: 'read' shows its status, and 'admin' allows everything
+    #[arg(long, group = "resource")]
+    cluster: bool,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+impl Grants {
+    fn list(&self) -> Vec<Grant> {
+        let cluster = Vec::from_iter(self.cluster.then(String::new));
+        let scopes = [
+            (Resource::Cluster, &cluster),
+            (Resource::Log, &self.logs),
+            (Resource::Group, &self.groups),
+            (Resource::Lease, &self.leases),
+        ];
+        let mut grants = Vec::new();
+        for (resource, prefixes) in scopes {
+            for prefix in prefixes {
+                grants.extend(
+                    self.rights
+                        .iter()
+                        .map(|right| Grant::new(*right, resource, prefix)),
+                );
+            }
+        }
+        grants
+    }
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    let (change, flags, ask) = match args.subcommand {
+        Subcommand::List => {
+            return print_users(
+                global,
+                &connect::open(global)
+                    .await?
+                    .users()
+                    .await
+                    .map_err(failure)?,
+            );
+        }
+        Subcommand::Password {
+            user,
+            generate,
+            remove,
+        } => return set_password(global, &user, generate, remove).await,
+        Subcommand::Grant(it) => (
+            Change::Grant {
+                grants: it.list(),
+                user: it.user,
+            },
+            it.flags,
+            Ask::Never,
+        ),
+        Subcommand::Revoke(it) => (
+            Change::Revoke {
+                grants: it.list(),
+                user: it.user,
+            },
+            it.flags,
+            Ask::Never,
+        ),
+        Subcommand::Delete { user, flags } => (Change::DeleteUser(user), flags, Ask::Always),
+    };
+    let client = connect::open(global).await?;
+    if global.tls.tls_cert.is_none() {
+        output::message(
+            "warning: this cluster accepts plaintext, and grants do not apply to plaintext clients",
+        );
+    }
+    flags.run(&client, change, ask, global).await
+}
+
+async fn set_password(
+    global: &Global,
+    user: &str,
+    generate: bool,
+    remove: bool,
+) -> Result<Exit, Failure> {
+    let password = if remove {
+        None
+    } else if generate {
+        let mut bytes = [0; 24];
+        clock::fill_random(&mut bytes);
+        Some(URL_SAFE_NO_PAD.encode(bytes))
+    } else {
+        Some(read_password()?)
+    };
+    let change = ringwood_kafka::set_password(user, password.as_deref());
+    connect::open(global)
+        .await?
+        .apply(&change)
+        .await
+        .map_err(failure)?;
+    if global.output == Output::Table {
+        output::message(format!(
+            "{} the password of {user}",
+            if remove { "removed" } else { "set" }
+        ));
+    }
+    let generated = password.filter(|_| generate);
+    let text = generated
+        .as_ref()
+        .map_or_else(String::new, |it| format!("{it}\n"));
+    print(
+        global,
+        &json!({ "schema": "ringwood.password/v1", "user": user, "generated": generated }),
+        &text,
+    )
+}
+
+fn read_password() -> Result<String, Failure> {
+    let invalid = |cause: String| {
+        Failure::new(Exit::Usage, cause).fix("pipe one line to stdin, or use --generate")
+    };
+    if std::io::stdin().is_terminal() {
+        return Err(invalid(
+            "a password that is typed here would be visible".into(),
+        ));
+    }
+    let mut bytes = Vec::new();
+    let read = std::io::stdin()
+        .take(2 * PASSWORD_SIZE_MAX as u64)
+        .read_to_end(&mut bytes);
+    read.map_err(|error| invalid(format!("cannot read stdin: {error}")))?;
+    parse_password(&bytes).map_err(invalid)
+}
+
+/// One line. Spaces count, but a byte order mark and the line ending do not.
+fn parse_password(bytes: &[u8]) -> Result<String, String> {
+    let text = str::from_utf8(bytes).map_err(|_| "the password is not UTF-8")?;
+    match text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+    {
+        "" => Err("the password is empty".into()),
+        text if text.len() > PASSWORD_SIZE_MAX => Err(format!(
+            "the password is longer than {PASSWORD_SIZE_MAX} bytes"
+        )),
+        text if text.contains(char::is_control) => {
+            Err("the password has several lines, or a control character".into())
+        }
+        text => Ok(text.to_owned()),
+    }
+}
+
+fn print_users(global: &Global, users: &[UserView]) -> Result<Exit, Failure> {
+    let mut table = output::table(&["USER", "PASSWORD", "GRANTS"]);
+    for user in users {
+        let grants: Vec<_> = user.grants.iter().map(Grant::to_string).collect();
+        let grants = if grants.is_empty() {
+            "-".into()
+        } else {
+            grants.join(", ")
+        };
+        table.add_row([
+            user.name.as_str(),
+            if user.has_password { "yes" } else { "-" },
+            &grants,
+        ]);
+    }
+    let users: Vec<Value> = users
+        .iter()
+        .map(|it| json!({ "name": it.name, "has_password": it.has_password, "grants": it.grants }))
+        .collect();
+    print(
+        global,
+        &json!({ "schema": "ringwood.users/v1", "users": users }),
+        &output::table_text(&mut table),
+    )
+}
+
+pub(crate) fn parse_user(text: &str) -> Result<String, String> {
+    match text.trim() {
+        name if is_valid_user_name(name) => Ok(name.to_owned()),
+        _ => Err(format!(
+            "a user name has 1 to {USER_NAME_SIZE_MAX} bytes of printable text, and does not start with 'node:'"
+        )),
+    }
+}
+
+fn parse_right(text: &str) -> Result<Right, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "read" => Ok(Right::Read),
+        "append" | "write" => Ok(Right::Append),
+        "admin" => Ok(Right::Admin),
+        _ => Err("expected read, append or admin".into()),
+    }
+}
+
+/// An empty prefix is refused: an unset shell variable must not grant everything.
+fn parse_prefix(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    match text.strip_suffix('*').unwrap_or(text) {
+        _ if text.is_empty() => Err("the prefix is empty; use '*' for all names".into()),
+        prefix if prefix.contains('*') => Err("'*' may only end a prefix".into()),
+        prefix => Ok(prefix.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_star_grants_everything_and_a_password_keeps_its_spaces() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..5000 {
+            let text: String = (0..random.usize(..5))
+                .map(|_| ['a', 'é', '*', ' ', '-'][random.usize(..5)])
+                .collect();
+            match parse_prefix(&text) {
+                Ok(prefix) => assert_eq!(
+                    (prefix.is_empty(), &*prefix),
+                    (text.trim() == "*", text.trim().trim_end_matches('*'))
+                ),
+                Err(_) => assert!(text.trim().is_empty() || text.contains('*')),
+            }
+            let saved = format!(
+                "{}{text}{}",
+                ["", "\u{feff}"][random.usize(..2)],
+                ["", "\n", "\r\n"][random.usize(..3)]
+            );
+            assert_eq!(
+                parse_password(saved.as_bytes()).ok(),
+                Some(text.clone()).filter(|it| !it.is_empty())
+            );
+            assert!(parse_password(format!("{text}\nx").as_bytes()).is_err());
+        }
+    }
+}

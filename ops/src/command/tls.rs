@@ -1,0 +1,100 @@
+//! The TLS flags of `serve`.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use ringwood_core::catalog::access::Policy;
+use ringwood_net::security::TlsMode;
+use ringwood_net::{Node, NodeBuilder};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output;
+use crate::cli::tls::{self, GOSSIP_KEY_FILE};
+
+// These replace the global flags of the same names.
+#[derive(Debug, clap::Args)]
+#[group(id = "tls_flags")]
+#[command(next_help_heading = "TLS")]
+pub(crate) struct Flags {
+    /// Use TLS and enforce grants, with this node's certificate; replaced files are reloaded
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+    /// Its private key [default: the .key file beside it]
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// CA certificates to trust [default: ca.crt beside it]
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_ca: Option<PathBuf>,
+    /// To move a running cluster to TLS, restart every node with each mode in turn [default: require]
+    #[arg(long, value_name = "MODE", requires = "tls_cert", ignore_case = true)]
+    tls_mode: Option<Mode>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Mode {
+    /// Accept TLS and plaintext; connect to peers in plaintext
+    Allow,
+    /// Accept TLS and plaintext; connect to peers with TLS
+    Prefer,
+    /// Use only TLS
+    Require,
+}
+
+impl Flags {
+    /// Without `--gossip-key-file`, the gossip key is the one beside the certificate.
+    pub(super) fn apply(
+        &self,
+        mut builder: NodeBuilder,
+        gossip_key: Option<&Path>,
+    ) -> Result<NodeBuilder, Failure> {
+        let Some(certificate) = &self.tls_cert else {
+            return Ok(builder);
+        };
+        builder = builder.tls(tls::load(
+            certificate,
+            self.tls_key.as_deref(),
+            self.tls_ca.as_deref(),
+        )?);
+        if gossip_key.is_none() {
+            let path = certificate.with_file_name(GOSSIP_KEY_FILE);
+            if !path.exists() {
+                let cause = format!(
+                    "a node with TLS needs a gossip key, and {} does not exist",
+                    path.display()
+                );
+                return Err(Failure::new(Exit::Refused, cause)
+                    .fix("copy it from 'ringwood cert init', or give --gossip-key-file"));
+            }
+            builder = builder.gossip_key_file(path);
+        }
+        Ok(builder.tls_mode(match self.tls_mode {
+            Some(Mode::Allow) => TlsMode::Allow,
+            Some(Mode::Prefer) => TlsMode::Prefer,
+            Some(Mode::Require) | None => TlsMode::Require,
+        }))
+    }
+}
+
+/// Warns if strangers could use one of the node's ports, or if it ignores the cluster's grants.
+pub(super) fn warn_of_plaintext(node: &Node, kafka: Option<SocketAddr>) {
+    let security = node.security();
+    let exposed = [node.address()]
+        .into_iter()
+        .chain(kafka)
+        .find(|it| !it.ip().to_canonical().is_loopback());
+    let cause = match exposed {
+        _ if !security.accepts_plaintext() => return,
+        Some(address) => format!(
+            "{address} accepts plaintext, so anyone who can reach it may read, change and delete all data"
+        ),
+        None if *security.policy() != Policy::default() => {
+            "this node accepts plaintext, and grants do not apply to plaintext clients".into()
+        }
+        None => return,
+    };
+    let fix = match security.server_config() {
+        Some(_) => "finish the move to TLS with --tls-mode require",
+        None => "use TLS; see 'ringwood cert --help'",
+    };
+    output::message(format!("warning: {cause}\n  fix: {fix}"));
+}

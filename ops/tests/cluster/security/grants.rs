@@ -1,0 +1,190 @@
+//! Grants, as the command line and the wire protocol enforce them.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use ringwood_core::frame::Lane;
+use ringwood_core::frame::client::{Fetch, TrimRequest};
+use ringwood_core::frame::greeting::Hello;
+use ringwood_core::frame::message::Message;
+use ringwood_core::frame::v2::DENIED;
+use ringwood_net::config::Identity;
+
+use super::{Raw, secure_fleet};
+use crate::nodes::{command, succeed};
+use crate::{Dev, Signal, feed, next_line, stderr, tempdir};
+
+#[test]
+fn dev_prints_exports_that_work_and_stays_secure() {
+    let home = tempdir();
+    let dir = home.path().join("it's");
+    let mut expected = String::new();
+    for words in [&["--secure", "--nodes=1"][..], &["--processes"]] {
+        let mut dev = Dev::start(&dir, words);
+        let lines = (&mut dev.stdout).lines().map(Result::unwrap);
+        let exports: Vec<_> = lines
+            .take_while(|it| !it.contains("seq"))
+            .filter(|it| it.contains("export "))
+            .collect();
+        let script = exports.join("\n") + "\necho hello | $0 append log-0 >&2 && $0 read log-0";
+        expected += "hello\n";
+        assert_eq!(
+            succeed(
+                command("sh", "-c").args([&script, crate::nodes::CURRENT]),
+                ""
+            ),
+            expected
+        );
+        let plaintext = dev.run(&["status"]);
+        assert!(
+            plaintext.status.code() == Some(8) && stderr(&plaintext).contains("requires TLS"),
+            "{plaintext:?}"
+        );
+        assert_eq!(dev.end(Signal::TERM), Some(0));
+    }
+}
+
+#[test]
+fn each_role_may_do_only_what_its_grants_allow() {
+    let fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
+    let roles = ["stranger", "reader", "appender", "owner"];
+    for (user, right) in roles.iter().zip(["", "read", "append", "admin"]) {
+        fleet.run(&format!("cert issue --user {user}"));
+        if !right.is_empty() {
+            fleet.run(&format!(
+                "user grant {user} {right} --logs app* --leases app"
+            ));
+        }
+    }
+    fleet.run("log create __kafka_groups");
+    fleet.run("user grant owner admin --logs _ --leases k");
+    fleet.run("lease acquire other --holder admin --ttl 1h");
+    let known = "reader appender owner";
+    for (args, allowed) in [
+        ("status", known),
+        ("log list", known),
+        ("gossip members", known),
+        ("user list", known),
+        ("lease list", known),
+        ("append app-0 --count 3", "appender owner"),
+        ("log fence app-0", "appender owner"),
+        ("read app-0", "reader owner"),
+        ("log trim app-0 --before 1", "owner"),
+        ("log create app-1", "owner"),
+        ("log alter app-1 --retain-for 1d", "owner"),
+        ("log delete app-1 --yes", "owner"),
+        ("lease acquire app --holder h --ttl 1h", "appender owner"),
+        ("elect app-leader -- true", "appender owner"),
+        ("append other --count 1", ""),
+        ("tail other --from 0", ""),
+        ("log create x", ""),
+        ("lease release other --holder admin", ""),
+        ("append __kafka_groups --count 1", ""),
+        ("consumer list", ""),
+        ("lease acquire kafka/coordinator --holder h", ""),
+        ("scrub", ""),
+        ("member history", ""),
+        ("node drain n1 --yes", ""),
+        ("user grant owner admin --cluster", ""),
+        ("user password admin --generate", ""),
+        (
+            "init n2 --node n2 --address 127.0.0.1:1 --join ENDPOINT",
+            "",
+        ),
+    ] {
+        for user in roles {
+            let args = format!(
+                "--tls-cert certs/{user}.crt {}",
+                args.replace("ENDPOINT", &fleet.addresses["n1"])
+            );
+            match allowed.contains(user) {
+                true => drop(fleet.run(&args)),
+                false => fleet.fails(8, &args, "not authorised"),
+            }
+        }
+    }
+    assert_eq!(fleet.run("read app-0").lines().count(), 5);
+    assert_eq!(fleet.run("read other"), "");
+    assert_eq!(
+        fleet.column("--tls-cert certs/reader.crt user list", "users", "name"),
+        ["reader"]
+    );
+    assert_eq!(
+        fleet.column("--tls-cert certs/reader.crt lease list", "leases", "name"),
+        ["app"]
+    );
+    let history = fleet.json("member history");
+    for (summary, by) in [
+        ("grant reader", "admin"),
+        ("create app-1", "owner"),
+        ("delete app-1", "owner"),
+    ] {
+        let mut operations = history["operations"].as_array().unwrap().iter();
+        assert!(
+            operations
+                .any(|it| it["summary"].as_str().unwrap().starts_with(summary) && it["by"] == by),
+            "{summary}: {history:#}"
+        );
+    }
+
+    // Each shard would forward a request for the other one's log.
+    let node = Identity::read(&fleet.dir("n1")).unwrap();
+    for shard in 0..2 {
+        let mut raw = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("reader"), &node);
+        let hello = Hello {
+            lane: Lane::Client.code(),
+            shard,
+            version_min: 1,
+            version_max: 2,
+            ..Hello::default()
+        };
+        assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
+        for (group, may_read) in [(0, false), (1, false), (2, true)] {
+            let outcome = |reply: Message<'_>| match reply {
+                Message::FetchReply(it) => it.outcome,
+                Message::TrimReply(it) => it.outcome,
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(
+                raw.call(
+                    &Fetch {
+                        group,
+                        ..Fetch::default()
+                    },
+                    outcome
+                ) != DENIED,
+                may_read
+            );
+            assert_eq!(
+                raw.call(
+                    &TrimRequest {
+                        group,
+                        ..TrimRequest::default()
+                    },
+                    outcome
+                ),
+                DENIED
+            );
+        }
+    }
+
+    // A revocation ends a reader that is already connected.
+    let mut tail = fleet
+        .command("--tls-cert certs/reader.crt tail app-0 --from 1")
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut records = BufReader::new(tail.stdout.take().unwrap());
+    next_line(&mut records);
+    fleet.run("user revoke reader read --logs app --leases app");
+    assert_eq!(tail.wait().unwrap().code(), Some(8));
+
+    // A lost administrator's certificate is replaced with a node's.
+    fleet.fails(5, "user delete admin --yes", "last administrator");
+    fleet.run("--tls-cert certs/n1.crt user grant stranger admin --cluster");
+    fleet.run("--tls-cert certs/stranger.crt user delete admin --yes");
+    assert_eq!(
+        feed(&mut fleet.command("status"), b"").status.code(),
+        Some(8)
+    );
+}
