@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::tls::RELOAD_INTERVAL;
-use super::{Security, Session, explain};
+use super::{Security, Session, Tls, explain};
 use crate::clock;
 use crate::event_loop::mesh::Handover;
 use crate::node::shards::{AbortOnPanic, Shards};
@@ -146,7 +146,7 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let (stream, tls, credential) = match security.server_config() {
+    let (stream, tls, credential) = match security.0.tls.as_ref().map(Tls::server_config) {
         Some(config) if first == [HANDSHAKE_RECORD] => match TlsAcceptor::from(config)
             .accept(stream)
             .into_fallible()

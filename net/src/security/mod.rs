@@ -92,7 +92,7 @@ impl Security {
     /// client certificate, but does not require one.
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        self.0.tls.as_ref().map(Tls::server_config)
+        self.0.tls.as_ref().map(Tls::listener_config)
     }
 
     /// Whether plaintext clients are served. They are [`Principal::Anonymous`].

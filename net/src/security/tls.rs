@@ -51,7 +51,10 @@ struct Loaded {
     validity: (i64, i64),
     /// Whether these CAs accepted the certificate from a caller when it was loaded.
     as_caller: Result<(), TlsError>,
+    /// For the node's own port, where a client needs a certificate.
     server: Arc<ServerConfig>,
+    /// For other ports, where it may log in afterwards.
+    listener: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
 
@@ -93,6 +96,10 @@ impl Tls {
 
     pub(super) fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.loaded().server)
+    }
+
+    pub(super) fn listener_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.loaded().listener)
     }
 
     pub(super) fn validity(&self) -> (i64, i64) {
@@ -240,10 +247,8 @@ impl Loaded {
         let is_node = matches!(principal, Principal::Node(_));
         let callers =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let callers = callers
-            .allow_unauthenticated()
-            .build()
-            .expect("there is a root");
+        let [callers, optional_callers] = [callers.clone(), callers.allow_unauthenticated()]
+            .map(|it| it.build().expect("there is a root"));
         let callees = NodeVerifier {
             roots,
             algorithms: provider.signature_verification_algorithms,
@@ -261,14 +266,17 @@ impl Loaded {
                 .map_err(invalid)?;
         }
 
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports them")
-            .with_client_cert_verifier(callers)
-            .with_cert_resolver(key.clone());
-        // A resumed session would skip the check of the client's certificate.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
+        let [server, listener] = [callers, optional_callers].map(|callers| {
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_safe_default_protocol_versions()
+                .expect("the provider supports them")
+                .with_client_cert_verifier(callers)
+                .with_cert_resolver(key.clone());
+            // A resumed session would skip the check of the client's certificate.
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+            Arc::new(server)
+        });
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports it")
@@ -281,7 +289,8 @@ impl Loaded {
             principal,
             validity,
             as_caller,
-            server: Arc::new(server),
+            server,
+            listener,
             client: Arc::new(client),
         })
     }

@@ -14,8 +14,8 @@ use super::{await_log, issue_node, log_of, secure_fleet, serve};
 use crate::fleet::Fleet;
 use crate::nodes::{command, eventually, succeed};
 
-/// Writes `certs/expired.crt` and its key: a certificate of node `n1` that ended in 2021.
-fn issue_expired(fleet: &Fleet) {
+/// Writes `certs/expired-UNIT.crt` and its key: a certificate for `n1` that ended in 2021.
+fn issue_expired(fleet: &Fleet, unit: &str) {
     let read = |name| fs::read_to_string(fleet.dir(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(
         &read("certs/ca.crt"),
@@ -28,14 +28,18 @@ fn issue_expired(fleet: &Fleet) {
     params.distinguished_name.push(DnType::CommonName, "n1");
     params
         .distinguished_name
-        .push(DnType::OrganizationalUnitName, "ringwood-node");
+        .push(DnType::OrganizationalUnitName, unit);
     params.not_after = date_time_ymd(2021, 3, 4);
     fs::write(
-        fleet.dir("certs/expired.crt"),
+        fleet.dir(&format!("certs/expired-{unit}.crt")),
         params.signed_by(&key, &issuer.unwrap()).unwrap().pem(),
     )
     .unwrap();
-    fs::write(fleet.dir("certs/expired.key"), key.serialize_pem()).unwrap();
+    fs::write(
+        fleet.dir(&format!("certs/expired-{unit}.key")),
+        key.serialize_pem(),
+    )
+    .unwrap();
 }
 
 /// A server that presents a certificate with which no node would start. Returns its address.
@@ -45,6 +49,7 @@ fn present(fleet: &Fleet, name: &str) -> String {
         CertificateDer::from_pem_file(path("crt")),
         PrivateKeyDer::from_pem_file(path("key")),
     );
+    #[allow(deprecated, reason = "there is only one provider")]
     let config = ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![chain.unwrap()], key.unwrap());
@@ -66,13 +71,14 @@ fn present(fleet: &Fleet, name: &str) -> String {
 #[test]
 fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
     let mut fleet = secure_fleet(1, "--logs a", "");
-    issue_expired(&fleet);
+    issue_expired(&fleet, "ringwood-node");
+    issue_expired(&fleet, "user");
     fleet.run("cert init --dir other");
     fleet.run("cert issue --dir other --node n1 --host h");
     fleet.run("cert issue --node n2 --host h");
     for (args, cause) in [
         (
-            "--tls-cert certs/expired.crt".into(),
+            "--tls-cert certs/expired-user.crt".into(),
             "caller's certificate was refused: it has expired",
         ),
         (
@@ -84,12 +90,16 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
             "node's certificate was not issued by a trusted CA",
         ),
         (
-            format!("--endpoints {}", present(&fleet, "expired")),
+            format!("--endpoints {}", present(&fleet, "expired-ringwood-node")),
             "node's certificate expired on 2021-03-04",
         ),
         (
             format!("--endpoints {}", present(&fleet, "n2")),
             "not valid for the name 127.0.0.1 (it names h)",
+        ),
+        (
+            format!("--endpoints {}", present(&fleet, "admin")),
+            "wrong extendedKeyUsage",
         ),
     ] {
         fleet.fails(8, &format!("status {args}"), cause);
@@ -104,7 +114,7 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
 
     fleet.kill("n1");
     for (args, cause) in [
-        ("certs/expired.crt", "expired on 2021-03-04"),
+        ("certs/expired-ringwood-node.crt", "expired on 2021-03-04"),
         (
             "other/n1.crt --tls-ca certs/ca.crt",
             "not issued by a trusted CA",
