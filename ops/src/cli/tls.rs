@@ -48,8 +48,11 @@ impl Files {
 
     /// The variables with which a child process connects in the same way. An empty one counts as unset.
     pub(crate) fn environment(&self) -> impl Iterator<Item = (&str, PathBuf)> {
-        let paths =
-            [&self.tls_cert, &self.tls_key, &self.tls_ca].map(|it| it.clone().unwrap_or_default());
+        let paths = [&self.tls_cert, &self.tls_key, &self.tls_ca].map(|it| {
+            it.as_ref()
+                .and_then(|path| std::path::absolute(path).ok())
+                .unwrap_or_default()
+        });
         VARIABLES
             .into_iter()
             .zip(paths)

@@ -68,6 +68,9 @@ enum Subcommand {
     },
 }
 
+/// One value to clap, which would treat a nested `Vec` as repeated occurrences.
+type Rights = Vec<Right>;
+
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("resource").required(true).multiple(true))]
 struct Grants {
@@ -75,8 +78,8 @@ struct Grants {
     #[arg(value_parser = parse_user)]
     user: String,
     /// One or more of read, append and admin
-    #[arg(required = true, value_name = "RIGHT,..", value_delimiter = ',', value_parser = parse_right)]
-    rights: Vec<Right>,
+    #[arg(required = true, value_name = "RIGHT,..", value_parser = parse_rights)]
+    rights: Vec<Rights>,
     /// Logs and Kafka topics with these prefixes; '*' for all
     #[arg(long, visible_alias = "topics", aliases = ["log", "topic"], group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
     logs: Vec<String>,
@@ -108,6 +111,7 @@ impl Grants {
                 grants.extend(
                     self.rights
                         .iter()
+                        .flatten()
                         .map(|right| Grant::new(*right, resource, prefix)),
                 );
             }
@@ -216,13 +220,12 @@ fn read_password() -> Result<String, Failure> {
     parse_password(&bytes).map_err(invalid)
 }
 
-/// One line. Spaces count, but a byte order mark and the line ending do not.
+/// One line. Spaces count, but a byte order mark, line endings and blank lines do not.
 fn parse_password(bytes: &[u8]) -> Result<String, String> {
     let text = str::from_utf8(bytes).map_err(|_| "the password is not UTF-8")?;
-    match text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n'])
-    {
+    let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']);
+    let lines: Vec<_> = lines.filter(|line| !line.trim().is_empty()).collect();
+    match &*lines.join("\n") {
         "" => Err("the password is empty".into()),
         text if text.len() > PASSWORD_SIZE_MAX => Err(format!(
             "the password is longer than {PASSWORD_SIZE_MAX} bytes"
@@ -269,8 +272,13 @@ pub(crate) fn parse_user(text: &str) -> Result<String, String> {
     }
 }
 
+fn parse_rights(text: &str) -> Result<Rights, String> {
+    let words = text.split([',', ' ']).filter(|word| !word.is_empty());
+    words.map(parse_right).collect()
+}
+
 fn parse_right(text: &str) -> Result<Right, String> {
-    match text.trim().to_ascii_lowercase().as_str() {
+    match text.to_ascii_lowercase().as_str() {
         "read" => Ok(Right::Read),
         "append" | "write" => Ok(Right::Append),
         "admin" => Ok(Right::Admin),
@@ -313,9 +321,9 @@ mod tests {
             );
             assert_eq!(
                 parse_password(saved.as_bytes()).ok(),
-                Some(text.clone()).filter(|it| !it.is_empty())
+                Some(text.clone()).filter(|it| !it.trim().is_empty())
             );
-            assert!(parse_password(format!("{text}\nx").as_bytes()).is_err());
+            assert!(parse_password(format!("x{text}\nx").as_bytes()).is_err());
         }
     }
 }

@@ -8,6 +8,7 @@ use ringwood_core::frame::client::{Fetch, TrimRequest};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::DENIED;
+use ringwood_net::client::{AppendError, FetchError};
 use ringwood_net::config::Identity;
 
 use super::{Raw, secure_fleet};
@@ -46,13 +47,13 @@ fn dev_prints_exports_that_work_and_stays_secure() {
 
 #[test]
 fn each_role_may_do_only_what_its_grants_allow() {
-    let fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
+    let mut fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
     let roles = ["stranger", "reader", "appender", "owner"];
     for (user, right) in roles.iter().zip(["", "read", "append", "admin"]) {
         fleet.run(&format!("cert issue --user {user}"));
         if !right.is_empty() {
             fleet.run(&format!(
-                "user grant {user} {right} --logs app* --leases app"
+                "user grant {user} {right}, --logs app* --leases app"
             ));
         }
     }
@@ -178,6 +179,29 @@ fn each_role_may_do_only_what_its_grants_allow() {
     next_line(&mut records);
     fleet.run("user revoke reader read --logs app --leases app");
     assert_eq!(tail.wait().unwrap().code(), Some(8));
+
+    // So does one for a writer, also on a log that it has not used yet.
+    fleet.tls = Some("appender".into());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let client = fleet.client().await;
+        let append = async |log| {
+            let mut pending = client.enqueue(log, "record").await;
+            (&mut pending).await;
+            pending.error()
+        };
+        assert_eq!(append("app-0").await, None);
+        fleet.run("--tls-cert certs/admin.crt user delete appender --yes");
+        assert_eq!(
+            [append("app-0").await, append("other").await],
+            [Some(AppendError::Denied); 2]
+        );
+        assert_eq!(client.end_offset("other").await, Err(FetchError::Denied));
+    });
+    fleet.tls = Some("admin".into());
 
     // A lost administrator's certificate is replaced with a node's.
     fleet.fails(5, "user delete admin --yes", "last administrator");
