@@ -4,7 +4,14 @@ import faulthandler
 import sys
 
 import kafka
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition, admin
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+    admin,
+)
 
 TIMEOUT = 120
 BROKER, PASSWORD = sys.argv[1], input()
