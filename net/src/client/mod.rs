@@ -101,6 +101,8 @@ pub struct Client {
     handle: Arc<Handle>,
     /// The fencing token of appends through this handle; 0 for none.
     token: u64,
+    /// The user for whom this handle makes changes.
+    on_behalf_of: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -125,6 +127,7 @@ impl Client {
         Self {
             handle: Arc::new(Handle { shared }),
             token: 0,
+            on_behalf_of: None,
         }
     }
 
@@ -144,6 +147,13 @@ impl Client {
     #[must_use]
     pub fn cluster(&self) -> ClusterInfo {
         ClusterInfo::clone(&self.shared().cluster())
+    }
+
+    /// The credentials with which it connects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tls(&self) -> Option<crate::security::Tls> {
+        self.shared().calls.tls.clone()
     }
 
     // ---- writing
@@ -343,7 +353,7 @@ impl Client {
 struct Asked {
     group: GroupId,
     from: Offset,
-    result: oneshot::Receiver<Result<protocol::Fetched, protocol::AskError>>,
+    result: oneshot::Receiver<Result<protocol::Fetched, error::Failed>>,
 }
 
 impl Asked {

@@ -79,7 +79,7 @@ impl Cluster {
         Self::start_with(dir, options, shard_count, |_, builder| builder)
     }
 
-    /// Like [`start_sharded`](Self::start_sharded). `configure` gets each node's name and builder.
+    /// Like [`start_sharded`](Self::start_sharded). `configure` gets each node's position and builder.
     ///
     /// # Errors
     /// See [`start_sharded`](Self::start_sharded).
@@ -87,7 +87,7 @@ impl Cluster {
         dir: &Path,
         options: ClusterOptions,
         shard_count: usize,
-        configure: impl Fn(&str, NodeBuilder) -> NodeBuilder,
+        configure: impl Fn(usize, NodeBuilder) -> NodeBuilder,
     ) -> Result<Self, StartError> {
         if !(1..=VOTER_COUNT_MAX).contains(&options.node_count) {
             return Err(ConfigError::Count {
@@ -129,7 +129,7 @@ impl Cluster {
         };
         for number in 0..cluster.options.node_count {
             cluster.init_node(number)?;
-            let builder = configure(&node_name(number), cluster.builder(number));
+            let builder = configure(number, cluster.builder(number));
             cluster.builders.push(builder);
         }
         // Start in parallel, because a new node spends time zero-filling its journal.

@@ -100,7 +100,8 @@ pub(super) fn log(message: &str) -> bool {
 /// Logs a node's notices. They report faults, and the recovery from them.
 pub(crate) fn log_notices(node: &ringwood_net::Node) {
     for notice in node.take_notices() {
-        tracing::warn!(node = node.name(), "{}", one_line(&notice));
+        let text = notice.strip_prefix("warning: ").unwrap_or(&notice);
+        tracing::warn!(node = node.name(), "{}", one_line(text));
     }
 }
 

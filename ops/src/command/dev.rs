@@ -8,6 +8,7 @@ use ringwood_net::client::admin::Change;
 use ringwood_net::cluster::{check_shard_count, default_logs, stored_shard_count};
 use ringwood_net::node::core_count;
 use ringwood_net::ring::IoBackend;
+use ringwood_net::security::Tls;
 use ringwood_net::{Cluster, ClusterOptions, Node};
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ use crate::cli::signals::Stop;
 use crate::cli::{logging, output};
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{Home, addresses};
+use crate::local::secure::Secure;
 use crate::remote::connect;
 
 /// Interval between progress messages while waiting for leaders.
@@ -71,6 +73,9 @@ pub(crate) struct Args {
     /// Serve metrics and the live page on this port and the following ones; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     http_port: u16,
+    /// Use TLS and grants, with certificates in DIR/certs; the cluster then stays secure
+    #[arg(long)]
+    secure: bool,
     /// Run each node in its own process
     #[arg(long)]
     processes: bool,
@@ -100,7 +105,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         0 => vec!["127.0.0.1:0".to_owned(); home.node_count],
         port => addresses(port, home.node_count)?,
     };
-    let mut nodes = Nodes::start(&args, &home, &brokers, &pages).await?;
+    let secure = Secure::prepare(&home, args.secure)?;
+    let secure = secure.as_ref();
+    let mut nodes = Nodes::start(&args, &home, &brokers, &pages, secure).await?;
     let mut listeners = Vec::new();
     let mut servers = Vec::new();
     if let Nodes::Embedded(cluster) = &nodes {
@@ -123,9 +130,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .unwrap_or_default(),
     };
     tokio::select! {
-        () = wait_for_leaders(nodes.endpoints(), &brokers) => {
+        () = wait_for_leaders_with(nodes.endpoints(), &brokers, secure.map(|it| it.nodes[0].0.clone())) => {
             // A closed pipe does not stop the cluster.
-            let _ = output::print(&ready(&nodes, &home, &brokers, &page))?;
+            let _ = output::print(&ready(&nodes, &home, &brokers, &page, secure))?;
             tokio::select! {
                 _ = stop.requested() => {}
                 failure = nodes.watch() => return Err(failure),
@@ -180,6 +187,7 @@ impl Nodes {
         home: &Home,
         brokers: &[String],
         pages: &[String],
+        secure: Option<&Secure>,
     ) -> Result<Self, Failure> {
         let shard_count = args
             .shards
@@ -206,6 +214,7 @@ impl Nodes {
                 if args.io_backend != IoBackend::Auto {
                     words.push(format!("--io-backend={}", args.io_backend));
                 }
+                words.extend(secure.map(|it| it.serve_arg(position)));
                 words
             });
             let options = ChildrenOptions {
@@ -223,8 +232,12 @@ impl Nodes {
             logs: default_logs(),
             buffered_io: args.buffered_io,
         };
-        Cluster::start_with(&home.path, options, shard_count, |_, builder| {
-            builder.io_backend(args.io_backend)
+        Cluster::start_with(&home.path, options, shard_count, |position, builder| {
+            let builder = builder.io_backend(args.io_backend);
+            match secure.map(|it| it.nodes[position].clone()) {
+                Some((tls, gossip_key)) => builder.tls(tls).gossip_key_file(gossip_key),
+                None => builder,
+            }
         })
         .map(Self::Embedded)
         .map_err(refusal::of_start)
@@ -286,6 +299,10 @@ async fn watch_embedded(cluster: &mut Cluster) -> Failure {
 
 /// Waits until every log has a leader. There is no timeout, because a busy disk delays elections.
 pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String]) {
+    wait_for_leaders_with(endpoints, brokers, None).await;
+}
+
+async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: Option<Tls>) {
     let mut next_message_at = Instant::now() + PROGRESS_INTERVAL;
     let mut say = |why: &str| {
         if Instant::now() > next_message_at {
@@ -294,7 +311,7 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
         }
     };
     let client = loop {
-        match connect::open_at(&endpoints).await {
+        match connect::open_at_with(&endpoints, tls.clone()).await {
             Ok(client) => break client,
             Err(error) => say(&error.to_string()),
         }
@@ -326,7 +343,13 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
 }
 
 /// The `ready` line, followed by commands to try.
-fn ready(nodes: &Nodes, home: &Home, brokers: &[String], page: &str) -> String {
+fn ready(
+    nodes: &Nodes,
+    home: &Home,
+    brokers: &[String],
+    page: &str,
+    secure: Option<&Secure>,
+) -> String {
     let endpoints = nodes.endpoints();
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
@@ -351,6 +374,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String], page: &str) -> String {
             endpoints.join(",")
         ));
     }
+    text.extend(secure.map(Secure::exports));
     for (words, note) in [
         ("append log-0", "  seq 1000 | "),
         ("read log-0 --from 990", "  "),
@@ -360,6 +384,7 @@ fn ready(nodes: &Nodes, home: &Home, brokers: &[String], page: &str) -> String {
         text.push_str(&format!("{note}{program} {words}\n"));
     }
     if let Some(broker) = brokers.first() {
+        let broker = broker.clone() + &secure.map(Secure::kcat_args).unwrap_or_default();
         text += &format!("  echo hello | kcat -b {broker} -P -t greetings\n");
         text += &format!("  kcat -b {broker} -C -t greetings -e\n");
     }
