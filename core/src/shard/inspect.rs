@@ -37,6 +37,14 @@ impl Shard {
         self.peers.liveness.timeouts()
     }
 
+    /// When the first log's Raft times out, given the heartbeats that it has not been told of yet.
+    pub(crate) fn election_deadline(&self) -> Option<Nanos> {
+        let slot = *self.replicas.groups.slots().first()?;
+        let mut raft = self.replicas.groups[slot].raft.clone();
+        self.replicas.quiescence.apply_to(slot, &mut raft);
+        Some(raft.deadline())
+    }
+
     /// Whether no divergence was found.
     pub(crate) fn are_alike(&self) -> bool {
         let groups = &self.replicas.groups;

@@ -30,6 +30,8 @@ mod input;
 #[cfg(feature = "sim")]
 mod inspect;
 mod lifecycle;
+#[doc(hidden)]
+pub mod observe;
 mod open;
 mod peers;
 mod reader;

@@ -8,7 +8,7 @@ use super::replicas::Group;
 use crate::client::Wish;
 use crate::frame::client::{GroupStatus, PeerStatus, ReplicaStatus, Status};
 use crate::frame::code::ReplicaState;
-use crate::id::Nanos;
+use crate::id::{Index, Nanos, NodeId};
 use crate::raft::{ProgressState, Role};
 use crate::topology::CATALOG;
 
@@ -61,30 +61,7 @@ impl Shard {
                 ),
             });
         }
-        let mut alarms = Vec::new();
-        if self.replicas.journal.pressure().size_free == 0 {
-            let count = self.requests.refused_full_count();
-            alarms.push(format!("journal full: {count} appends refused since start"));
-        }
-        let shortage = self.storage.shortage().map(|shortage| match shortage {
-            Shortage::Space => "disk full: segments cannot grow; free disk space or trim a log",
-            Shortage::Descriptors => {
-                "no file descriptor left: segments cannot grow; close connections or raise \
-                 the open-file limit"
-            }
-            Shortage::Memory => "the kernel is short of memory: segments cannot grow",
-        });
-        alarms.extend(shortage.map(str::to_owned));
-        self.repair().corruption_alarms(&mut alarms);
-        self.replication().disk_alarms(&mut alarms);
-        if self.cx.peer_fault_count > 0 {
-            let count = self.cx.peer_fault_count;
-            alarms.push(format!(
-                "received {count} frames with damaged blocks from peers"
-            ));
-        }
-        self.peers().peer_alarms(&mut alarms);
-        let mut alarms = alarms.into_iter().map(String::into_bytes).collect();
+        let mut alarms = self.alarms().into_iter().map(String::into_bytes).collect();
         limit_alarms(&mut alarms);
         let groups = &self.replicas.groups;
         let mut slots = groups.slots();
@@ -110,6 +87,33 @@ impl Shard {
         }
     }
 
+    pub(super) fn alarms(&mut self) -> Vec<String> {
+        let mut alarms = Vec::new();
+        if self.replicas.journal.pressure().size_free == 0 {
+            let count = self.requests.refused_full_count();
+            alarms.push(format!("journal full: {count} appends refused since start"));
+        }
+        let shortage = self.storage.shortage().map(|shortage| match shortage {
+            Shortage::Space => "disk full: segments cannot grow; free disk space or trim a log",
+            Shortage::Descriptors => {
+                "no file descriptor left: segments cannot grow; close connections or raise \
+                 the open-file limit"
+            }
+            Shortage::Memory => "the kernel is short of memory: segments cannot grow",
+        });
+        alarms.extend(shortage.map(str::to_owned));
+        self.repair().corruption_alarms(&mut alarms);
+        self.replication().disk_alarms(&mut alarms);
+        if self.cx.peer_fault_count > 0 {
+            let count = self.cx.peer_fault_count;
+            alarms.push(format!(
+                "received {count} frames with damaged blocks from peers"
+            ));
+        }
+        self.peers().peer_alarms(&mut alarms);
+        alarms
+    }
+
     /// The progress of a group's replicas; empty unless this node leads.
     fn progress(&self, slot: Slot) -> impl Iterator<Item = ReplicaStatus> {
         let group = &self.replicas.groups[slot];
@@ -123,23 +127,7 @@ impl Shard {
             let (durable, state) = if node == self.cx.config.me {
                 (group.raft.durable(), ReplicaState::Leader)
             } else {
-                let progress = group
-                    .raft
-                    .progress(node)
-                    .expect("a leader follows every member");
-                let state = if !self.peers.liveness.is_heard(self.cx.now, node) {
-                    ReplicaState::Absent
-                } else if self.repair.agreement(slot).differs(node) {
-                    ReplicaState::Diverged
-                } else if matches!(
-                    progress.state(),
-                    ProgressState::CatchUp { .. } | ProgressState::Referred { .. }
-                ) {
-                    ReplicaState::CatchUp
-                } else {
-                    ReplicaState::Follower
-                };
-                (progress.matched(), state)
+                self.follower_state(slot, node)
             };
             ReplicaStatus {
                 node: node.0,
@@ -150,16 +138,41 @@ impl Shard {
             }
         })
     }
+
+    /// A follower's durable index and state, in a group that this node leads.
+    pub(super) fn follower_state(&self, slot: Slot, node: NodeId) -> (Index, ReplicaState) {
+        let group = &self.replicas.groups[slot];
+        let progress = group
+            .raft
+            .progress(node)
+            .expect("a leader follows every member");
+        let state = if !self.peers.liveness.is_heard(self.cx.now, node) {
+            ReplicaState::Absent
+        } else if self.repair.agreement(slot).differs(node) {
+            ReplicaState::Diverged
+        } else if matches!(
+            progress.state(),
+            ProgressState::CatchUp { .. } | ProgressState::Referred { .. }
+        ) {
+            ReplicaState::CatchUp
+        } else {
+            ReplicaState::Follower
+        };
+        (progress.matched(), state)
+    }
 }
 
-fn group_status(group: &Group) -> GroupStatus {
-    let state = match group.raft.role() {
+pub(super) fn replica_state(group: &Group) -> ReplicaState {
+    match group.raft.role() {
         _ if group.is_stopped() => ReplicaState::Diverged,
         Role::Leader => ReplicaState::Leader,
         Role::Candidate | Role::PreCandidate => ReplicaState::Candidate,
         Role::Follower if group.raft.doubt().is_any() => ReplicaState::Unsure,
         Role::Follower => ReplicaState::Follower,
-    };
+    }
+}
+
+fn group_status(group: &Group) -> GroupStatus {
     GroupStatus {
         term: group.raft.term().0,
         leader: group.raft.leader().unwrap_or_default().0,
@@ -169,6 +182,6 @@ fn group_status(group: &Group) -> GroupStatus {
         end_offset: group.end_offset().0,
         first_offset: group.trims.start().0,
         group: group.id.0,
-        state: state.code(),
+        state: replica_state(group).code(),
     }
 }

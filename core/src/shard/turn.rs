@@ -169,6 +169,9 @@ impl Shard {
             self.replication.writes().submit(now, store.write);
             self.peers.liveness.on_work(now);
             self.replicas.note_write(now);
+            self.cx.counters.journal_writes += 1;
+            self.cx.counters.journal_bytes +=
+                store.runs.iter().map(|run| run.len() as u64).sum::<u64>();
             self.cx.effects.push(Effect::Store(store));
         }
     }

@@ -66,6 +66,11 @@ impl Leaderships {
         }
     }
 
+    pub(crate) fn includes(&self, log: &str) -> bool {
+        let sender = lock(&self.0);
+        (sender.as_ref()).is_some_and(|led| led.borrow().values().any(|(name, _)| name == log))
+    }
+
     pub(crate) fn watch(&self) -> LeadershipWatch {
         LeadershipWatch {
             current: lock(&self.0).clone().unwrap_or_default().subscribe(),

@@ -1,1 +1,136 @@
-//! What a node reports for metrics and the live page.
+//! What a node reports for metrics and the live page. Nothing is collected until somebody asks.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::frame::v2::{Members, Message, Received};
+use ringwood_core::id::NodeId;
+use ringwood_core::shard::observe::{Election, Observation};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+
+use super::Node;
+use super::config::read_topology;
+use super::shards::{ShardEvent, Shards};
+use crate::control::Shared;
+use crate::event_loop::Command;
+
+/// A handle for other threads. It does not keep the node alive.
+#[derive(Clone, Debug)]
+pub struct Observer {
+    /// The node's id.
+    pub id: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Where it listens.
+    pub address: SocketAddr,
+    shards: Shards,
+    control: Arc<Shared>,
+}
+
+/// The state of a node.
+#[derive(Clone, Debug)]
+pub struct NodeObservation {
+    /// Its cluster's name.
+    pub cluster: String,
+    /// One for each shard, and at least one.
+    pub shards: Vec<ShardObservation>,
+    /// Its gossip view and packet counts.
+    pub gossip: Members,
+    /// The available and total bytes of the data directory's file system.
+    pub disk: Option<(u64, u64)>,
+}
+
+/// The state of a shard and its event loop.
+#[derive(Clone, Debug)]
+pub struct ShardObservation {
+    /// The shard's own report.
+    pub state: Observation,
+    /// Open client connections.
+    pub client_count: usize,
+}
+
+/// Each node's recent elections, for the nodes that answered.
+pub type Elections = BTreeMap<NodeId, Vec<Election>>;
+
+impl Node {
+    /// A handle for metrics and health checks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn observer(&self) -> Observer {
+        Observer {
+            id: self.id,
+            name: self.name.clone(),
+            address: self.address,
+            shards: self.threads.shards.clone(),
+            control: Arc::clone(&self.control.shared),
+        }
+    }
+}
+
+impl Observer {
+    /// Asks every shard, and waits as long as that takes. `None` if the node has stopped.
+    pub async fn observe(&self) -> Option<NodeObservation> {
+        let shards = self.shards.collect(Command::Observe).await;
+        let running = self.shards.0.upgrade().filter(|_| !shards.is_empty())?;
+        let plan = &running.plan;
+        let mut assembler = Assembler::new(TagPolicy::Exact(ClusterTag::of(plan.config.cluster)));
+        assembler.push(plan.board.members_frame());
+        let disk = rustix::fs::statvfs(plan.root.path()).ok();
+        Some(NodeObservation {
+            cluster: plan.config.cluster_name.clone(),
+            shards,
+            gossip: match assembler.next_any() {
+                Ok(Some(Received::V2(Message::Members(members)))) => members,
+                _ => Members::default(),
+            },
+            disk: disk.map(|it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize)),
+        })
+    }
+
+    /// The host in the node's stored address. Reads a file.
+    #[must_use]
+    pub fn host(&self) -> Option<String> {
+        let topology = read_topology(self.shards.0.upgrade()?.plan.root.path()).ok()?;
+        let (host, _) = topology.nodes.get(&self.id)?.address.rsplit_once(':')?;
+        Some(host.to_owned())
+    }
+
+    /// Whether this node leads the log.
+    #[must_use]
+    pub fn leads(&self, log: &str) -> bool {
+        self.control.leaderships.includes(log)
+    }
+
+    /// Asks these nodes which elections they have won recently.
+    pub async fn elections(&self, nodes: Vec<NodeId>) -> Elections {
+        let (reply, replied) = oneshot::channel();
+        let request = ShardEvent::AskElections(nodes, reply);
+        let _ = self.shards.0.upgrade().map(|it| it.events.send(request));
+        replied.await.unwrap_or_default()
+    }
+}
+
+impl Shards {
+    /// The elections that this node has won recently.
+    pub(crate) async fn elections(&self) -> Vec<Election> {
+        self.collect(Command::Elections).await.concat()
+    }
+
+    /// Sends a command to all shards, and gathers the replies.
+    async fn collect<T>(&self, command: impl Fn(UnboundedSender<T>) -> Command) -> Vec<T> {
+        let (sender, mut replies) = unbounded_channel();
+        if let Some(running) = self.0.upgrade() {
+            running.mesh.command_all(|| command(sender.clone()));
+        }
+        drop(sender);
+        let mut all = Vec::new();
+        while let Some(reply) = replies.recv().await {
+            all.push(reply);
+        }
+        all
+    }
+}

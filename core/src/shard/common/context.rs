@@ -1,5 +1,7 @@
 //! What every component gets: the time, the configuration, the effect list and counters.
 
+use super::counters::Counters;
+use super::elections::Elections;
 use super::encoder::Encoder;
 use super::stages::Stages;
 use crate::frame::Lane;
@@ -26,6 +28,8 @@ pub(crate) struct Context {
     pub(crate) effects: Effects,
     pub(crate) encoder: Encoder,
     pub(crate) stages: Stages,
+    pub(crate) counters: Counters,
+    pub(crate) elections: Elections,
     /// Frames from peers with corrupt blocks or impossible values.
     pub(crate) peer_fault_count: u64,
 }
@@ -43,6 +47,8 @@ impl Context {
             read_lease: Nanos(0),
             effects: Effects::default(),
             stages: Stages::new(now),
+            counters: Counters::default(),
+            elections: Elections::new(),
             peer_fault_count: 0,
         }
     }

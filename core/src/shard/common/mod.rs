@@ -3,6 +3,8 @@
 mod backoff;
 mod blocks;
 mod context;
+mod counters;
+mod elections;
 mod encoder;
 mod samples;
 mod slot;
@@ -14,6 +16,8 @@ pub(super) use blocks::{
     have_all_failed, valid_blocks,
 };
 pub(super) use context::{Context, earliest};
+pub use counters::{Counters, Histogram};
+pub use elections::{Election, ElectionCause};
 pub(super) use encoder::Encoder;
 pub(super) use samples::Samples;
 pub(super) use slot::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};

@@ -1,8 +1,9 @@
-//! Per-stage append latency for `status`, sampled by tracing one block at a time.
+//! Per-stage append latency for `status` and metrics, sampled by tracing one block at a time.
 //!
 //! A block is received at its turn's time, and submitted at `Input::Performed`. A leader then times
 //! its own disk, the quorum and the acknowledgement; a follower its disk and its reply.
 
+use super::counters::Histogram;
 use super::samples::Samples;
 use super::slot::Slot;
 use crate::frame::client::StageStatus;
@@ -24,8 +25,7 @@ const STAGES: [Stage; 7] = [
 
 #[derive(Debug)]
 struct Durations {
-    count: u64,
-    sum: u64,
+    histogram: Histogram,
     samples: Samples,
 }
 
@@ -51,6 +51,8 @@ pub(crate) struct Stages {
     led: Option<LeaderTrace>,
     followed: Option<Traced>,
     spans: [Durations; STAGES.len()],
+    /// From receipt to acknowledgement.
+    total: Histogram,
     rotate_at: Nanos,
 }
 
@@ -81,10 +83,10 @@ impl Stages {
             led: None,
             followed: None,
             spans: STAGES.map(|_| Durations {
-                count: 0,
-                sum: 0,
+                histogram: Histogram::default(),
                 samples: Samples::new(),
             }),
+            total: Histogram::default(),
             rotate_at: now.after(WINDOW),
         }
     }
@@ -151,6 +153,7 @@ impl Stages {
                 && let (Some(committed), Some(acknowledged)) = (led.committed, led.acknowledged)
             {
                 self.led = None;
+                self.total.record(acknowledged.since(received));
                 self.note(Stage::LeaderTurn, received, submitted);
                 self.note(Stage::LeaderDisk, submitted, durable);
                 self.note(Stage::Quorum, submitted, committed);
@@ -172,17 +175,25 @@ impl Stages {
         let at = STAGES.iter().position(|other| *other == stage);
         let spans = &mut self.spans[at.expect("all stages are listed")];
         let span = to.since(from);
-        spans.count += 1;
-        spans.sum += span.0;
+        spans.histogram.record(span);
         spans.samples.record(span);
+    }
+
+    pub(crate) fn total(&self) -> Histogram {
+        self.total
+    }
+
+    pub(crate) fn histograms(&self) -> Vec<(Stage, Histogram)> {
+        let histograms = self.spans.iter().map(|spans| spans.histogram);
+        STAGES.into_iter().zip(histograms).collect()
     }
 
     pub(crate) fn summary(&self) -> Vec<StageStatus> {
         let stages = STAGES.iter().zip(&self.spans);
-        let seen = stages.filter(|(_, spans)| spans.count > 0);
+        let seen = stages.filter(|(_, spans)| spans.histogram.count() > 0);
         seen.map(|(stage, spans)| StageStatus {
-            count: spans.count,
-            sum_ns: spans.sum,
+            count: spans.histogram.count(),
+            sum_ns: spans.histogram.sum.0,
             p50_ns: spans.samples.quantile(500).0,
             p99_ns: spans.samples.quantile(990).0,
             stage: stage.code(),

@@ -156,7 +156,10 @@ impl Replicas<'_> {
             Output::BecameLeader { .. } => {
                 self.replicas.groups.apply_tuning(slot);
                 self.put_no_op(slot);
-                if let Some(before) = self.replicas.groups[slot].raft.loss() {
+                let group = &self.replicas.groups[slot];
+                let (term, loss) = (group.raft.term(), group.raft.loss());
+                self.cx.elections.on_won(self.cx.now, group.id, term, loss);
+                if let Some(before) = loss {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }
             }

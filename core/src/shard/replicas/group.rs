@@ -24,6 +24,8 @@ pub(crate) struct Group {
     pub(super) is_retired: bool,
     pub(crate) raft: Raft,
     pub(crate) lease: Lease,
+    /// The first commit index that a leader announced. The replica is ready once it has reached it.
+    pub(crate) first_commit_heard: Option<Index>,
     pub(crate) producers: Producers,
     /// The synced segments.
     pub(crate) segments: SegmentMap,
@@ -88,6 +90,7 @@ impl Group {
             floor,
             stopped: None,
             lease: Lease::default(),
+            first_commit_heard: None,
             replicates: Vec::new(),
             gaps: None,
             lost: Doubt::default(),

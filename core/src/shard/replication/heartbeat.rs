@@ -44,8 +44,10 @@ impl Replication<'_> {
             self.replicas.groups[slot]
                 .lease
                 .promise(&ack, now.after(self.cx.read_lease));
-            let raft = &self.replicas.groups[slot].raft;
+            let replica = &mut self.replicas.groups[slot];
+            let raft = &replica.raft;
             if raft.leader() == Some(from) {
+                replica.first_commit_heard.get_or_insert(beat.commit);
                 self.replicas.quiescence.follow(slot, from, epoch);
             }
             acks.push(BeatAck {

@@ -77,6 +77,7 @@ impl Requests<'_> {
     ) -> Option<AppendReply> {
         let request = RequestId(body.request.to_native());
         let refusal = self.append(slot, connection, request, body, frame).err()?;
+        self.cx.counters.appends_refused += 1;
         // The term lets a client recognise a stale leader.
         let term = self.replicas.groups[slot].raft.term().0;
         Some(AppendReply {
@@ -314,6 +315,8 @@ impl Requests<'_> {
         if self.replicas.journal.push_append(header, chunks).is_err() {
             return Err(AppendRefusal::of(NotCommittedReason::Malformed));
         }
+        self.cx.counters.appended_records += u64::from(header.record_count);
+        self.cx.counters.appended_bytes += size as u64;
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index().next();
         group
@@ -366,6 +369,7 @@ impl Requests<'_> {
         log.readmissions.clear();
         log.control = Index(0);
         let acks: Vec<Ack> = log.acks.drain(..).chain(log.retried.take_all()).collect();
+        self.cx.counters.appends_unknown += acks.len() as u64;
         for ack in acks {
             let reply = AppendReply {
                 request: ack.request.0,
@@ -380,6 +384,7 @@ impl Requests<'_> {
     /// The reply has the leader's term, not the block's. Clients expect a leader of that term to
     /// serve the record, and the block's own leader may not have known that it was committed.
     fn reply_committed(&mut self, ack: Ack, term: Term) {
+        self.cx.counters.appends_committed += 1;
         let reply = AppendReply {
             request: ack.request.0,
             offset: ack.offset.0,

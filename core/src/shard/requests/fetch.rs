@@ -177,6 +177,7 @@ impl Requests<'_> {
         let reply = self.fetch_reply(slot, request, FetchOutcome::Ok);
         let size = found.size();
         self.requests.fetched_size += size;
+        self.cx.counters.read_bytes += size as u64;
         // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
         // stalled readers could otherwise hold the memory that appends need.
         let payload =

@@ -1,0 +1,76 @@
+//! Totals since the shard started, for metrics. They decide nothing.
+
+use crate::id::Nanos;
+
+/// Traffic totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Records that this node accepted as leader. Retries are not counted.
+    pub appended_records: u64,
+    /// Their payload.
+    pub appended_bytes: u64,
+    /// Appends acknowledged as committed.
+    pub appends_committed: u64,
+    /// Appends refused, for any reason.
+    pub appends_refused: u64,
+    /// Appends whose outcome was unknown because this node lost its leadership.
+    pub appends_unknown: u64,
+    /// Bytes of blocks returned to readers.
+    pub read_bytes: u64,
+    /// Durable journal writes.
+    pub journal_writes: u64,
+    /// Their size.
+    pub journal_bytes: u64,
+}
+
+/// A cumulative histogram of durations, with fixed buckets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Histogram {
+    /// Samples up to each of [`Self::BOUNDS_US`] and above the previous one, then all others.
+    pub counts: [u64; Self::BOUNDS_US.len() + 1],
+    /// The sum of all samples.
+    pub sum: Nanos,
+}
+
+impl Histogram {
+    /// Upper bounds of the buckets, in microseconds.
+    pub const BOUNDS_US: [u64; 16] = [
+        10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000,
+        1_000_000, 5_000_000,
+    ];
+
+    pub(crate) fn record(&mut self, span: Nanos) {
+        self.counts[Self::BOUNDS_US.partition_point(|bound| bound * 1_000 < span.0)] += 1;
+        self.sum.0 = self.sum.0.saturating_add(span.0);
+    }
+
+    /// The number of samples.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// Adds the samples of another histogram.
+    pub fn add(&mut self, other: &Self) {
+        for (count, other) in self.counts.iter_mut().zip(other.counts) {
+            *count += other;
+        }
+        self.sum.0 = self.sum.0.saturating_add(other.sum.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_includes_its_upper_bound() {
+        let mut histogram = Histogram::default();
+        for nanos in [0, 10_000, 10_001, 5_000_000_000, 5_000_000_001] {
+            histogram.record(Nanos(nanos));
+        }
+        assert_eq!(histogram.counts[..2], [2, 1]);
+        assert_eq!(histogram.counts[15..], [1, 1]);
+        assert_eq!(histogram.count(), 5);
+    }
+}

@@ -1,0 +1,151 @@
+//! A summary of the shard for metrics and health checks. Its size does not depend on the number of logs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use super::common::{Counters, Election, ElectionCause, Histogram};
+use super::status::replica_state;
+use super::{Effects, Shard};
+use crate::frame::code::{ReplicaState, Stage, TimeoutReason};
+use crate::id::{Nanos, NodeId};
+use crate::topology::{CATALOG, Topology};
+
+/// What a shard reports about itself.
+#[derive(Clone, Debug)]
+pub struct Observation {
+    /// The topology in use.
+    pub topology: Arc<Topology>,
+    /// Traffic since the start.
+    pub counters: Counters,
+    /// Sampled appends as leader, from receipt to acknowledgement.
+    pub append_latency: Histogram,
+    /// The stages of the sampled appends.
+    pub stages: Vec<(Stage, Histogram)>,
+    /// Elections won, in the order of [`ElectionCause::ALL`].
+    pub election_counts: [u64; ElectionCause::ALL.len()],
+    /// The election timeout, and what determines it. `None` without a replica.
+    pub timeout: Option<(Nanos, TimeoutReason)>,
+    /// The nodes that share a log with this shard.
+    pub peers: BTreeMap<NodeId, PeerObservation>,
+    /// The replicas, without the catalog's.
+    pub replicas: ReplicaCounts,
+    /// Whether the catalog has a leader, if this shard holds a replica of it.
+    pub catalog_has_leader: Option<bool>,
+    /// Bytes that the journal can still take.
+    pub journal_free_bytes: u64,
+    /// Scrub passes completed.
+    pub scrub_passes: u64,
+    /// Corrupt ranges found.
+    pub corruptions_found: u64,
+    /// Corrupt ranges repaired.
+    pub corruptions_repaired: u64,
+    /// Problems that need an operator.
+    pub alarms: Vec<String>,
+}
+
+/// A link to a peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerObservation {
+    /// It answers heartbeats.
+    pub is_connected: bool,
+    /// The median round trip; zero if it is not measured.
+    pub rtt: Nanos,
+    /// Bytes that it lacks of the logs that this shard leads.
+    pub lag_bytes: u64,
+}
+
+/// Totals over a shard's replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaCounts {
+    /// Replicas by their own state.
+    pub by_state: BTreeMap<ReplicaState, u64>,
+    /// Voters that know of no leader.
+    pub leaderless: u64,
+    /// Voters that have not yet reached the commit index that they first heard from a leader.
+    pub catching_up: u64,
+    /// Logs led here that have a voter which is not a current follower.
+    pub under_replicated: u64,
+    /// Approximate bytes in segments and in the journal.
+    pub stored_bytes: u64,
+}
+
+impl Shard {
+    /// Takes one pass over the replicas.
+    #[doc(hidden)]
+    pub fn observe(&mut self, now: Nanos, effects: &mut Effects) -> Observation {
+        self.enter(now, effects, Self::observation)
+    }
+
+    /// The latest elections that this shard has won, oldest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recent_elections(&self, now: Nanos) -> Vec<Election> {
+        self.cx.elections.recent(now)
+    }
+
+    fn observation(&mut self) -> Observation {
+        let alarms = self.alarms();
+        let (liveness, groups) = (&self.peers.liveness, &self.replicas.groups);
+        let link = |peer: &NodeId| {
+            let link = PeerObservation {
+                is_connected: liveness.stable_since(self.cx.now, *peer).is_some(),
+                rtt: liveness.round_trip(*peer),
+                lag_bytes: 0,
+            };
+            (*peer, link)
+        };
+        let mut peers = self.peers.nodes().iter().map(link).collect();
+        let repair = self.repair.counters();
+        Observation {
+            topology: Arc::clone(&self.cx.topology),
+            counters: self.cx.counters,
+            append_latency: self.cx.stages.total(),
+            stages: self.cx.stages.histograms(),
+            election_counts: self.cx.elections.counts,
+            timeout: (groups.iter().next())
+                .map(|_| (liveness.timeouts().election, liveness.reason())),
+            replicas: self.count_replicas(&mut peers),
+            peers,
+            catalog_has_leader: (groups.find(CATALOG)).map(|it| groups[it].raft.leader().is_some()),
+            journal_free_bytes: self.replicas.journal.pressure().size_free,
+            scrub_passes: repair.scrub_passes,
+            corruptions_found: repair.damage_found,
+            corruptions_repaired: repair.damage_healed,
+            alarms,
+        }
+    }
+
+    /// Also adds up the lag of each peer.
+    fn count_replicas(&self, peers: &mut BTreeMap<NodeId, PeerObservation>) -> ReplicaCounts {
+        let mut counts = ReplicaCounts::default();
+        for slot in self.replicas.groups.slots() {
+            let group = &self.replicas.groups[slot];
+            let raft = &group.raft;
+            if group.id == CATALOG {
+                continue;
+            }
+            *counts.by_state.entry(replica_state(group)).or_default() += 1;
+            counts.stored_bytes +=
+                group.segments.size() + group.tail().size_between(group.segmented, raft.last());
+            if raft.is_leader() {
+                let mut is_complete = true;
+                for node in raft.membership().others() {
+                    let (matched, state) = self.follower_state(slot, node);
+                    is_complete &=
+                        state == ReplicaState::Follower || !raft.voters().contains(&node);
+                    if let Some(peer) = peers.get_mut(&node) {
+                        peer.lag_bytes += group.tail().size_between(matched, raft.last());
+                    }
+                }
+                counts.under_replicated += u64::from(!is_complete);
+            } else if !raft.voters().contains(&self.cx.config.me) {
+                // A learner counts toward no quorum, so its state does not affect availability.
+            } else if raft.leader().is_none() {
+                counts.leaderless += 1;
+            } else if group.first_commit_heard.is_none_or(|it| raft.commit() < it) {
+                counts.catching_up += 1;
+            }
+        }
+        counts
+    }
+}
