@@ -19,6 +19,7 @@
 //! | `history`, `linear` | what must be true of answers |
 //! | `calm`, `patience` | what must not happen while nothing is wrong; how soon all must be well again |
 //! | `scenario`, `graphs` | stories told by scripts; every way of linking a few nodes |
+//! | `tap` | messages and blocks, for the interactive simulator |
 //! | `chance`, `marks`, `trace` | the seed; what happened; the proof that it replays |
 //! | `failure`, `shrink` | a run that broke something; the least of it that still does |
 
@@ -57,6 +58,7 @@ mod sharded;
 mod shown;
 mod shrink;
 mod swarm;
+mod tap;
 mod tokens;
 mod trace;
 #[cfg(test)]

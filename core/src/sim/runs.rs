@@ -156,6 +156,15 @@ pub(super) fn read(bytes: &[u8]) -> Run {
     }
 }
 
+/// The bytes of each item of a run.
+pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = &bytes[FLUSH_HEADER_SIZE..][..u32_at(bytes, 36) as usize];
+    std::iter::from_fn(move || {
+        let size = u32_at(rest.get(..4)?, 0);
+        rest.split_off(..size as usize)
+    })
+}
+
 /// Reads the appends of every block of a run that has some.
 pub(super) fn contents(bytes: &[u8]) -> Vec<Content> {
     let end = FLUSH_HEADER_SIZE + u32_at(bytes, 36) as usize;

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use super::disk::Target;
 use super::link::{LANES, Link, LinkState};
 use super::network::{Chunk, End, Party, StreamId, Way};
-use super::node::{Arrival, Process, home_of};
+use super::node::{Arrival, Process, home_of, party_of};
 use super::runs;
 use super::sharded::Export;
 use super::trace::{self, Standing};
@@ -479,6 +479,9 @@ impl World<'_> {
                     self.nodes[node].disk.sync_journal();
                 }
                 self.oracle.on_store(node, &store);
+                if let Some(tap) = &mut self.tap {
+                    tap.on_store(&store);
+                }
                 let ring = self.swarm.shape.ring;
                 let is_wrap = store.slot == 0 && store.position == 0;
                 self.marks.wraps += u64::from(is_wrap && !store.opens_life);
@@ -596,6 +599,13 @@ impl World<'_> {
             header.kind
         );
         self.oracle.on_sent(node, to, &header, &frame.head);
+        if let Some(tap) = &mut self.tap {
+            let mut links = self.nodes[node].process.iter().flat_map(|it| &it.links);
+            let is_up = links.any(|it| it.id == to && it.lane == lane && it.stream().is_some());
+            let peer = party_of(to);
+            let is_blocked = !is_up || self.network.is_walled(node, peer);
+            tap.on_sent(self.now, [node, peer], is_blocked, &header, &frame.head);
+        }
         self.marks.catch_ups += u64::from(lane == Lane::Bulk);
         self.marks.referrals += u64::from(header.kind == Kind::Referral);
         self.marks.referrals_ended += u64::from(header.kind == Kind::ReferralEnd);

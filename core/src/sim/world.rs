@@ -25,6 +25,7 @@ use super::reader::Reader;
 use super::schedule::{Burst, Planned};
 use super::sharded::Export;
 use super::swarm::Swarm;
+use super::tap::Tap;
 use super::trace::{Lane, Trace};
 use crate::id::{GroupId, Lsn, Nanos, ShardId};
 use crate::log::WriteId;
@@ -176,6 +177,9 @@ pub(super) struct World<'s> {
     pub(super) history: History,
     pub(super) marks: Marks,
     pub(super) trace: Trace<'s>,
+    pub(super) tap: Option<Tap>,
+    /// The operator's ceiling for the election timeout.
+    pub(super) timeout_max: Option<Nanos>,
     /// Faults go on.
     pub(super) is_hostile: bool,
     /// Clients have work.
@@ -227,6 +231,8 @@ impl<'s> World<'s> {
             history: History::new(possible.len()),
             marks: Marks::default(),
             trace,
+            tap: None,
+            timeout_max: None,
             is_hostile: false,
             is_loaded: true,
             era: 0,

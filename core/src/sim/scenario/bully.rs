@@ -9,6 +9,7 @@
 
 use super::super::caller::{Answer, Operation};
 use super::super::network::Party;
+use super::live::{Entry, NodeView, Role, Status, Watched};
 use super::stage::{Deed, News, Refusal, Replica, Stage, Standing};
 use crate::id::{Nanos, Term};
 
@@ -260,5 +261,36 @@ impl Stage for Bullies {
         let mut states = up.map(leader);
         let first = states.next();
         states.all(|state| Some(state) == first)
+    }
+}
+
+impl Watched for Bullies {
+    fn node_view(&self, node: Party) -> Option<NodeView> {
+        let member = Some(&self.members[node]).filter(|member| member.is_up)?;
+        let entry = |record: &String| Entry {
+            record: Some(record.clone()),
+            term: None,
+            is_committed: true,
+        };
+        Some(NodeView {
+            status: if self.is_awake(node) {
+                Status::Up
+            } else {
+                Status::Paused
+            },
+            role: if self.leads(node) {
+                Role::Leader
+            } else {
+                Role::Follower
+            },
+            term: None,
+            leader: Some(member.leader + 1),
+            timer: None,
+            log: member.log.iter().map(entry).collect(),
+        })
+    }
+
+    fn is_cut(&self, a: Party, b: Party) -> bool {
+        !(self.hears(a, b) && self.hears(b, a))
     }
 }

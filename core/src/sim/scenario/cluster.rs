@@ -1,6 +1,8 @@
 //! The nodes that ship, under a script: the simulator's world without chance and without faults but
 //! those that the script bids. What must hold is checked after every step, as in any run.
 
+mod watch;
+
 use super::super::caller::{Answer, Caller, Operation};
 use super::super::client::Role;
 use super::super::clock::{Clock, RATE};
@@ -8,6 +10,7 @@ use super::super::network::Party;
 use super::super::node::party_of;
 use super::super::shards;
 use super::super::swarm::Swarm;
+use super::super::tap::Tap;
 use super::super::trace::{Sink, Trace};
 use super::super::world::{Event, World};
 use super::stage::{Deed, News, Refusal, Replica, Stage, Standing};
@@ -96,7 +99,18 @@ impl<'s> Cluster<'s> {
     /// A cluster whose node 1 leads, with the others behind it, after a second in which the nodes
     /// measured their links. Its term counts as the first.
     pub(in super::super) fn new(plan: &Plan, sink: Option<Sink<'s>>) -> Self {
-        let mut world = World::new(calm(plan), Trace::new(sink));
+        Self::start(plan, World::new(calm(plan), Trace::new(sink)))
+    }
+
+    /// Like `new`, with a tap and with a ceiling on the election timeout, as `serve` can set it.
+    pub(super) fn watched(plan: &Plan, timeout_max: Nanos) -> Self {
+        let mut world = World::new(calm(plan), Trace::new(None));
+        world.tap = Some(Tap::default());
+        world.timeout_max = Some(timeout_max);
+        Self::start(plan, world)
+    }
+
+    fn start(plan: &Plan, mut world: World<'s>) -> Self {
         for node in 0..plan.node_count {
             world.plan(Nanos(0), Event::Start { node });
         }

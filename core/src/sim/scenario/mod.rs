@@ -31,6 +31,8 @@
 mod bully;
 pub(super) mod cluster;
 mod command;
+#[doc(hidden)]
+pub mod live;
 mod player;
 mod script;
 pub(super) mod stage;
@@ -158,7 +160,7 @@ impl fmt::Display for Failure {
 pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let plan = plan(&lines)?;
-    let played = tell(&lines, &mut Cluster::new(&plan, sink), Telling::Whole)?;
+    let played = tell(&lines, Box::new(Cluster::new(&plan, sink)), Telling::Whole)?;
     let (lost_count, doubled_count) = (played.lost_count, played.doubled_count);
     if lost_count + doubled_count > 0 {
         return Err(Failure {
@@ -180,7 +182,7 @@ pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
 pub fn play_foil(script: &str) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let node_count = plan(&lines)?.node_count;
-    tell(&lines, &mut Bullies::new(node_count), Telling::Foil)
+    tell(&lines, Box::new(Bullies::new(node_count)), Telling::Foil)
 }
 
 /// What of a script is played and written.
@@ -220,7 +222,11 @@ fn plan(lines: &[Line<'_>]) -> Result<Plan, Failure> {
     }
 }
 
-fn tell(lines: &[Line<'_>], stage: &mut dyn Stage, telling: Telling) -> Result<Played, Failure> {
+fn tell(
+    lines: &[Line<'_>],
+    stage: Box<dyn Stage + '_>,
+    telling: Telling,
+) -> Result<Played, Failure> {
     let mut player = Player::new(stage);
     let mut writer = Writer::default();
     if telling == Telling::Foil {

@@ -13,7 +13,7 @@ use super::stage::{Deed, News, Replica, Stage, Standing};
 use crate::id::{Nanos, Term};
 
 /// A cluster that is well settles within this.
-const SETTLE_SPAN: Nanos = Nanos::from_millis(30_000);
+pub(super) const SETTLE_SPAN: Nanos = Nanos::from_millis(30_000);
 
 /// How often it is asked whether it has.
 const SETTLE_STEP: Nanos = Nanos::from_millis(10);
@@ -30,8 +30,8 @@ struct Toggle {
 type Wrong = String;
 
 /// A script under way.
-pub(super) struct Player<'p> {
-    stage: &'p mut dyn Stage,
+pub(super) struct Player<S: ?Sized> {
+    pub(super) stage: Box<S>,
     has_begun: bool,
     /// Names of clients, by number.
     clients: Vec<String>,
@@ -44,14 +44,16 @@ pub(super) struct Player<'p> {
     /// Somebody began to lead in this block.
     has_new_leader: bool,
     text: String,
+    /// What the transcript has recorded since `take_news`.
+    news: Vec<News>,
     /// Two nodes led at once, as `leaders` saw it.
     has_seen_two: bool,
     lost_count: usize,
     doubled_count: usize,
 }
 
-impl<'p> Player<'p> {
-    pub(super) fn new(stage: &'p mut dyn Stage) -> Self {
+impl<S: Stage + ?Sized> Player<S> {
+    pub(super) fn new(stage: Box<S>) -> Self {
         Self {
             stage,
             has_begun: false,
@@ -62,6 +64,7 @@ impl<'p> Player<'p> {
             appended: Vec::new(),
             has_new_leader: false,
             text: String::new(),
+            news: Vec::new(),
             has_seen_two: false,
             lost_count: 0,
             doubled_count: 0,
@@ -222,7 +225,7 @@ impl<'p> Player<'p> {
         Ok(())
     }
 
-    fn run_for(&mut self, span: Nanos) {
+    pub(super) fn run_for(&mut self, span: Nanos) {
         let end = self.stage.now().after(span);
         while let Some(toggle) = self.toggles.first().copied().filter(|next| next.at <= end) {
             self.toggles.remove(0);
@@ -234,14 +237,43 @@ impl<'p> Player<'p> {
         self.stage.run_for(end.since(self.stage.now()));
     }
 
+    /// Whether all clients have their answers, and all running nodes agree.
+    pub(super) fn is_settled(&self) -> bool {
+        let mut clients = 0..self.clients.len();
+        clients.all(|at| self.stage.pending(at).is_empty()) && self.stage.is_settled()
+    }
+
+    pub(super) fn client_names(&self) -> &[String] {
+        &self.clients
+    }
+
+    pub(super) fn take_news(&mut self) -> Vec<News> {
+        self.write_news();
+        std::mem::take(&mut self.news)
+    }
+
+    pub(super) fn is_flapping(&self, [a, b]: [Party; 2]) -> bool {
+        let mut links = self.toggles.iter().map(|toggle| toggle.ends);
+        links.any(|ends| ends == [a, b] || ends == [b, a])
+    }
+
+    /// Plays the remaining toggles at once, which leaves the links working.
+    pub(super) fn stop_flapping(&mut self) {
+        for Toggle {
+            ends: [a, b],
+            is_up,
+            ..
+        } in std::mem::take(&mut self.toggles)
+        {
+            self.stage.wall(a, b, is_up);
+            self.stage.wall(b, a, is_up);
+        }
+    }
+
     fn settle(&mut self) -> Result<(), Wrong> {
         let deadline = self.stage.now().after(SETTLE_SPAN);
         loop {
-            let clients = 0..self.clients.len();
-            let is_answered = clients
-                .into_iter()
-                .all(|at| self.stage.pending(at).is_empty());
-            if is_answered && self.stage.is_settled() {
+            if self.is_settled() {
                 return Ok(());
             }
             if self.stage.now() >= deadline {
@@ -253,6 +285,7 @@ impl<'p> Player<'p> {
 
     fn write_news(&mut self) {
         for news in self.stage.take_news() {
+            self.news.push(news.clone());
             let line = match news {
                 News::Leads { node, term } => {
                     self.has_new_leader = true;

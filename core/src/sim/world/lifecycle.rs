@@ -102,6 +102,9 @@ impl World<'_> {
             }
         };
         shard.enable_read_leases(self.wild.read_lease());
+        if let Some(max) = self.timeout_max {
+            shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
+        }
         if has_misread {
             self.on_misread(node);
         }
