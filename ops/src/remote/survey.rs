@@ -7,7 +7,7 @@ mod gossip;
 mod settings;
 mod stalls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
@@ -53,7 +53,7 @@ pub(crate) struct Cluster {
 /// Fields that the node itself reports are null while it is unreachable.
 #[derive(Debug, Serialize)]
 pub(crate) struct Node {
-    id: Wide,
+    pub(crate) id: Wide,
     pub(crate) name: String,
     pub(crate) address: String,
     incarnation: Option<Wide>,
@@ -75,20 +75,20 @@ pub(crate) struct Node {
     pub(crate) storage: Option<String>,
     pub(crate) scrub: Option<Scrub>,
     /// Append latency by stage; stages without samples are omitted.
-    stages: BTreeMap<&'static str, StageSpan>,
+    pub(crate) stages: BTreeMap<&'static str, StageSpan>,
     pub(crate) alarms: Vec<String>,
     pub(crate) gossip: gossip::NodeGossip,
 }
 
 /// Latency of one stage of the sampled appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-struct StageSpan {
+pub(crate) struct StageSpan {
     /// Since the node's start.
     count: u64,
     sum_ns: u64,
     /// Over the last 10 to 20 s, accurate to 12.5 %.
-    p50_ns: u64,
-    p99_ns: u64,
+    pub(crate) p50_ns: u64,
+    pub(crate) p99_ns: u64,
 }
 
 /// A node's scrub progress.
@@ -109,7 +109,7 @@ pub(crate) struct Scrub {
 #[derive(Debug, Serialize)]
 pub(crate) struct Log {
     pub(crate) name: String,
-    group: u32,
+    pub(crate) group: u32,
     pub(crate) shard: u16,
     /// The limits in force, which are the leader's.
     pub(crate) retention: Option<Retention>,
@@ -142,6 +142,7 @@ impl Survey {
     /// `logs` holds group ids and names in display order.
     pub(crate) fn new(cluster: Cluster, logs: &[(u32, String)], answers: &[Answer]) -> Self {
         let mut views = View::by_group(answers);
+        let index = Index::new(answers);
         let logs = logs
             .iter()
             .map(|(group, name)| {
@@ -149,11 +150,11 @@ impl Survey {
                     *group,
                     name,
                     &views.remove(group).unwrap_or_default(),
-                    answers,
+                    &index,
                 )
             })
             .collect();
-        let nodes = answers.iter().map(|answer| node(answer, answers)).collect();
+        let nodes = answers.iter().map(|answer| node(answer, &index)).collect();
         let mut survey = Self {
             schema: "ringwood.status/v1",
             healthy: false,
@@ -221,34 +222,38 @@ impl Survey {
                 reasons.push(format!("{} and {others} more have no leader", first.name));
             }
         }
-        for node in self.nodes.iter().filter(|node| node.reachable) {
-            reasons.extend(self.replica_problems(node));
-        }
+        reasons.extend(self.replica_problems());
         reasons
     }
 
-    /// One reason per abnormal replica state on a node. Leaderless logs are reported separately.
-    fn replica_problems(&self, node: &Node) -> Vec<String> {
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for log in self.logs.iter().filter(|log| log.leader.is_some()) {
-            let replica = log
-                .replicas
-                .iter()
-                .find(|replica| replica.node == node.name && replica.role == "voter");
-            match replica.map(|replica| replica.state) {
-                None | Some("leader" | "follower") => {}
-                Some(state) => *counts.entry(state).or_default() += 1,
+    /// One reason per reachable node and abnormal replica state. Leaderless logs are reported separately.
+    fn replica_problems(&self) -> Vec<String> {
+        let mut counts: HashMap<&String, BTreeMap<&str, usize>> = HashMap::new();
+        let led = self.logs.iter().filter(|log| log.leader.is_some());
+        for replica in led.flat_map(|log| &log.replicas) {
+            if replica.role == "voter" && !matches!(replica.state, "leader" | "follower") {
+                *counts
+                    .entry(&replica.node)
+                    .or_default()
+                    .entry(replica.state)
+                    .or_default() += 1;
             }
         }
-        let sentence = |(state, count)| {
-            let logs = if count == 1 { "log" } else { "logs" };
-            format!("{} is in state {state} for {count} {logs}", node.name)
-        };
-        counts.into_iter().map(sentence).collect()
+        let mut reasons = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.reachable) {
+            for (state, count) in counts.remove(&node.name).unwrap_or_default() {
+                let logs = if count == 1 { "log" } else { "logs" };
+                reasons.push(format!(
+                    "{} is in state {state} for {count} {logs}",
+                    node.name
+                ));
+            }
+        }
+        reasons
     }
 }
 
-fn node(answer: &Answer, answers: &[Answer]) -> Node {
+fn node(answer: &Answer, index: &Index<'_>) -> Node {
     let status = answer.status.as_ref().ok();
     let rtt = |status: &Status| {
         let measured = status
@@ -257,7 +262,7 @@ fn node(answer: &Answer, answers: &[Answer]) -> Node {
             .filter(|peer| peer.rtt_ns > 0 && peer.connected == 1);
         // Rounded up, so that a measured RTT is never zero.
         measured
-            .map(|peer| (name_of(peer.node, answers), peer.rtt_ns.div_ceil(1000)))
+            .map(|peer| (index.name_of(peer.node), peer.rtt_ns.div_ceil(1000)))
             .collect()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -275,7 +280,7 @@ fn node(answer: &Answer, answers: &[Answer]) -> Node {
             .iter()
             .flat_map(|status| &status.peers)
             .filter(|peer| peer.connected == 0)
-            .map(|peer| name_of(peer.node, answers))
+            .map(|peer| index.name_of(peer.node))
             .collect(),
         error: answer.status.as_ref().err().cloned(),
         timeout_us: status.map(|status| status.timeout_ns / 1000),
@@ -311,25 +316,34 @@ fn stages(status: &Status) -> BTreeMap<&'static str, StageSpan> {
     known.collect()
 }
 
-fn log(group: u32, name: &str, views: &[View<'_>], answers: &[Answer]) -> Log {
+fn log(group: u32, name: &str, views: &[View<'_>], index: &Index<'_>) -> Log {
     let term = views.iter().map(|view| view.own.term).max();
     let newest = || views.iter().filter(|view| Some(view.own.term) == term);
     let leader = newest().find(|view| view.leads());
     // Trust followers only about an unreachable leader: they may name one that has stepped down.
-    let named = newest().map(|view| view.own.leader).find(|id| {
-        *id != 0
-            && answers
-                .iter()
-                .all(|answer| answer.id != *id || answer.status.is_err())
-    });
+    let named = newest()
+        .map(|view| view.own.leader)
+        .find(|id| *id != 0 && index.answer(*id).is_none_or(|it| it.status.is_err()));
     let ahead = views.iter().max_by_key(|view| view.own.commit);
-    let replica = |answer: &Answer| {
+    let reported = leader.iter().flat_map(|leader| leader.progress);
+    let holders = views
+        .iter()
+        .map(|view| view.node)
+        .chain(reported.map(|it| it.node));
+    let mut positions: Vec<usize> = holders
+        .filter_map(|id| index.positions.get(&id).copied())
+        .collect();
+    if leader.is_none() {
+        // Any unreachable node may have a replica.
+        positions.extend(&index.unreachable);
+    }
+    positions.sort_unstable();
+    positions.dedup();
+    let replica = |position: usize| {
+        let answer = &index.answers[position];
         let own = views.iter().find(|view| view.node == answer.id);
         let reported = leader.and_then(|leader| leader.progress_of(answer.id));
-        // Without a leader, any unreachable node may have a replica.
-        let is_holder =
-            own.is_some() || reported.is_some() || leader.is_none() && answer.status.is_err();
-        is_holder.then(|| replica(answer, own, reported, leader))
+        replica(answer, own, reported, leader)
     };
     Log {
         name: name.to_string(),
@@ -340,11 +354,11 @@ fn log(group: u32, name: &str, views: &[View<'_>], answers: &[Answer]) -> Log {
         leader: leader
             .map(|view| view.node)
             .or(named)
-            .map(|id| name_of(id, answers)),
+            .map(|id| index.name_of(id)),
         commit: ahead.map(|view| Wide(view.own.commit)),
         end_offset: ahead.map(|view| Wide(view.own.end_offset)),
         first_offset: ahead.map(|view| Wide(view.own.first_offset)),
-        replicas: answers.iter().filter_map(replica).collect(),
+        replicas: positions.into_iter().map(replica).collect(),
     }
 }
 
@@ -430,9 +444,34 @@ fn state(code: u8) -> ReplicaState {
     ReplicaState::from_code(code).unwrap_or(ReplicaState::Unsure)
 }
 
-fn name_of(id: u64, answers: &[Answer]) -> String {
-    let known = answers.iter().find(|answer| answer.id == id);
-    known.map_or_else(|| id.to_string(), |answer| answer.name.clone())
+/// Finds answers by node id.
+struct Index<'a> {
+    answers: &'a [Answer],
+    positions: HashMap<u64, usize>,
+    unreachable: Vec<usize>,
+}
+
+impl<'a> Index<'a> {
+    fn new(answers: &'a [Answer]) -> Self {
+        let all = || answers.iter().enumerate();
+        Self {
+            answers,
+            positions: all().map(|(at, it)| (it.id, at)).collect(),
+            unreachable: all()
+                .filter(|(_, it)| it.status.is_err())
+                .map(|(at, _)| at)
+                .collect(),
+        }
+    }
+
+    fn answer(&self, id: u64) -> Option<&'a Answer> {
+        self.positions.get(&id).map(|at| &self.answers[*at])
+    }
+
+    fn name_of(&self, id: u64) -> String {
+        self.answer(id)
+            .map_or_else(|| id.to_string(), |it| it.name.clone())
+    }
 }
 
 #[cfg(test)]
@@ -509,6 +548,51 @@ pub(crate) mod tests {
             },
         ];
         answers
+    }
+
+    /// 1,000 nodes, of which node-777 is down, and 10,000 logs with three replicas each.
+    pub(crate) fn large() -> Survey {
+        let mut answers =
+            Vec::from_iter((1..=1_000).map(|id| answer(id, Some(GroupStatus::default()))));
+        for group in 1..=10_000 {
+            let nodes = [0, 1, 2].map(|it| u64::from(group + it) % 1_000 + 1);
+            let state = |node| {
+                if node == nodes[0] {
+                    ReplicaState::Leader
+                } else {
+                    ReplicaState::Follower
+                }
+            };
+            for node in nodes {
+                let status = answers[node as usize - 1].status.as_mut().unwrap();
+                status.groups.push(GroupStatus {
+                    group,
+                    ..own(state(node), 3, nodes[0], 9)
+                });
+            }
+            let leader = answers[nodes[0] as usize - 1].status.as_mut().unwrap();
+            leader.progress.extend(nodes.map(|node| {
+                ReplicaStatus {
+                    node,
+                    durable: 9,
+                    lag_bytes: 0,
+                    group,
+                    state: if node == 777 {
+                        ReplicaState::Absent
+                    } else {
+                        state(node)
+                    }
+                    .code(),
+                }
+            }));
+        }
+        answers[776].status = Err("timed out".into());
+        let logs = Vec::from_iter((1..=10_000).map(|it| (it, format!("log-{it}"))));
+        let cluster = Cluster {
+            id: "00".into(),
+            name: "large".into(),
+        };
+        Survey::new(cluster, &logs, &answers)
     }
 
     pub(crate) fn survey(answers: &[Answer]) -> Survey {

@@ -1,7 +1,7 @@
 //! Problems that only show over time: a replica that does not advance, a link that stays down.
 //! In a single survey, both look like a healthy cluster under load.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::Survey;
 use crate::cli::units::show_size;
@@ -17,12 +17,9 @@ pub(crate) struct Stalls {
 
 impl Stalls {
     pub(crate) fn of(survey: &Survey) -> Self {
-        let is_up = |name: &str| {
-            survey
-                .nodes
-                .iter()
-                .any(|node| node.name == name && node.reachable)
-        };
+        let reachable = survey.nodes.iter().filter(|node| node.reachable);
+        let up: HashSet<&str> = reachable.map(|node| node.name.as_str()).collect();
+        let is_up = |name: &str| up.contains(name);
         let mut replicas = BTreeMap::new();
         for log in &survey.logs {
             for replica in log
