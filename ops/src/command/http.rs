@@ -6,6 +6,7 @@ use ringwood_net::Node;
 
 use super::serve::parse_listen;
 use crate::cli::exit::{Exit, Failure};
+use crate::web::{self, Server};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "http_flags")]
@@ -14,34 +15,61 @@ pub(crate) struct Flags {
     /// Serve metrics, health checks and the live page on this address
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     http: Option<SocketAddr>,
+    /// Domain names by which the listener is reached, besides the node's own; others are refused
+    #[arg(long, requires = "http", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]
+    http_host: Vec<String>,
+}
+
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if text.is_empty() || !text.bytes().all(is_plain) {
+        return Err(
+            "expected a domain name without scheme or port, such as ringwood.example.com".into(),
+        );
+    }
+    Ok(text.to_owned())
 }
 
 impl Flags {
     pub(super) fn bind(self) -> Result<Option<Bound>, Failure> {
-        self.http.map(bind).transpose()
+        let bound = self.http.map(bind).transpose()?;
+        Ok(bound.map(|bound| Bound {
+            hosts: self.http_host,
+            ..bound
+        }))
     }
 }
 
 /// A port that is reserved before the node starts.
-pub(super) struct Bound(TcpListener);
+pub(super) struct Bound {
+    pub(super) socket: TcpListener,
+    hosts: Vec<String>,
+}
 
 pub(super) fn bind(address: SocketAddr) -> Result<Bound, Failure> {
-    TcpListener::bind(address).map(Bound).map_err(|error| {
+    let socket = TcpListener::bind(address).map_err(|error| {
         Failure::new(
             Exit::Refused,
             format!("cannot listen for HTTP on {address}: {error}"),
         )
-        .fix("use a free port of this machine")
+        .fix("use an address of this machine, and a free port")
+    })?;
+    Ok(Bound {
+        socket,
+        hosts: Vec::new(),
     })
 }
 
-impl Bound {
-    pub(super) fn start(self, _node: &Node) -> Result<Self, Failure> {
-        Ok(self)
-    }
+pub(super) fn start_failure(error: std::io::Error) -> Failure {
+    Failure::new(
+        Exit::Internal,
+        format!("cannot start the HTTP listener: {error}"),
+    )
+}
 
-    pub(super) fn url(&self) -> String {
-        let address = self.0.local_addr().expect("the listener is bound");
-        format!("http://{address}/")
+impl Bound {
+    pub(super) fn start(self, node: &Node) -> Result<Server, Failure> {
+        web::node::start(self.socket, node, self.hosts).map_err(start_failure)
     }
 }

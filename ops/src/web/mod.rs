@@ -1,1 +1,20 @@
 //! The HTTP listener: metrics, health checks, the live page and the simulator page.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `server` | the thread and its connections |
+//! | `guard` | keeps other web sites out |
+//! | `access` | client certificates and grants |
+//! | `assets` | the embedded pages |
+//! | `node` | a node's routes |
+//! | `simulator`, `stories` | the routes of `sim --web` |
+
+mod access;
+mod assets;
+mod guard;
+pub(crate) mod node;
+mod server;
+pub(crate) mod simulator;
+mod stories;
+
+pub(crate) use server::{Server, THREAD_NAME};

@@ -3,10 +3,12 @@
 mod campaign;
 mod scenarios;
 mod trace;
+mod web;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
@@ -19,7 +21,9 @@ use ringwood_core::id::Nanos;
 use ringwood_core::sim::{self, Failure, Report, Shrunk, Swarm};
 use serde::Serialize;
 
+use super::http::parse_host;
 use super::init::parse_shards;
+use super::serve::parse_listen;
 use crate::cli::exit::{self, Exit};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Wide};
@@ -58,6 +62,7 @@ const LAST_LINE_COUNT: usize = 40;
     after_help = "\
 Examples:
   ringwood sim                              500 seeds from a random start
+  ringwood sim --web                        watch Raft in a browser, and break it
   ringwood sim --seeds 5000 --seed 1        seeds 1 to 5000
   ringwood sim --seeds 5000 --all-marks     also require full coverage
   ringwood sim --seed 17 --trace | less -S  trace one seed
@@ -132,9 +137,21 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=1024))]
     threads: Option<usize>,
+
+    /// Serve an interactive simulator to a browser [default: a free port on 127.0.0.1]
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = parse_listen)]
+    #[arg(conflicts_with_all = ["one", "list", "trace", "seeds", "whole", "quick", "minutes", "span", "nodes", "shards", "without", "all_marks", "threads"])]
+    web: Option<SocketAddr>,
+
+    /// Domain names by which --web is reached; others are refused
+    #[arg(long, requires = "web", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]
+    http_host: Vec<String>,
 }
 
-pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, exit::Failure> {
+pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Failure> {
+    if let Some(address) = args.web {
+        return web::run(address, args.http_host.clone()).await;
+    }
     let interrupted = if args.is_campaign() {
         signals::flag_on_interrupt()?
     } else {

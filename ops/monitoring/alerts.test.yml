@@ -1,0 +1,167 @@
+# Run with 'promtool test rules'. Each alert fires for the instance "bad", and not for "good".
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="ringwood",instance="good"}', values: 1+0x20 }
+      - { series: 'up{job="ringwood",instance="bad"}', values: 0+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodNodeDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad cannot be scraped."
+              description: "Run 'ringwood status'. Start the node, or replace it if its disk is lost."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_leaderless_replicas{job="ringwood",instance="good"}', values: 0 3 0+0x18 }
+      - { series: 'ringwood_leaderless_replicas{job="ringwood",instance="bad"}', values: 3+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodNoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "Logs on bad have no leader."
+              description: "They take no appends through this node. Check that it reaches a majority of their replicas."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_catalog_has_leader{job="ringwood",instance="good"}', values: 1+0x20 }
+      - { series: 'ringwood_catalog_has_leader{job="ringwood",instance="bad"}', values: 0+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodCatalogNoLeader
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad sees no leader of the catalog."
+              description: "Logs keep working, but leases and changes to the cluster wait. Start the nodes that are down."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_under_replicated_logs{job="ringwood",instance="good"}', values: 2+0x5 0+0x14 }
+      - { series: 'ringwood_under_replicated_logs{job="ringwood",instance="bad"}', values: 2+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodUnderReplicated
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "Logs led by bad lack a replica."
+              description: "They tolerate fewer failures. 'ringwood status' names the replicas."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_replicas{job="ringwood",instance="good",state="diverged"}', values: 0+0x20 }
+      - { series: 'ringwood_replicas{job="ringwood",instance="bad",state="diverged"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodReplicaNeedsAttention
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringwood, instance: bad, state: diverged }
+            exp_annotations:
+              summary: "bad has diverged replicas."
+              description: "See the replica states in the troubleshooting guide."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_alarms{job="ringwood",instance="good"}', values: 0+0x20 }
+      - { series: 'ringwood_alarms{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodAlarm
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has raised an alarm."
+              description: "'ringwood status' shows its text."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_elections_won_total{job="ringwood",instance="good",cause="timeout"}', values: 0+0x12 5000+0x7 }
+      - { series: 'ringwood_elections_won_total{job="ringwood",instance="bad",cause="timeout"}', values: 0+1x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodFrequentElections
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad keeps winning unplanned elections."
+              description: "Look for packet loss, a starved CPU or a node that restarts. The live page shows each cause."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="good",le="0.1"}', values: 0+100x20 }
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="bad",le="0.1"}', values: 0+50x20 }
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="good",le="0.25"}', values: 0+100x20 }
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="bad",le="0.25"}', values: 0+100x20 }
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="good",le="+Inf"}', values: 0+100x20 }
+      - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="bad",le="+Inf"}', values: 0+100x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodSlowAppends
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "Appends on bad take over 100 ms at p99."
+              description: "'ringwood check perf' names the slowest stage."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_peer_lag_bytes{job="ringwood",instance="good",peer="n2"}', values: 4096+0x20 }
+      - { series: 'ringwood_peer_lag_bytes{job="ringwood",instance="bad",peer="n2"}', values: 100000000+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodReplicationLag
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, peer: n2 }
+            exp_annotations:
+              summary: "n2 is over 64 MiB behind bad."
+              description: "Check the follower's disk and network."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_disk_available_bytes{job="ringwood",instance="good"}', values: 50+0x20 }
+      - { series: 'ringwood_disk_available_bytes{job="ringwood",instance="bad"}', values: 5+0x20 }
+      - { series: 'ringwood_disk_size_bytes{job="ringwood",instance="good"}', values: 100+0x20 }
+      - { series: 'ringwood_disk_size_bytes{job="ringwood",instance="bad"}', values: 100+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodDiskFilling
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has less than 10 % of its disk free."
+              description: "Appends are refused once it is full. Free space, trim logs or set retention."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_corruptions_found_total{job="ringwood",instance="good"}', values: 2+0x20 }
+      - { series: 'ringwood_corruptions_found_total{job="ringwood",instance="bad"}', values: 2+0x20 }
+      - { series: 'ringwood_corruptions_repaired_total{job="ringwood",instance="good"}', values: 2+0x20 }
+      - { series: 'ringwood_corruptions_repaired_total{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodCorruptionNotRepaired
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has corrupt data that is not repaired."
+              description: "Start all nodes and run 'ringwood scrub'. Check the drive."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_gossip_packets_dropped_total{job="ringwood",instance="good",reason="wrong_key"}', values: 7+0x20 }
+      - { series: 'ringwood_gossip_packets_dropped_total{job="ringwood",instance="bad",reason="wrong_key"}', values: 0+60x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodGossipKeyMismatch
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, reason: wrong_key }
+            exp_annotations:
+              summary: "bad receives gossip with a wrong key."
+              description: "Give every node the same key."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_consumer_lag_records{job="ringwood",instance="good",group="h"}', values: 900000-1000x20 }
+      - { series: 'ringwood_consumer_lag_records{job="ringwood",instance="bad",group="g"}', values: 200000+1000x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodConsumerFallingBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, group: g }
+            exp_annotations:
+              summary: "Consumer group g is falling behind."
+              description: "'ringwood consumer describe' shows its lag by partition."

@@ -1,0 +1,289 @@
+//! A node's Prometheus metrics. No label names a log, and peers and consumer groups are limited, so
+//! the number of series stays below 500.
+
+mod writer;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::registry::Registry;
+use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
+use ringwood_core::gossip::State;
+use ringwood_core::id::NodeId;
+use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
+use ringwood_core::topology::CATALOG;
+use ringwood_net::node::observe::NodeObservation;
+
+use super::consumers::Lags;
+use super::readiness;
+use writer::{Writer, seconds};
+
+/// Peers with series of their own: the disconnected ones first, then those that lag most.
+const PEER_COUNT_MAX: usize = 32;
+/// Consumer groups with a series of their own: those that lag most.
+const GROUP_COUNT_MAX: usize = 100;
+
+/// The data of one scrape.
+#[derive(Debug)]
+pub(super) struct Scrape {
+    pub(super) id: NodeId,
+    pub(super) name: String,
+    pub(super) started_at: SystemTime,
+    pub(super) node: NodeObservation,
+    pub(super) consumers: Option<Lags>,
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut Writer(encoder);
+        self.process(out)?;
+        self.traffic(out)?;
+        self.elections(out)?;
+        self.replicas(out)?;
+        self.peers(out)?;
+        self.storage(out)?;
+        self.gossip(out)?;
+        self.consumers(out)
+    }
+}
+
+#[rustfmt::skip]
+impl Scrape {
+    pub(super) fn text(self) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self));
+        prometheus_text::encode(&mut text, &registry).expect("writing to a string succeeds");
+        text
+    }
+
+    fn shards(&self) -> impl Iterator<Item = &Observation> {
+        self.node.shards.iter().map(|shard| &shard.state)
+    }
+
+    fn sum(&self, value: impl Fn(&Observation) -> u64) -> u64 {
+        self.shards().map(value).sum()
+    }
+
+    fn histogram(&self, of: impl Fn(&Observation) -> Option<&Histogram>) -> Histogram {
+        let mut sum = Histogram::default();
+        self.shards().filter_map(of).for_each(|it| sum.add(it));
+        sum
+    }
+
+    fn process(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let version = env!("CARGO_PKG_VERSION");
+        let labels = [("cluster_name", &*self.node.cluster), ("node_name", &self.name), ("version", version)];
+        out.info("node_info", "The node's identity and release.", &labels)?;
+        let started = self.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        out.gauge("start_time_seconds", "When the node started, in Unix time.", started.as_secs())?;
+        let is_ready = readiness::obstacles(self.id, &self.node).is_empty();
+        out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
+        out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
+        out.gauge("shards", "Shard threads.", self.node.shards.len())?;
+        let clients: usize = self.node.shards.iter().map(|it| it.client_count).sum();
+        out.gauge("client_connections", "Open client connections.", clients)
+    }
+
+    fn traffic(&self, out: &mut Writer<'_>) -> fmt::Result {
+        out.counter("appended_records", "Records accepted as leader, without retries.", self.sum(|it| it.counters.appended_records))?;
+        out.counter("appended_bytes", "Payload accepted as leader, without retries.", self.sum(|it| it.counters.appended_bytes))?;
+        out.counters("appends", "Replies to append requests, each a batch of records.", "outcome", [
+            ("committed", self.sum(|it| it.counters.appends_committed)),
+            ("refused", self.sum(|it| it.counters.appends_refused)),
+            ("unknown", self.sum(|it| it.counters.appends_unknown)),
+        ])?;
+        out.counter("read_bytes", "Bytes returned to readers.", self.sum(|it| it.counters.read_bytes))?;
+        let total = self.histogram(|it| Some(&it.append_latency));
+        out.histogram("append_duration_seconds", "Sampled appends as leader, from receipt to acknowledgement.", &total)?;
+        let stages = Stage::ALL.iter().map(|stage| {
+            let sum = self.histogram(|it| it.stages.iter().find(|it| it.0 == *stage).map(|it| &it.1));
+            (stage.word(), sum)
+        });
+        out.histograms("append_stage_duration_seconds", "The stages of sampled appends.", "stage", stages)
+    }
+
+    fn elections(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let counts = ElectionCause::ALL.map(|cause| (cause.word(), self.sum(|it| it.election_counts[cause as usize])));
+        out.counters("elections_won", "Elections that this node has won, one per log.", "cause", counts)?;
+        let Some((timeout, reason)) = self.shards().filter_map(|it| it.timeout).max() else {
+            return Ok(());
+        };
+        out.gauge("election_timeout_seconds", "The longest election timeout of the node's logs.", seconds(timeout))?;
+        let reasons = TimeoutReason::ALL.iter().map(|it| (it.word(), u64::from(*it == reason)));
+        out.gauges("election_timeout_reason", "1 for the input that determines the timeout.", "reason", reasons)
+    }
+
+    fn replicas(&self, out: &mut Writer<'_>) -> fmt::Result {
+        use ReplicaState::{Candidate, Diverged, Follower, Leader, Unsure};
+
+        let topology = &self.node.shards[0].state.topology;
+        let log_count = topology.logs.len() - usize::from(topology.logs.contains_key(&CATALOG));
+        out.gauge("cluster_logs", "Logs in the cluster.", log_count)?;
+        out.gauge("cluster_nodes", "Nodes in the cluster.", topology.nodes.len())?;
+        out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;
+        if let Some(has_leader) = self.shards().find_map(|it| it.catalog_has_leader) {
+            out.gauge("catalog_has_leader", "Whether the node's catalog replica knows a leader.", u64::from(has_leader))?;
+        }
+        let states = [Leader, Follower, Candidate, Unsure, Diverged]
+            .map(|state| (state.word(), self.sum(|it| it.replicas.by_state.get(&state).copied().unwrap_or(0))));
+        out.gauges("replicas", "Replicas on this node.", "state", states)?;
+        out.gauge("leaderless_replicas", "Voting replicas that know no leader.", self.sum(|it| it.replicas.leaderless))?;
+        out.gauge("under_replicated_logs", "Logs led here with a voter that is absent, far behind or diverged.", self.sum(|it| it.replicas.under_replicated))
+    }
+
+    fn peers(&self, out: &mut Writer<'_>) -> fmt::Result {
+        // A replaced node can share its name with its successor.
+        let mut peers: BTreeMap<&str, PeerObservation> = BTreeMap::new();
+        for shard in self.shards() {
+            for (id, link) in &shard.peers {
+                let merge = |peer: &mut PeerObservation| {
+                    peer.is_connected &= link.is_connected;
+                    peer.rtt = peer.rtt.max(link.rtt);
+                    peer.lag_bytes += link.lag_bytes;
+                };
+                peers.entry(shard.topology.name_of(*id)).and_modify(merge).or_insert(*link);
+            }
+        }
+        let mut peers = Vec::from_iter(peers);
+        let connected = peers.iter().filter(|(_, it)| it.is_connected).count();
+        let states = [("connected", connected), ("disconnected", peers.len() - connected)];
+        out.gauges("peers", "Nodes that share a log with this one.", "state", states)?;
+        let lag: u64 = peers.iter().map(|(_, it)| it.lag_bytes).sum();
+        out.gauge("replication_lag_bytes", "Bytes that all followers lack of the logs led here.", lag)?;
+        if peers.len() > PEER_COUNT_MAX {
+            peers.sort_by_key(|(_, it)| (it.is_connected, Reverse(it.lag_bytes)));
+            peers.truncate(PEER_COUNT_MAX);
+        }
+        let links = peers.iter().map(|(name, it)| (*name, u64::from(it.is_connected)));
+        out.gauges("peer_connected", "Whether the peer answers heartbeats.", "peer", links)?;
+        let measured = peers.iter().filter(|(_, it)| it.is_connected && it.rtt.0 > 0);
+        out.gauges("peer_rtt_seconds", "Median heartbeat round trip.", "peer", measured.map(|(name, it)| (*name, seconds(it.rtt))))?;
+        out.gauges("peer_lag_bytes", "Bytes that the peer lacks of the logs led here.", "peer", peers.iter().map(|(name, it)| (*name, it.lag_bytes)))
+    }
+
+    fn storage(&self, out: &mut Writer<'_>) -> fmt::Result {
+        if let Some((available, size)) = self.node.disk {
+            out.gauge("disk_available_bytes", "Free space on the data directory's file system.", available)?;
+            out.gauge("disk_size_bytes", "Size of that file system.", size)?;
+        }
+        let least = |value: fn(&Observation) -> u64| self.shards().map(value).min().unwrap_or(0);
+        out.gauge("stored_bytes", "Approximate size of the node's replicas.", self.sum(|it| it.replicas.stored_bytes))?;
+        out.gauge("journal_available_bytes", "Free space in the fullest shard's journal.", least(|it| it.journal_free_bytes))?;
+        out.counter("journal_writes", "Durable journal writes.", self.sum(|it| it.counters.journal_writes))?;
+        out.counter("journal_written_bytes", "Bytes written to the journals.", self.sum(|it| it.counters.journal_bytes))?;
+        out.counter("scrub_passes", "Scrub passes that every shard has completed.", least(|it| it.scrub_passes))?;
+        out.counter("corruptions_found", "Corrupt ranges found.", self.sum(|it| it.corruptions_found))?;
+        out.counter("corruptions_repaired", "Corrupt ranges repaired.", self.sum(|it| it.corruptions_repaired))
+    }
+
+    fn gossip(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let gossip = &self.node.gossip;
+        let count = |state| gossip.members.iter().filter(|it| State::from_code(it.state) == Some(state)).count();
+        let states = [State::Alive, State::Suspect, State::Dead, State::Left].map(|it| (it.to_string(), count(it)));
+        out.gauges("gossip_members", "Members as this node sees them.", "state", states.iter().map(|(name, count)| (&**name, *count)))?;
+        out.gauge("gossip_health_score", "Lifeguard's local health score; 0 is healthy.", u64::from(gossip.health_score))?;
+        out.counter("gossip_packets_sent", "Gossip packets sent.", gossip.sent)?;
+        out.counter("gossip_packets_received", "Gossip packets accepted.", gossip.received)?;
+        out.counters("gossip_packets_dropped", "Gossip packets dropped.", "reason", [
+            ("malformed", gossip.malformed),
+            ("foreign", gossip.foreign),
+            ("wrong_key", gossip.wrong_key),
+            ("replayed", gossip.replayed),
+        ])
+    }
+
+    fn consumers(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let Some(lags) = &self.consumers else {
+            return Ok(());
+        };
+        out.gauge("consumer_groups", "Kafka consumer groups whose lag is known.", lags.len())?;
+        let largest = lags.iter().take(GROUP_COUNT_MAX).map(|(name, lag)| (&**name, *lag));
+        out.gauges("consumer_lag_records", "Records that the group has yet to commit.", "group", largest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ringwood_core::id::{GroupId, Nanos};
+    use ringwood_core::topology::{Node, Topology};
+    use ringwood_net::node::observe::ShardObservation;
+
+    use super::*;
+
+    #[test]
+    fn the_largest_cluster_has_at_most_500_series_which_include_the_worst_cases() {
+        let node = |id| Node {
+            name: format!("n{id}"),
+            address: String::new(),
+            avoids_leading: false,
+        };
+        let link = |id| PeerObservation {
+            is_connected: true,
+            rtt: Nanos(1_000),
+            lag_bytes: id,
+        };
+        let state = Observation {
+            topology: Arc::new(Topology {
+                revision: 1,
+                is_upgraded: true,
+                shard_count: 16,
+                nodes: (1..=1_000)
+                    .map(|id| (NodeId(id), node(id).into()))
+                    .collect(),
+                logs: (0..=10_000)
+                    .map(|id| (GroupId(id), Arc::default()))
+                    .collect(),
+                next_group: GroupId(10_001),
+            }),
+            counters: Default::default(),
+            append_latency: Histogram::default(),
+            stages: Vec::new(),
+            election_counts: Default::default(),
+            timeout: Some((Nanos(1), TimeoutReason::Floor)),
+            peers: (2..=1_000).map(|id| (NodeId(id), link(id))).collect(),
+            replicas: Default::default(),
+            catalog_has_leader: Some(true),
+            journal_free_bytes: 0,
+            scrub_passes: 0,
+            corruptions_found: 0,
+            corruptions_repaired: 0,
+            alarms: Vec::new(),
+        };
+        let scrape = Scrape {
+            id: NodeId(1),
+            name: "n1".into(),
+            started_at: UNIX_EPOCH,
+            node: NodeObservation {
+                cluster: "c".into(),
+                shards: vec![
+                    ShardObservation {
+                        state,
+                        client_count: 0
+                    };
+                    16
+                ],
+                gossip: Default::default(),
+                disk: Some((1, 2)),
+            },
+            consumers: Some((0..5_000).rev().map(|it| (format!("g{it}"), it)).collect()),
+        };
+        let text = scrape.text();
+        let series = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
+        assert!(series.len() <= 500, "{} series", series.len());
+        println!("{} series", series.len());
+        for expected in [
+            "ringwood_peer_lag_bytes{peer=\"n1000\"} 16000",
+            "ringwood_peers{state=\"connected\"} 999",
+            "ringwood_consumer_lag_records{group=\"g4999\"} 4999",
+            "ringwood_cluster_logs 10000",
+        ] {
+            assert!(series.contains(&expected), "{expected}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Writes metrics whose values are already known, with the prefix `ringwood_`.
+
+use std::fmt;
+
+use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use ringwood_core::id::Nanos;
+use ringwood_core::shard::observe::Histogram;
+
+pub(super) fn seconds(span: Nanos) -> f64 {
+    span.0 as f64 / 1e9
+}
+
+fn encode_counter(out: &mut MetricEncoder<'_>, value: &u64) -> fmt::Result {
+    out.encode_counter::<NoLabelSet, _, u64>(value, None)
+}
+
+fn encode_histogram(out: &mut MetricEncoder<'_>, value: &Histogram) -> fmt::Result {
+    let bounds = Histogram::BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6);
+    let buckets = Vec::from_iter(bounds.chain([f64::INFINITY]).zip(value.counts));
+    out.encode_histogram::<NoLabelSet>(seconds(value.sum), value.count(), &buckets, None)
+}
+
+/// A method in the plural writes one series for each value of a label.
+pub(super) struct Writer<'a>(pub(super) DescriptorEncoder<'a>);
+
+impl Writer<'_> {
+    fn metric(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: MetricType,
+        encode: impl FnOnce(&mut MetricEncoder<'_>) -> fmt::Result,
+    ) -> fmt::Result {
+        let name = format!("ringwood_{name}");
+        encode(&mut self.0.encode_descriptor(&name, help, None, kind)?)
+    }
+
+    pub(super) fn info(&mut self, name: &str, help: &str, labels: &[(&str, &str)]) -> fmt::Result {
+        self.metric(name, help, MetricType::Gauge, |out| {
+            out.encode_family(&labels)?.encode_gauge(&1)
+        })
+    }
+
+    pub(super) fn gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeGaugeValue,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Gauge, |out| {
+            out.encode_gauge(&value)
+        })
+    }
+
+    pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.metric(name, help, MetricType::Counter, |out| {
+            encode_counter(out, &value)
+        })
+    }
+
+    pub(super) fn histogram(&mut self, name: &str, help: &str, value: &Histogram) -> fmt::Result {
+        self.metric(name, help, MetricType::Histogram, |out| {
+            encode_histogram(out, value)
+        })
+    }
+
+    pub(super) fn gauges<'v, T: EncodeGaugeValue>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        series: impl IntoIterator<Item = (&'v str, T)>,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Gauge, |out| {
+            each(out, label, series, |out, it| out.encode_gauge(it))
+        })
+    }
+
+    pub(super) fn counters<'v>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        series: impl IntoIterator<Item = (&'v str, u64)>,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Counter, |out| {
+            each(out, label, series, encode_counter)
+        })
+    }
+
+    pub(super) fn histograms<'v>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        series: impl IntoIterator<Item = (&'v str, Histogram)>,
+    ) -> fmt::Result {
+        self.metric(name, help, MetricType::Histogram, |out| {
+            each(out, label, series, encode_histogram)
+        })
+    }
+}
+
+fn each<'v, T>(
+    out: &mut MetricEncoder<'_>,
+    label: &str,
+    series: impl IntoIterator<Item = (&'v str, T)>,
+    encode: impl Fn(&mut MetricEncoder<'_>, &T) -> fmt::Result,
+) -> fmt::Result {
+    series
+        .into_iter()
+        .try_for_each(|(text, value)| encode(&mut out.encode_family(&[(label, text)])?, &value))
+}

@@ -1,0 +1,150 @@
+//! Surveys the cluster while a live page is open, and keeps the history for its charts.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use ringwood_net::client::Client;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::Context;
+use super::elections::RecentElections;
+use super::page::Snapshot;
+use crate::remote::connect;
+use crate::remote::survey::{Stalls, Survey};
+
+/// After this long without a request, the connections close and the history is dropped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node takes 2 s to report that the catalog has no quorum.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
+/// As in `status`.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const SAMPLE_COUNT_MAX: usize = 300;
+
+/// A point of the charts.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Sample {
+    at_ms: u64,
+    records_per_second: f64,
+    /// The time from a leader's write to a quorum, on the slowest node.
+    p50_us: Option<u64>,
+    p99_us: Option<u64>,
+}
+
+pub(super) fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.unwrap_or_default().as_millis() as u64
+}
+
+/// A survey costs every node time for each of its logs, so a larger cluster is surveyed less often.
+fn interval(survey: &Survey) -> Duration {
+    Duration::from_micros(
+        700_000 + 500 * survey.logs.len() as u64 + 5_000 * survey.nodes.len() as u64,
+    )
+}
+
+pub(super) async fn run(context: Arc<Context>) {
+    let cached = &context.cluster;
+    loop {
+        cached.wanted().await;
+        let client = match context.client.clone().connect().await {
+            Ok(client) => client,
+            Err(error) => {
+                cached.set(Err(format!("cannot reach the node: {error}")), RETRY_PAUSE);
+                continue;
+            }
+        };
+        let mut watch = Watch::default();
+        loop {
+            let snapshot = watch.survey(&context, &client).await;
+            let lifetime = snapshot.interval;
+            cached.set(Ok(snapshot), lifetime);
+            if timeout(IDLE_TIMEOUT, cached.wanted()).await.is_err() {
+                break;
+            }
+        }
+        cached.clear();
+    }
+}
+
+#[derive(Default)]
+struct Watch {
+    /// Each log's end in the previous survey, and its time.
+    ends: Option<(Instant, HashMap<u32, u64>)>,
+    samples: VecDeque<Sample>,
+    /// What has been stuck since that time.
+    suspected: Option<(Instant, Stalls)>,
+    confirmed: Option<Stalls>,
+    elections: RecentElections,
+}
+
+impl Watch {
+    async fn survey(&mut self, context: &Context, client: &Client) -> Snapshot {
+        let overview = timeout(CATALOG_TIMEOUT, client.overview()).await;
+        let overview = overview.ok().and_then(Result::ok);
+        // An unreachable node delays the end of the survey, but not the others' answers.
+        let now = Instant::now();
+        let mut survey = connect::survey_with(client, overview.as_ref()).await;
+        self.sample(now, &survey);
+        self.report_stalls(now, &mut survey);
+        self.elections.update(&context.observer, &survey).await;
+        let mut snapshot = Snapshot::new(&survey, overview, interval(&survey));
+        snapshot.samples = self.samples.iter().copied().collect();
+        snapshot.elections = self.elections.newest_first();
+        snapshot
+    }
+
+    fn sample(&mut self, now: Instant, survey: &Survey) {
+        let ends = survey
+            .logs
+            .iter()
+            .filter_map(|log| Some((log.group, log.end_offset?.0)));
+        let mut ends: HashMap<u32, u64> = ends.collect();
+        if let Some((then, before)) = &self.ends {
+            let mut records = 0;
+            for (group, end) in &mut ends {
+                // While a leader is down, its followers may report an older end.
+                let before = before.get(group).copied().unwrap_or(*end);
+                *end = before.max(*end);
+                records += *end - before;
+            }
+            let stages = || {
+                survey
+                    .nodes
+                    .iter()
+                    .filter_map(|node| node.stages.get("quorum"))
+            };
+            let micros =
+                |nanos: Option<u64>| nanos.filter(|it| *it > 0).map(|it| it.div_ceil(1_000));
+            if self.samples.len() == SAMPLE_COUNT_MAX {
+                self.samples.pop_front();
+            }
+            self.samples.push_back(Sample {
+                at_ms: unix_ms(),
+                records_per_second: records as f64 / (now - *then).as_secs_f64(),
+                p50_us: micros(stages().map(|it| it.p50_ns).max()),
+                p99_us: micros(stages().map(|it| it.p99_ns).max()),
+            });
+        }
+        self.ends = Some((now, ends));
+    }
+
+    fn report_stalls(&mut self, now: Instant, survey: &mut Survey) {
+        if let Some((_, stalls)) = self
+            .suspected
+            .take_if(|(since, _)| now - *since >= STALL_TIMEOUT)
+        {
+            self.confirmed = Some(stalls);
+        }
+        self.suspected
+            .get_or_insert_with(|| (now, Stalls::of(survey)))
+            .1
+            .confirm(survey);
+        if let Some(stalls) = &mut self.confirmed {
+            stalls.confirm(survey);
+            stalls.report(survey);
+        }
+    }
+}
