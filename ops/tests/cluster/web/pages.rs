@@ -1,0 +1,74 @@
+//! Runs the scripts in `tests/web`, which drive the pages in headless Chromium.
+
+use std::process::Command;
+
+use super::{Cluster, scrape, source, start_simulator, tool};
+use crate::nodes::{CURRENT, eventually, succeed};
+
+/// The command that runs a script against a listener.
+fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
+    let (node, chromium) = (tool("node")?, tool("chromium")?);
+    if !source("tests/web/node_modules/playwright-core").exists() {
+        println!("skipped: needs 'npm ci' in ops/tests/web");
+        return None;
+    }
+    Some(move |address: &str| {
+        let mut command = Command::new(node);
+        command
+            .arg(source("tests/web").join(script))
+            .arg(format!("http://{address}/"));
+        command.env("CHROMIUM", chromium);
+        command
+    })
+}
+
+#[test]
+fn the_live_page_shows_load_an_operation_a_failover_and_lost_contact() {
+    let Some(browser) = browser("live.js") else {
+        return;
+    };
+    let logs = Vec::from_iter((0..38).map(|it| format!("events.{it}")));
+    let mut cluster = Cluster::start(3, &format!("orders,payments,{}", logs.join(",")));
+    cluster.fleet.join("n4", "");
+    let mut command = browser(&cluster.http[0]);
+    let pids = cluster
+        .fleet
+        .running
+        .values()
+        .map(|it| it.0.id().to_string());
+    command
+        .arg(CURRENT)
+        .args(pids)
+        .env("RINGWOOD_ENDPOINTS", cluster.fleet.endpoints().join(","));
+    succeed(&mut command, "");
+}
+
+#[test]
+fn ten_thousand_logs_add_no_series_and_leave_the_page_usable() {
+    let cluster = Cluster::start(1, "log-0");
+    let before = scrape(&cluster.http[0]).len();
+    let names = Vec::from_iter((1..10_000).map(|it| format!("log-{it}")));
+    cluster
+        .fleet
+        .run(&format!("log create {} --timeout 120s", names.join(" ")));
+    eventually("all logs are led", || {
+        cluster.sum("replicas{state=\"leader\"}") == 10_000.0
+    });
+    let after = scrape(&cluster.http[0]).len();
+    assert!(
+        after == before && after <= 500,
+        "{before} series, then {after}"
+    );
+    if let Some(browser) = browser("large.js") {
+        succeed(&mut browser(&cluster.http[0]), "");
+    }
+}
+
+#[test]
+fn the_simulator_page_takes_faults_and_tells_its_stories() {
+    let Some(browser) = browser("simulator.js") else {
+        return;
+    };
+    let (simulator, address) = start_simulator();
+    succeed(browser(&address).arg(simulator.0.id().to_string()), "");
+}
