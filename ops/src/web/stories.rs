@@ -18,11 +18,11 @@ pub(super) const STORIES: [Story; 4] = [
             (
                 "Two clusters, the same faults",
                 "One cluster runs Ringwood's Raft. The other holds a bully election: the lowest-numbered \
-                 node that is heard leads, and no majority is needed. Both commit the record a.",
+                 node that is heard leads, and no majority is needed. Both commit the record \"a\".",
             ),
             (
                 "A switch fails",
-                "Nodes 1 and 2 are cut off from 3, 4 and 5, and a client appends b at node 1. The bully \
+                "Nodes 1 and 2 are cut off from 3, 4 and 5, and the client \"left\" appends b at node 1. The bully \
                  leader acknowledges it. The Raft leader needs three of five nodes, and waits.",
             ),
             (

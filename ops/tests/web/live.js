@@ -60,7 +60,7 @@ await withPage(url, async (page) => {
 
   // A failover shows its cause, also if another node wins.
   const logs = JSON.parse(ringwood("log list -o json")).logs;
-  ringwood(`leader transfer ${logs.find((log) => JSON.stringify(log).includes('"n3"')).name} --to n3`);
+  ringwood(`leader transfer ${logs.find((log) => JSON.stringify(log).includes('"n3"')).name} --to n3 --yes`);
   signal(3, "SIGKILL");
   await see(page, "#verdict", "Unhealthy");
   await see(page, "#reasons", "n3 is unreachable");

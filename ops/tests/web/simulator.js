@@ -32,7 +32,7 @@ async function freePlay(page) {
 
   // A minority cannot commit, and the majority elects.
   await page.click("#split");
-  await see(page, "#raft .quorum", /Nodes 1 2: 2 of 5, no quorum.*Nodes 3 4 5: 3 of 5, can elect/);
+  await see(page, "#raft .quorum", /Nodes 1, 2: no quorum.*Nodes 3, 4, 5: can elect/);
   await event(page, "Node 1 cannot reach a majority and steps down");
   await event(page, /Node [345] becomes leader in term/);
   await act(page, [1], "#append-at");
@@ -51,7 +51,7 @@ async function freePlay(page) {
   await page.click("#pause-leader");
   await event(page, /Node \d steps down: its term \d+ is fenced/);
   await page.click("#kill-leader");
-  await see(page, "#raft .quorum", "4 of 5, can elect");
+  await see(page, "#raft .quorum", "can elect (4 of 5)");
   await page.locator("#raft .node.leader").waitFor();
 
   await page.click("#reset");
@@ -59,7 +59,7 @@ async function freePlay(page) {
   await act(page, [1, 2], "#flap");
   await event(page, "Node 2's pre-vote is refused");
   await act(page, [3], "#isolate");
-  await see(page, "#raft .quorum", "Node 3: 1 of 5, no quorum");
+  await see(page, "#raft .quorum", "Node 3: no quorum (1 of 5)");
   await act(page, [3], "#isolate");
   await see(page, "#notice", "already cut off");
 }

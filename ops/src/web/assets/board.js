@@ -142,7 +142,11 @@ export class Board {
       badge(OUTCOMES[outcome][0], `${record}: ${OUTCOMES[outcome][1]}`),
     );
     update(this.appends, appends.length > 0 ? appends : [html("span", { class: "muted" }, "No appends yet.")]);
-    const events = view.events.map((it) =>
+    // Retransmitted messages are rejected one by one.
+    const distinct = view.events.filter(
+      (it, at) => it.text !== view.events[at - 1]?.text || it.at_us !== view.events[at - 1].at_us,
+    );
+    const events = distinct.map((it) =>
       html("li", { class: EVENT_TONES[it.kind] }, html("time", {}, seconds(it.at_us)), it.text),
     );
     update(
@@ -203,8 +207,9 @@ export class Board {
       return;
     }
     const sides = view.sides.map(({ nodes, has_quorum: hasQuorum }) => {
-      const side = `${nodes.length === 1 ? "Node" : "Nodes"} ${nodes.join(" ")}: ${nodes.length} of ${count}`;
-      return hasQuorum ? badge("good", `${side}, can elect`) : badge("bad", `${side}, no quorum`);
+      const side = `${nodes.length === 1 ? "Node" : "Nodes"} ${nodes.join(", ")}`;
+      const share = `(${nodes.length} of ${count})`;
+      return hasQuorum ? badge("good", `${side}: can elect ${share}`) : badge("bad", `${side}: no quorum ${share}`);
     });
     update(this.quorum, sides.length > 0 ? sides : [badge("bad", "No node is running")]);
   }

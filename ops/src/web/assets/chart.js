@@ -40,7 +40,7 @@ export function drawChart(chart, series, format, empty) {
 
   const shapes = [0, top / 2, top].flatMap((value) => [
     svg("line", { x1: MARGIN.left, x2: right, y1: y(value), y2: y(value) }),
-    svg("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
+    svg("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, value > 0 ? format(value) : "0"),
   ]);
   ["end", "middle", "start"].forEach((anchor, at) => {
     const time = end - (at * span) / 2;

@@ -45,6 +45,17 @@ const TONES = {
   candidate: "warn",
 };
 
+/** @type {Record<string, string>} */
+const TIMEOUT_REASONS = {
+  floor: "minimum",
+  rest: "while idle",
+  unmeasured: "default",
+  rtt: "from the RTT",
+  heartbeat_gap: "from late heartbeats",
+  stall: "from CPU stalls",
+  ceiling: "maximum",
+};
+
 const selection = { nodes: "", nodes_page: 0, logs: "", logs_page: 0 };
 /** @type {{ at: Date, node: string } | undefined} */
 let contact;
@@ -93,7 +104,9 @@ function nodeRow(node) {
     number(count(node.leads)),
     number(node.replicas === null ? NONE : count(node.replicas)),
     node.rtt_us ? cell(duration(node.rtt_us[1]), note(`to ${node.rtt_us[0]}`)) : cell(NONE),
-    node.timeout_us ? cell(duration(node.timeout_us), note(`by ${node.timeout_reason}`)) : cell(NONE),
+    node.timeout_us
+      ? cell(duration(node.timeout_us), note(TIMEOUT_REASONS[node.timeout_reason ?? ""] ?? ""))
+      : cell(NONE),
     cell(node.version ?? NONE),
   ];
 }

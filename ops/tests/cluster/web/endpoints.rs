@@ -34,7 +34,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     });
 
     eventually("n3 leads", || {
-        cluster.fleet.succeeds("leader transfer a --to n3")
+        cluster.fleet.succeeds("leader transfer a --to n3 --yes")
     });
     cluster.fleet.kill("n3");
     cluster.fleet.run("append a --count 100 --size 1000");
