@@ -26,7 +26,7 @@ async function freePlay(page) {
     assert.ok(steps < 50, "steps make progress");
     await Promise.all([page.waitForResponse("**/api/simulation"), page.keyboard.press("s")]);
   }
-  await page.selectOption("#speed", "4");
+  await page.selectOption("#speed", "1");
   await page.click("#play");
   await page.locator("#raft .entry.committed", { hasText: "r1" }).nth(4).waitFor();
 
@@ -49,7 +49,9 @@ async function freePlay(page) {
   await act(page, [2], "#restart");
   await node(page, 2, "follower").waitFor();
   await page.click("#pause-leader");
-  await event(page, /Node \d steps down: its term \d+ is fenced/);
+  await event(page, /Paused node \d for 300 ms/);
+  await event(page, /Node \d resumes/);
+  await page.locator("#raft .node.leader").waitFor();
   await page.click("#kill-leader");
   await see(page, "#raft .quorum", "can elect (4 of 5)");
   await page.locator("#raft .node.leader").waitFor();

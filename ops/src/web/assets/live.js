@@ -15,14 +15,14 @@ import { Refused, badge, byId, enable, html, onClick, request, setText, setUpThe
  * @typedef {{ name: string, leader: string | null, term: string | null, end_offset: string | null,
  *   lag_bytes: number | null, replicas: [string, string][] }} LogRow
  * @typedef {{ id: number, summary: string, state: string, started_at: number, logs_done: number,
- *   logs_total: number, bytes_done: number, bytes_total: number, waiting_for?: string[] }} Operation
+ *   logs_total: number, bytes_done: number, bytes_total: number, waiting_for?: string[], by?: string | null }} Operation
  * @typedef {{ at_ms: number, log: string | null, term: number, count: number, leader: string,
  *   previous: string | null, cause: string, silence_ms: number }} Election
  * @typedef {{ at_ms: number, records_per_second: number, p50_us: number | null, p99_us: number | null }} Sample
  * @typedef {{ cluster: string, healthy: boolean, reasons: string[], reason_count: number, reachable: number,
  *   led: number }} Summary
  * @typedef {{ served_by: string, now_ms: number, age_ms: number, interval_ms: number, summary: Summary,
- *   nodes: Table<NodeRow>, logs: Table<LogRow>, operations: Operation[] | null, samples: Sample[],
+ *   nodes: Table<NodeRow>, logs: Table<LogRow>, is_admin: boolean, operations: Operation[], samples: Sample[],
  *   elections: Election[] }} Cluster
  */
 
@@ -162,7 +162,7 @@ function feedItem(title, label, detail, ...more) {
 
 /** @type {(operation: Operation, now: number) => HTMLElement} */
 function operationItem(it, now) {
-  const details = [`#${it.id}`, `started ${ago(now - it.started_at * 1000)}`];
+  const details = [`#${it.id}`, `started ${ago(now - it.started_at * 1000)}${it.by ? ` by ${it.by}` : ""}`];
   if (it.logs_total > 0)
     details.push(
       `${count(it.logs_done)} of ${count(it.logs_total)} logs, ${size(it.bytes_done)} of ${size(it.bytes_total)}`,
@@ -239,8 +239,12 @@ function show(cluster) {
   showCharts(cluster.samples);
   showTable("nodes", cluster.nodes, nodeRow);
   showTable("logs", cluster.logs, logRow);
-  const operations = cluster.operations?.map((it) => operationItem(it, now));
-  showFeed("operations", operations ?? [], operations ? "No operations." : "Only administrators can see operations.");
+  const operations = cluster.operations.map((it) => operationItem(it, now));
+  showFeed(
+    "operations",
+    operations,
+    cluster.is_admin ? "No operations." : "None is running. Only administrators see past ones.",
+  );
   showFeed(
     "elections",
     cluster.elections.map((it) => electionItem(it, now)),

@@ -38,6 +38,8 @@ const selected = new Set();
 let isPlaying = !matchMedia("(prefers-reduced-motion: reduce)").matches;
 /** The drawn time moves from `from` to the view's time, between two real times. */
 let motion = { from: 0, start: 0, end: 0 };
+/** @type {{ drawn?: number, view?: View }} */
+let lastFrame = {};
 let queue = Promise.resolve();
 let pendingCount = 0;
 
@@ -169,6 +171,8 @@ function frame(now) {
     advance({ advance_us: Math.round((TICK_MS * 1000) / Number(speed.value)) }, TICK_MS * 1.3);
   }
   const drawn = drawnTime(now);
+  if (drawn === lastFrame.drawn && view === lastFrame.view) return;
+  lastFrame = { drawn, view };
   setText("clock", seconds(drawn));
   const time = { now: drawn, behind: view.now_us - drawn, latency: view.latency_us, hidesMessages: view.is_skipping };
   for (const board of boards) board.animate(view[board.kind] ?? view.raft, time);

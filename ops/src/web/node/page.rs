@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use ringwood_net::client::admin::{MemberState, Operation, Overview};
+use ringwood_net::client::admin::{MemberState, Operation, OperationState, Overview};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -113,6 +113,11 @@ impl Snapshot {
             LOGS_PER_PAGE,
             |it| [Some(&it.name), it.leader.as_ref()],
         );
+        let mut operations = self.operations.clone();
+        if !is_admin {
+            operations.retain(|it| it.state == OperationState::Running);
+            operations.iter_mut().for_each(|it| it.by = None);
+        }
         json!({
             "served_by": served_by,
             "now_ms": unix_ms(),
@@ -121,7 +126,8 @@ impl Snapshot {
             "summary": self.summary,
             "nodes": nodes,
             "logs": logs,
-            "operations": is_admin.then_some(&self.operations),
+            "is_admin": is_admin,
+            "operations": operations,
             "samples": self.samples,
             "elections": self.elections,
         })

@@ -94,8 +94,8 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     });
     assert!(!has_lag("viewer", "secret"));
     let page = |user| serde_json::from_str::<Value>(&https(Some(user), "/api/cluster").1).unwrap();
-    assert!(page("admin")["operations"].is_array());
-    assert!(page("viewer")["operations"].is_null() && page("viewer")["logs"]["total"] != 0);
+    assert!(page("admin")["operations"][0]["summary"].is_string());
+    assert!(page("viewer")["operations"] == json!([]) && page("viewer")["logs"]["total"] != 0);
 
     admin("user delete viewer --yes", "");
     eventually("the user is refused", || {
