@@ -87,12 +87,7 @@ impl Snapshot {
             }),
             nodes: node_rows(survey, &overview),
             logs: log_rows(survey),
-            operations: overview
-                .operations
-                .into_iter()
-                .rev()
-                .take(OPERATION_COUNT_MAX)
-                .collect(),
+            operations: recent(overview.operations),
             samples: Vec::new(),
             elections: Vec::new(),
         }
@@ -158,6 +153,13 @@ fn select<T: Serialize, const N: usize>(
         "first": page * size,
         "rows": matching.chunks(size).nth(page).unwrap_or_default(),
     })
+}
+
+/// The running operation, then the newest others.
+fn recent(mut operations: Vec<Operation>) -> Vec<Operation> {
+    operations.sort_by_key(|it| (it.state != OperationState::Running, Reverse(it.id)));
+    operations.truncate(OPERATION_COUNT_MAX);
+    operations
 }
 
 fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
