@@ -11,6 +11,6 @@ COPY --from=build /source/target/release/ringwood /usr/local/bin/
 COPY ops/deploy/entrypoint /usr/local/bin/ringwood-entrypoint
 USER 7401:7401
 VOLUME /var/lib/ringwood
-EXPOSE 7401/tcp 7401/udp 7480/tcp
+EXPOSE 7401/tcp 7401/udp 9401/tcp
 ENTRYPOINT ["ringwood-entrypoint"]
-CMD ["serve", "--http", "0.0.0.0:7480"]
+CMD ["serve", "--http", "0.0.0.0:9401"]

@@ -23,7 +23,7 @@ spec:
   ports:
     - { name: ringwood, port: 7401 }
     - { name: gossip, port: 7401, protocol: UDP }
-    - { name: http, port: 7480 }
+    - { name: http, port: 9401 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -75,7 +75,7 @@ spec:
         - name: ringwood
           # Build it from the Dockerfile, and push it to your registry.
           image: ringwood:0.1.0
-          args: [serve, --http, "0.0.0.0:7480"]
+          args: [serve, --http, "0.0.0.0:9401"]
           envFrom:
             - configMapRef: { name: ringwood }
           env:
@@ -87,19 +87,20 @@ spec:
           ports:
             - { name: ringwood, containerPort: 7401 }
             - { name: gossip, containerPort: 7401, protocol: UDP }
-            - { name: http, containerPort: 7480 }
+            - { name: http, containerPort: 9401 }
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 2
+            timeoutSeconds: 6
             failureThreshold: 300
           livenessProbe:
             httpGet: { path: /livez, port: http }
-            timeoutSeconds: 5
+            timeoutSeconds: 6
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 5
-            timeoutSeconds: 5
+            timeoutSeconds: 6
           # No CPU limit: throttling pauses a node, which lengthens its election timeout.
           resources:
             requests: { cpu: "1", memory: 1Gi }

@@ -75,7 +75,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Recover(args) => recover::run(args).await,
             Verb::Unpin(args) => unpin::run(&args),
             Verb::Generate(args) => generate::run(args),
-            Verb::Sim(args) => sim::run(&args, &global),
+            Verb::Sim(args) => sim::run(&args, &global).await,
         };
         exit.map(ExitCode::from)
     });

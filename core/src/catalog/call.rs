@@ -52,6 +52,8 @@ pub enum Request {
 pub enum Local {
     /// `Vec<ReplicaSummary>`.
     Replicas,
+    /// `Vec<Election>`: the elections that the node has won recently.
+    Elections,
     /// [`Catalog`](super::Catalog).
     Snapshot,
     /// `Option<u64>`: the node's revision if it has a catalog. If it is behind, it fetches a snapshot

@@ -195,6 +195,11 @@ impl Control {
                     spawn_local(Rc::clone(self).answer(caller, principal, call));
                     continue;
                 }
+                ShardEvent::AskElections(nodes, reply) => {
+                    let control = Rc::clone(self);
+                    spawn_local(async move { reply.send(control.elections(nodes).await) });
+                    continue;
+                }
                 ShardEvent::Leadership {
                     group: CATALOG,
                     term,

@@ -140,6 +140,7 @@ impl Control {
                 replicas.sort_unstable_by_key(|replica| replica.group);
                 return Ok(encode(&replicas));
             }
+            Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Snapshot => {
                 self.started().await?;
                 return Ok(encode(&*self.catalog()));

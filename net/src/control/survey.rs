@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
 use crate::gossip::MemberState;
+use crate::node::observe::Elections;
 use crate::security::Tls;
 
 /// Nodes that are asked at a time.
@@ -94,6 +95,13 @@ impl Control {
 
     pub(super) async fn replicas(&self, nodes: Vec<NodeId>) -> Answers<Vec<ReplicaSummary>> {
         self.ask_all(nodes, Local::Replicas).await
+    }
+
+    pub(super) async fn elections(&self, nodes: Vec<NodeId>) -> Elections {
+        let answers = self.ask_all(nodes, Local::Elections).await.into_iter();
+        answers
+            .filter_map(|(node, answer)| Some((node, answer.ok()?.1)))
+            .collect()
     }
 
     /// What a plan for this change needs to know.

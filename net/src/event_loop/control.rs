@@ -6,12 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::frame::v2::Call;
-use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId, Term};
+use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
+use ringwood_core::shard::observe::Election;
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 
 use super::EventLoop;
+use crate::node::observe::{Elections, ShardObservation};
 use crate::transport::conn;
 
 /// Unanswered calls of one connection.
@@ -31,6 +34,8 @@ pub(crate) enum Command {
         is_last: bool,
     },
     Summarize(UnboundedSender<Vec<ReplicaSummary>>),
+    Observe(UnboundedSender<ShardObservation>),
+    Elections(UnboundedSender<Vec<Election>>),
     Rebalance,
 }
 
@@ -45,6 +50,8 @@ pub(crate) enum ShardEvent {
         term: Term,
         is_leader: bool,
     },
+    /// From the live page instead: fetch the recent elections of these nodes.
+    AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
 
 /// Where the replies to one call go.
@@ -127,6 +134,13 @@ impl EventLoop {
                     }
                 }
                 Command::Summarize(reply) => _ = reply.send(self.shard.replica_summaries()),
+                Command::Observe(reply) => {
+                    let _ = reply.send(ShardObservation {
+                        state: self.shard.observe(now, &mut self.effects),
+                        client_count: self.connections.client_count(),
+                    });
+                }
+                Command::Elections(reply) => _ = reply.send(self.shard.recent_elections(now)),
                 Command::Rebalance => self.shard.rebalance(),
             }
         }

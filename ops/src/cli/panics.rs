@@ -1,5 +1,5 @@
 //! Aborts the process on a panic in any thread, because others could wait for it forever. Panics
-//! that the simulator, the gossip thread or the Kafka listener catches are exempt.
+//! that the simulator, the gossip thread or a Kafka or HTTP listener catches are exempt.
 
 use std::cell::Cell;
 use std::panic;
@@ -19,7 +19,11 @@ pub(crate) fn abort_on_panic() {
     panic::set_hook(Box::new(move |info| {
         if matches!(
             thread::current().name(),
-            Some(ringwood_net::gossip::THREAD_NAME | ringwood_kafka::THREAD_NAME)
+            Some(
+                ringwood_net::gossip::THREAD_NAME
+                    | ringwood_kafka::THREAD_NAME
+                    | crate::web::THREAD_NAME
+            )
         ) {
             // Queued, so that a full pipe cannot block the thread.
             super::output::message(info);

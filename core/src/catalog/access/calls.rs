@@ -66,6 +66,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::Local(Local::Snapshot) => vec![Need::Admin],
         Request::Local(
             Local::Replicas
+            | Local::Elections
             | Local::Compare { .. }
             | Local::AwaitRevision(_)
             | Local::EnableCatalog

@@ -337,6 +337,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     ];
     let locals = [
         (json!("replicas"), "node"),
+        (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
         (
             json!({"compare": {"revision": 1, "address": "h:1"}}),

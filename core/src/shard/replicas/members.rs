@@ -73,13 +73,13 @@ impl Group {
     }
 
     fn must_force(&self) -> bool {
-        let (log, epoch) = (&self.log, self.producers.state().epoch());
+        let (log, epoch) = (&self.log, || self.producers.state().epoch());
         // A crash can come after the forced block, but before the loss flags are cleared.
-        let is_interrupted = || epoch == log.epoch && self.raft.doubt().is_any();
+        let is_interrupted = || epoch() == log.epoch && self.raft.doubt().is_any();
         log.is_forced
             && log.voters == [self.raft.me()]
             && log.settled.epoch < log.epoch
-            && (epoch < log.epoch || is_interrupted())
+            && (epoch() < log.epoch || is_interrupted())
     }
 
     /// Plans the next step toward the target. New voters become learners first.
