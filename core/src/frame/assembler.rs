@@ -269,7 +269,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     pub fn keep_chunks(&mut self, available: usize) -> usize {
         self.consume_lent();
         self.held.prefers_leases = available >= LEASE_COUNT_MAX;
-        if !self.held.prefers_leases {
+        // Without chunks, as with TLS, this only drops the consumed part of the copy.
+        if !self.held.prefers_leases || self.held.lease_count == 0 {
             self.detach();
         }
         self.held.lease_count
@@ -467,5 +468,39 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             .held
             .view(header.payload_at(), header.payload_size as usize);
         Frame::new(header, body, payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::frame::client::StatusRequest;
+    use crate::frame::writer::FrameWriter;
+    use crate::id::ClusterId;
+
+    #[test]
+    fn a_stream_that_never_pauses_between_frames_holds_little() {
+        let tag = ClusterTag::of(ClusterId(7));
+        let mut frame = BytesMut::new();
+        FrameWriter::new(tag).write(&StatusRequest::default(), &mut frame);
+        let (head, tail) = frame.split_at(5);
+        let chunk = [tail, head].concat();
+        for (is_copied, available) in [(false, 0), (false, 64), (true, 0), (true, 64)] {
+            let mut assembler = Assembler::new(TagPolicy::Exact(tag));
+            assembler.push_copy(head);
+            for _ in 0..10_000 {
+                match is_copied {
+                    true => assembler.push_copy(&chunk),
+                    false => assembler.push(&chunk),
+                }
+                assert!(assembler.next().unwrap().is_some());
+                assert!(assembler.next().unwrap().is_none());
+                assert!(assembler.keep_chunks(available) <= available.min(1));
+                assembler.take_released().for_each(drop);
+            }
+            assert!(assembler.allocated_size() < 4_096);
+        }
     }
 }
