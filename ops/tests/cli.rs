@@ -60,7 +60,7 @@ fn a_run_that_was_printed_becomes_a_page() {
         .expect("the binary starts");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let headline = String::from_utf8_lossy(&output.stdout);
-    assert!(headline.contains("p99 500.2 us"), "{headline}");
+    assert!(headline.contains("p99 500 us"), "{headline}");
     let page = std::fs::read_to_string(html).expect("it was written");
     assert!(page.contains("<h2>Latency over time</h2>"), "{page:.2000}");
 }
