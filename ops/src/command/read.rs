@@ -3,7 +3,9 @@
 //! The end offset is read linearizably, so the range includes every earlier acknowledged append.
 //! Records below it are committed, so fetching them needs no quorum round.
 
-use ringwood_net::client::FetchError;
+use std::time::Duration;
+
+use ringwood_net::client::{FetchError, ReadMode};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
@@ -82,6 +84,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let end = client.end_offset(&args.log).await.map_err(fault)?;
     if from > end {
         return Err(connect::beyond_end(&args.log, from, end));
+    }
+    if from == end {
+        // Every user may see the end offset, so only a fetch shows a missing grant.
+        let fetch = client.fetch(&args.log, from, 0, Duration::ZERO, ReadMode::Committed);
+        if let Err(error @ FetchError::Denied) = fetch.await {
+            return Err(fault(error));
+        }
     }
     let mut tail = client.tail(&args.log, from);
     let mut may_retry = false;

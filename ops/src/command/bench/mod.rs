@@ -35,9 +35,8 @@ use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{self, Mode, Plan};
 use ringwood_core::limits::GROUP_COUNT_MAX;
-use ringwood_net::client::Client;
-use ringwood_net::client::NotCommittedReason;
 use ringwood_net::client::admin::LogOptions;
+use ringwood_net::client::{AppendError, Client, NotCommittedReason};
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
 use serde::Serialize;
@@ -51,6 +50,7 @@ use crate::cli::units::parse_duration;
 use crate::command::bench::parse::{
     Spread, parse_ladder, parse_objective, parse_payload, parse_read_from, parse_spread,
 };
+use crate::command::fence::append_failure;
 use crate::remote::connect;
 
 /// Higher concurrency only lengthens queues.
@@ -288,7 +288,7 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         create_missing(&client, &args.log, global).await?;
     }
     connect::require_logs(&client, args.log.iter().map(String::as_str))?;
-    let mut clients = vec![client];
+    let mut clients = vec![client.clone()];
     while clients.len() < args.producers {
         clients.push(connect::open(global).await?);
     }
@@ -303,13 +303,18 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         args: &args,
         global,
     };
-    if let Some(ladder) = &args.sweep {
-        return bench.sweep(ladder).await;
+    let result = match (&args.sweep, args.slo) {
+        (Some(ladder), _) => bench.sweep(ladder).await,
+        (None, Some(objective)) => bench.search(objective).await,
+        (None, None) => bench.repeat().await,
+    };
+    // The report counts a denied append as fenced. Token 0 changes nothing, and tells the two apart.
+    if result.as_ref().is_err_and(|it| it.exit() == Exit::Refused)
+        && let Err(error @ AppendError::Denied) = client.fence(&args.log[0], 0).await
+    {
+        return Err(append_failure("no append was acknowledged", error));
     }
-    match args.slo {
-        Some(objective) => bench.search(objective).await,
-        None => bench.repeat().await,
-    }
+    result
 }
 
 /// Creates the logs that do not exist, and waits for their leaders.

@@ -77,6 +77,8 @@ fn each_role_may_do_only_what_its_grants_allow() {
         ("lease acquire app --holder h --ttl 1h", "appender owner"),
         ("elect app-leader -- true", "appender owner"),
         ("append other --count 1", ""),
+        ("bench --log other --warmup 10ms --duration 100ms", ""),
+        ("read other", ""),
         ("tail other --from 0", ""),
         ("log create x", ""),
         ("lease release other --holder admin", ""),
