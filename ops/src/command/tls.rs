@@ -75,7 +75,7 @@ impl Flags {
     }
 }
 
-/// Warns if strangers could use one of the node's ports, or if it ignores the cluster's grants.
+/// Warns if unauthenticated clients could use one of the node's ports, or if it ignores the cluster's grants.
 pub(super) fn warn_of_plaintext(node: &Node, kafka: Option<SocketAddr>) {
     let security = node.security();
     let exposed = [node.address()]

@@ -10,13 +10,22 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+use ringwood_net::ring::{Ring, RingOptions};
 use serde_json::Value;
 
 use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
 use crate::{Served, feed, json, next_line, stderr, tempdir};
 
-/// The released binary. If `RINGWOOD_RELEASED` names it, as in CI, the tests never skip.
+/// The released binary. If `RINGWOOD_RELEASED` names it, as in CI, the tests skip only where
+/// io_uring is denied.
 pub(crate) fn released() -> Option<String> {
+    if let Err(error) = Ring::new(&RingOptions::default()) {
+        let reason = format!("skipped: the released binary needs io_uring: {error}\n");
+        std::io::stderr()
+            .write_all(reason.as_bytes())
+            .expect("standard error");
+        return None;
+    }
     let built = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/ringwood");
     let named = std::env::var("RINGWOOD_RELEASED").ok();
     let found = named.or_else(|| Path::new(built).exists().then(|| built.to_owned()));
