@@ -73,7 +73,7 @@ fn every_kind_of_loss_is_outlived_and_nothing_is_left() {
     let report = json(&output);
     assert_eq!(report["rtt_ms"], 1.0);
     // Whoever takes over says it within a second or two: after the last loss nobody may have the time.
-    let taken = |line: &&str| line.contains(" leads log-");
+    let taken = |line: &&str| line.contains(" leads log-") || line.contains(" leads @catalog");
     assert!(said.lines().filter(taken).count() >= 3, "{said}");
     let kinds = ["kill", "freeze", "cut", "transfer"];
     for (number, kind) in kinds.into_iter().enumerate() {
