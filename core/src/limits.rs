@@ -38,9 +38,9 @@ pub const ARENA_SIZE: usize = 8 << 20;
 /// Arenas of a shard: runs being written, and the tail cache of runs kept for readers and peers.
 pub const ARENA_COUNT_MAX: usize = 8;
 
-/// With more logs than these for each of its arenas, a shard has more arenas: 256 MiB with as many logs as
+/// With more logs than these for each of its arenas, a shard has more arenas: 96 MiB with as many logs as
 /// there may be.
-pub const ARENA_LOG_COUNT: usize = 320;
+pub const ARENA_LOG_COUNT: usize = 854;
 
 /// Size of a journal file; a power of two.
 pub const JOURNAL_FILE_SIZE: u64 = 64 << 20;
@@ -69,8 +69,7 @@ pub const SEGMENT_WRITE_SIZE: usize = 2 << 20;
 /// place: it is put again. Ten thousand small logs would else be ten thousand syncs.
 pub const SEGMENT_WRITE_SIZE_MIN: usize = SEGMENT_WRITE_SIZE / 32;
 
-/// Logs whose blocks are read for a segment write at a time, and of which a turn begins to gather blocks:
-/// opening a file for each must not hold up the loop.
+/// Logs whose blocks are read for a segment write at a time.
 pub const GATHER_COUNT_MAX: usize = 16;
 
 /// Segment writes under way at a time: each keeps its file open.
@@ -97,8 +96,8 @@ pub const UNDECIDED_SIZE_MAX: u64 = 16 << 20;
 /// Headers of blocks in segments that a group keeps in memory: some 64 KiB.
 pub const TAIL_KEEP_COUNT: u64 = 1024;
 
-/// The same of all groups of a shard together: some 64 MiB.
-pub const TAIL_KEEP_SHARD_COUNT: u64 = 1024 * TAIL_KEEP_COUNT;
+/// The same of all groups of a shard together: some 8 MiB.
+pub const TAIL_KEEP_SHARD_COUNT: u64 = 128 * TAIL_KEEP_COUNT;
 
 /// Voters of a group.
 pub const VOTER_COUNT_MAX: usize = 7;

@@ -24,6 +24,11 @@ const PROBE_DIAL_COUNT_MAX: usize = 7;
 /// short queue makes each of a thousand logs probe the other nodes, which lengthens the queue.
 const BUSY_SPAN_MAX: Nanos = Nanos::from_millis(250);
 
+/// Each unanswered request of the client adds this to the time until a connected leader counts as silent,
+/// and to the pause between probes. Otherwise a short stall makes a thousand logs probe at once.
+const DELAY_PER_REQUEST: Nanos = Nanos::from_micros(100);
+const DELAY_MAX: Nanos = Nanos::from_millis(100);
+
 /// What a log needs of the client that it belongs to.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
@@ -40,6 +45,8 @@ pub(super) struct Log {
     route: Route,
     /// When the connection to the leader last made progress, as of the last `drive`.
     progress_at: Nanos,
+    /// What the client's load adds to the wait for that leader, as of the last `drive`.
+    delay: Nanos,
     pub(super) producer: Producer,
     pub(super) direct: Direct,
     pub(super) asks: Asks,
@@ -53,6 +60,7 @@ impl Log {
             group,
             route: Route::new(),
             progress_at: Nanos(0),
+            delay: Nanos(0),
             producer: Producer::new(group, identity),
             asks: Asks::default(),
             direct: Direct::default(),
@@ -82,6 +90,8 @@ impl Log {
         self.progress_at = connection
             .and_then(|it| cx.post.owing_since(it))
             .unwrap_or_default();
+        let request_count = connection.map_or(0, |_| cx.post.unanswered_count() as u64);
+        self.delay = Nanos(request_count * DELAY_PER_REQUEST.0).min(DELAY_MAX);
         if let Some(connection) = connection {
             self.producer.aim_at(connection);
             self.asks.aim_at(connection);
@@ -147,10 +157,8 @@ impl Log {
             self.asks.oldest_due(),
         ];
         let oldest = oldest.into_iter().flatten().min()?;
-        Some(
-            self.route
-                .silent_at(self.progress_at.clamp(oldest, oldest.after(BUSY_SPAN_MAX))),
-        )
+        let since = self.progress_at.clamp(oldest, oldest.after(BUSY_SPAN_MAX));
+        Some(self.route.silent_at(since).after(self.delay))
     }
 
     /// Asks the next node who leads, if it is time. Nodes without a connection are dialled on the
@@ -159,6 +167,9 @@ impl Log {
         let Some(begin) = self.route.take_probe(now, cx.jitter) else {
             return;
         };
+        if !self.route.is_doubted() {
+            self.route.delay_probe(now.after(self.delay));
+        }
         let shard = cx.session.shard_of(self.group);
         let count = cx.session.nodes().len();
         if count == 0 {

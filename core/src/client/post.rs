@@ -146,6 +146,10 @@ impl Post {
         self.asked.range(range).map(|((_, request), _)| *request)
     }
 
+    pub(super) fn unanswered_count(&self) -> usize {
+        self.asked.len()
+    }
+
     /// A connection is gone: nothing is owed on it any more.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
         self.v2.remove(&connection);

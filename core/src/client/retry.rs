@@ -254,6 +254,13 @@ impl Route {
         Some(self.cursor)
     }
 
+    /// The next probe is not due before `at`.
+    pub(super) fn delay_probe(&mut self, at: Nanos) {
+        if let Some(trouble) = &mut self.trouble {
+            trouble.next = trouble.next.max(at);
+        }
+    }
+
     pub(super) fn take_suggested(&mut self) -> Option<NodeId> {
         self.suggested.take()
     }

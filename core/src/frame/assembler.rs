@@ -16,6 +16,7 @@ use super::header::{ClusterTag, FrameHeader, HEADER_SIZE, MAGIC, judge_magic, pa
 use super::held::{Held, LEASE_COUNT_MAX};
 use super::refusal::{Refusal, Reserved};
 use super::sum::crc32c;
+use super::v2::batch::{self, Unpacker};
 use super::v2::{self, Received};
 use super::{Frame, Gate, Kind};
 use crate::bugs::{self, Bug};
@@ -74,7 +75,9 @@ pub struct Assembler<C> {
     /// Header of the frame at the front, once it is there and judged.
     header: Option<FrameHeader>,
     /// Bytes at the front that the last frame given out lies in; consumed at the next call.
-    lent_size: usize,
+    lent_size: Option<usize>,
+    /// While it has messages, the front frame is the first of them, and only its payload is held.
+    batch: Unpacker,
     /// The front frame's body with its padding, where it could not be read in place.
     scratch: AlignedVec<FRAME_ALIGN>,
     /// A refusal was given: where the next frame would begin is unknown.
@@ -90,7 +93,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             gate: Gate::Any,
             held: Held::new(),
             header: None,
-            lent_size: 0,
+            lent_size: None,
+            batch: Unpacker::default(),
             scratch: AlignedVec::new(),
             dead: false,
         }
@@ -105,11 +109,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// Takes the next chunk of the stream. Call [`next`](Self::next) until there is no frame, then
     /// [`take_released`](Self::take_released): what is pushed and not consumed is held in memory.
     pub fn push(&mut self, chunk: C) {
-        let needed = self
-            .pending_header()
-            .map_or(0, |header| header.frame_size());
-        self.held
-            .push(chunk, needed.saturating_sub(self.held.size()));
+        let lacking = self.pending_size().saturating_sub(self.held.size());
+        self.held.push(chunk, lacking);
         if self.dead {
             self.held.consume(self.held.size());
         }
@@ -129,7 +130,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.consume_lent();
         match self.collect() {
             Ok(Some(header)) => {
-                self.lent_size = header.frame_size();
+                self.lent_size = Some(header.frame_size());
                 Ok(Some(self.front(header)))
             }
             Ok(None) => Ok(None),
@@ -148,11 +149,14 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             Err(Refusal::UnknownKind {
                 found: v2::append::KIND,
             }) => self.collect_extended_append(),
+            Err(Refusal::UnknownKind { found: batch::KIND }) if self.gate != Gate::Hello => {
+                self.collect_batch()
+            }
             collected => collected,
         };
         let result = match collected {
             Ok(Some(header)) => {
-                self.lent_size = header.frame_size();
+                self.lent_size = Some(self.size_of(&header));
                 return Ok(Some(Received::V1(self.front(header))));
             }
             Ok(None) => Ok(None),
@@ -168,13 +172,46 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
         self.policy.judge(&header)?;
         self.gate.judge(kind)?;
-        if header.body_size as usize != v2::append::BODY_SIZE
-            || header.payload_size as usize > kind.payload_size_max()
-        {
+        if !v2::append::is_valid(&header) {
             return Err(Refusal::Malformed { kind });
         }
         self.header = Some(header);
         self.collect()
+    }
+
+    /// Opens the batch at the front once its body is complete, and continues with its first message.
+    fn collect_batch(&mut self) -> Result<Option<FrameHeader>, Refusal> {
+        let kind = v2::REPORTED_KIND;
+        let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
+        self.policy.judge(&header)?;
+        if header.body_size as usize > batch::BODY_SIZE_MAX || header.payload_sum != 0 {
+            return Err(Refusal::Malformed { kind });
+        }
+        if self.held.size() < header.payload_at() {
+            return Ok(None);
+        }
+        self.verify_body(&header)?;
+        let mut batch = std::mem::take(&mut self.batch);
+        let body = &self.body(&header)[..header.body_size as usize];
+        batch.open(&header, body, self.gate)?;
+        self.lent_size = Some(header.payload_at());
+        self.consume_lent();
+        self.batch = batch;
+        self.collect()
+    }
+
+    /// Whether the other end has sent a batch, and so can read one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_read_batch(&self) -> bool {
+        self.batch.is_used
+    }
+
+    /// Whether a frame has begun that is not complete.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_within_frame(&self) -> bool {
+        self.held_size() > 0 || self.batch.len() > usize::from(self.lent_size.is_some())
     }
 
     /// Decodes the front frame once it is complete. Its header's checksum is already verified.
@@ -192,9 +229,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         if self.held.size() < header.frame_size() {
             return Ok(None);
         }
-        self.collect_body(&header);
-        self.check_body(&header)?;
-        self.lent_size = header.frame_size();
+        self.verify_body(&header)?;
+        self.lent_size = Some(header.frame_size());
         let message = v2::Message::decode(code, &self.body(&header)[..size]);
         message.map(Some).ok_or(Refusal::Malformed { kind })
     }
@@ -204,7 +240,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[must_use]
     pub fn unconsumed(&self) -> Vec<u8> {
         self.held
-            .view(self.lent_size, self.held_size())
+            .view(self.lent_size.unwrap_or(0), self.held_size())
             .contiguous()
             .into_owned()
     }
@@ -219,15 +255,15 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[doc(hidden)]
     #[must_use]
     pub fn pending_size(&self) -> usize {
-        self.pending_header()
-            .map_or(0, |header| header.frame_size())
+        let header = self.header.filter(|_| self.lent_size.is_none());
+        header.map_or(0, |header| self.size_of(&header))
     }
 
     /// Bytes allocated for copies of received data.
     #[doc(hidden)]
     #[must_use]
     pub fn allocated_size(&self) -> usize {
-        self.held.allocated_size()
+        self.held.allocated_size() + self.batch.allocated_size()
     }
 
     /// Like [`detach`](Self::detach), but allocates exactly `size` bytes, or the bytes held if more.
@@ -240,7 +276,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// Takes back the frame just given: the next call of [`next`](Self::next) gives it again. For
     /// a caller that has no room for it now.
     pub fn hold_back(&mut self) {
-        self.lent_size = 0;
+        self.lent_size = None;
     }
 
     /// The frame that the stream ended in, as if its payload ended there, too. `None` if its payload had
@@ -248,18 +284,17 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     pub fn cut(&mut self) -> Option<Frame<'_>> {
         self.consume_lent();
         let header = self.header.filter(|_| !self.dead)?;
-        let received = self.held.size().checked_sub(header.payload_at())?;
+        let received = self.held.size().checked_sub(self.payload_at(&header))?;
         let payload_size = received.min(header.payload_size as usize) as u32;
         if payload_size == 0 {
             return None;
         }
-        self.collect_body(&header);
-        self.check_body(&header).ok()?;
+        self.verify_body(&header).ok()?;
         let header = FrameHeader {
             payload_size,
             ..header
         };
-        self.lent_size = self.held.size();
+        self.lent_size = Some(self.held.size());
         Some(self.front(header))
     }
 
@@ -281,10 +316,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// hold them all, and no frame could ever be finished. Call it when `next` gives none.
     pub fn detach(&mut self) {
         self.consume_lent();
-        let needed = self
-            .pending_header()
-            .map_or(0, |header| header.frame_size());
-        self.held.detach(needed.saturating_sub(self.held.size()));
+        let lacking = self.pending_size().saturating_sub(self.held.size());
+        self.held.detach(lacking);
     }
 
     /// Chunks that no frame needs any more, in the order in which they were pushed. The frame
@@ -302,14 +335,15 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// Bytes held that no frame given out has consumed.
     #[must_use]
     pub fn held_size(&self) -> usize {
-        self.held.size() - self.lent_size
+        self.held.size() - self.lent_size.unwrap_or(0)
     }
 
     /// Nothing more is wanted of this stream: what is held is given back, what is still pushed too.
     pub fn abandon(&mut self) {
         self.dead = true;
-        self.lent_size = 0;
+        self.lent_size = None;
         self.header = None;
+        self.batch.close();
         self.held.consume(self.held.size());
     }
 
@@ -319,31 +353,35 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     ///
     /// `Truncated` if it ended within a frame. A stream that was refused has nothing to add.
     pub fn finish(&self) -> Result<(), Refusal> {
-        let held = self.held_size();
-        if held == 0 {
+        if !self.is_within_frame() {
             return Ok(());
         }
-        let needed = self
-            .pending_header()
-            .map_or(HEADER_SIZE, |header| header.frame_size());
-        Err(Refusal::Truncated { held, needed })
+        let needed = Some(self.pending_size()).filter(|size| *size > 0);
+        Err(Refusal::Truncated {
+            held: self.held_size(),
+            needed: needed.unwrap_or(HEADER_SIZE),
+        })
     }
 
-    /// Header of a frame that is still to be given out, if it is there.
-    fn pending_header(&self) -> Option<FrameHeader> {
-        if self.lent_size == 0 {
-            self.header
-        } else {
-            None
+    /// Where the front frame's payload starts in the held bytes.
+    fn payload_at(&self, header: &FrameHeader) -> usize {
+        match self.batch.len() {
+            0 => header.payload_at(),
+            _ => 0,
         }
+    }
+
+    /// How many held bytes belong to the front frame once it is complete.
+    fn size_of(&self, header: &FrameHeader) -> usize {
+        self.payload_at(header) + padded(header.payload_size as usize)
     }
 
     fn consume_lent(&mut self) {
-        if self.lent_size == 0 {
+        let Some(size) = self.lent_size.take() else {
             return;
-        }
-        self.held.consume(self.lent_size);
-        self.lent_size = 0;
+        };
+        self.held.consume(size);
+        self.batch.advance();
         self.header = None;
         self.scratch.clear();
         if self.scratch.capacity() > SCRATCH_SIZE_MAX {
@@ -353,20 +391,20 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     /// The front frame's header, once the frame is whole and all but its structure is checked.
     fn collect(&mut self) -> Result<Option<FrameHeader>, Refusal> {
-        assert_eq!(self.lent_size, 0);
+        assert_eq!(self.lent_size, None);
         let Some(header) = self.collect_header()? else {
             return Ok(None);
         };
-        if self.held.size() < header.frame_size() {
+        if self.held.size() < self.size_of(&header) {
             return Ok(None);
         }
-        self.collect_body(&header);
-        self.check_body(&header)?;
+        self.verify_body(&header)?;
         self.check_payload_padding(&header)?;
         Ok(Some(header))
     }
 
     fn collect_header(&mut self) -> Result<Option<FrameHeader>, Refusal> {
+        self.header = self.header.or_else(|| self.batch.header());
         if self.header.is_some() {
             return Ok(self.header);
         }
@@ -401,6 +439,15 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
         assert_eq!(at, SIZE);
         Some(bytes)
+    }
+
+    /// The body of a message in a batch was verified with the batch.
+    fn verify_body(&mut self, header: &FrameHeader) -> Result<(), Refusal> {
+        if self.batch.len() > 0 {
+            return Ok(());
+        }
+        self.collect_body(header);
+        self.check_body(header)
     }
 
     /// Makes the body contiguous and aligned, if it is not.
@@ -453,7 +500,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         let size = header.payload_size as usize;
         let padding = self
             .held
-            .view(header.payload_at() + size, padded(size) - size);
+            .view(self.payload_at(header) + size, padded(size) - size);
         if padding.chunks().flatten().any(|byte| *byte != 0) {
             return Err(Refusal::ReservedBits {
                 place: Reserved::PayloadPadding,
@@ -463,10 +510,11 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     }
 
     fn front(&self, header: FrameHeader) -> Frame<'_> {
-        let body = &self.body(&header)[..header.body_size as usize];
+        let own = || &self.body(&header)[..header.body_size as usize];
+        let body = self.batch.body().unwrap_or_else(own);
         let payload = self
             .held
-            .view(header.payload_at(), header.payload_size as usize);
+            .view(self.payload_at(&header), header.payload_size as usize);
         Frame::new(header, body, payload)
     }
 }

@@ -33,7 +33,7 @@ pub const VERSION: u8 = 1;
 const MAGIC_AT: usize = 0;
 const HEADER_SUM_AT: usize = MAGIC_AT + size_of::<u32>();
 const VERSION_AT: usize = HEADER_SUM_AT + size_of::<u32>();
-const KIND_AT: usize = VERSION_AT + size_of::<u8>();
+pub(super) const KIND_AT: usize = VERSION_AT + size_of::<u8>();
 const RESERVED_AT: usize = KIND_AT + size_of::<u8>();
 const BODY_SIZE_AT: usize = RESERVED_AT + size_of::<u16>();
 const PAYLOAD_SIZE_AT: usize = BODY_SIZE_AT + size_of::<u32>();
@@ -152,7 +152,7 @@ impl FrameHeader {
     }
 
     /// What the fields may be for this kind.
-    fn judge(&self) -> Result<(), Refusal> {
+    pub(super) fn judge(&self) -> Result<(), Refusal> {
         let Self {
             kind,
             body_size,

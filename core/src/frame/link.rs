@@ -18,6 +18,7 @@ pub struct LinkReplies {
     peer: NodeId,
     assembler: Assembler<&'static [u8]>,
     accept_by: Option<Nanos>,
+    is_accepted: bool,
 }
 
 impl LinkReplies {
@@ -29,6 +30,7 @@ impl LinkReplies {
             // The refusal may come from another cluster.
             assembler: Assembler::new(TagPolicy::Learn),
             accept_by: expect_sent_at.map(|at| at.after(ACCEPT_TIMEOUT)),
+            is_accepted: false,
         }
     }
 
@@ -36,6 +38,12 @@ impl LinkReplies {
     #[must_use]
     pub fn is_overdue(&self, now: Nanos) -> bool {
         self.accept_by.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// Whether the peer has accepted the link with wire version 2.
+    #[must_use]
+    pub fn is_accepted(&self) -> bool {
+        self.is_accepted
     }
 
     /// Takes received bytes. Returns once why the link is unusable, with the peer's code if any.
@@ -53,7 +61,7 @@ impl LinkReplies {
                 Ok(Some(Received::V2(v2::Message::Accept(accept))))
                     if accept.node == self.peer.0 || bugs::is_on(Bug::UncheckedAddressee) =>
                 {
-                    self.accept_by = None
+                    (self.accept_by, self.is_accepted) = (None, true)
                 }
                 Ok(Some(Received::V2(_))) => {
                     break invalid(&"the peer did not confirm its node id");

@@ -1,10 +1,11 @@
 //! Messages added by wire version 2.
 //!
-//! They use the version 1 frame header, with kinds from 64 on and no payload. [`Kind`] is a
-//! released exhaustive enum, so these kinds have their own. They are rare control messages and are
-//! decoded into owned values. `docs/FORMAT.md` has the layouts.
+//! They use the version 1 frame header, with kinds from 64 on. [`Kind`] is a released exhaustive
+//! enum, so these kinds have their own. Except for [`append`] and [`batch`], they are rare control
+//! messages without a payload, and are decoded into owned values. `docs/FORMAT.md` has the layouts.
 
 pub mod append;
+pub mod batch;
 mod control;
 mod gossip;
 mod report;
@@ -25,7 +26,7 @@ use super::header::{ClusterTag, FrameHeader};
 use super::sum::crc32c;
 use super::writer::padding;
 use super::{Frame, Gate, Kind, Lane};
-use crate::limits::{FRAME_ALIGN, FRAME_BODY_SIZE_MAX};
+use crate::limits::{FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX};
 
 /// The value of `Hello::version_max` from a caller that reads these messages.
 pub const VERSION: u8 = 2;
@@ -107,6 +108,23 @@ pub struct Probe {
     pub is_reply: u8,
 }
 
+/// The terms that the sender's groups have just entered. It has no effect on Raft: it only spares the
+/// receiver a new quiescence epoch.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Terms {
+    /// One per change.
+    pub terms: Vec<GroupTerm>,
+}
+
+/// An element of [`Terms`].
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupTerm {
+    /// The group's term.
+    pub term: u64,
+    /// The group.
+    pub group: u32,
+}
+
 /// The longest [`Probe::troubled`].
 pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
 
@@ -170,6 +188,7 @@ messages! {
     Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::FIELDS_SIZE;
     CallReply = 74, Gate::Any, FRAME_BODY_SIZE_MAX;
     Probe = 75, Gate::Lane(Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
+    Terms = 76, Gate::Lane(Lane::Control), size_of::<ArchivedTerms>() + size_of::<ArchivedGroupTerm>() * GROUP_COUNT_MAX;
 }
 
 impl Message {
@@ -259,7 +278,12 @@ mod tests {
             }],
             shard_count: 2,
         };
+        let terms = vec![GroupTerm { term: 1, group: 2 }];
         vec![
+            (
+                Message::Terms(Terms { terms }),
+                "0100000000000000 02000000 00000000 f0ffffff 01000000 0000000000000000",
+            ),
             (
                 Message::Probe(Probe {
                     sent_at: 1,

@@ -21,7 +21,7 @@ pub mod recovery;
 pub mod segment;
 pub(crate) mod state;
 #[cfg(test)]
-mod test_rng;
+pub(crate) mod test_rng;
 
 pub use block::builder;
 pub use journal::{Journal, Store, WriteId, arena, checkpoint, flush, ring};

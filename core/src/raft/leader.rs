@@ -8,6 +8,7 @@ use super::{
     Beat, BeatAck, BlockId, Membership, Outbox, Output, ProposeRefusal, Raft, RoleState, conflict,
     message,
 };
+use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId, Term};
 use crate::limits::{BLOCK_SIZE_MAX, FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_SIZE};
@@ -21,7 +22,7 @@ const FLUSH_MESSAGE_COUNT_MAX: usize = PEER_WINDOW_SIZE as usize / FRAME_PAYLOAD
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
     /// The other members in ascending order.
-    pub(super) peers: Vec<(NodeId, Progress)>,
+    pub(super) peers: InlineVec<(NodeId, Progress)>,
     pub(super) reads: Reads,
     pub(super) handover: Option<Handover>,
     /// Bytes of blocks above the commit index.
@@ -64,6 +65,11 @@ impl Leader {
         of: impl Fn(&Progress) -> T,
     ) -> T {
         members.reached(|node| self.progress(node).map_or(own, &of))
+    }
+
+    /// The index that a quorum has once the leader's own blocks are durable.
+    pub(super) fn would_commit(&self, raft: &Raft) -> Index {
+        self.reached(raft.commit_membership(), raft.last(), Progress::matched)
     }
 
     /// The latest round of reads that a quorum answered.

@@ -350,6 +350,19 @@ impl Raft {
             || self.durable() < self.tail.last_index()
     }
 
+    /// Whether [`Raft::stored`] may have an effect beyond [`Raft::passed_over`]. For ordinary blocks it
+    /// has none unless a commit waits for this disk: a follower's acknowledgement is already queued.
+    pub(crate) fn needs_stored(&self) -> bool {
+        let durable = self.durable();
+        let waits = || match &self.role {
+            RoleState::Leader(leader) => leader.would_commit(self) > self.commit,
+            _ => self.doubting.is_some(),
+        };
+        self.hard_pending.is_some()
+            || self.installing.is_some()
+            || durable < self.last() && (durable < self.commit || waits())
+    }
+
     /// Like [`Raft::stored`], for a group with no write in flight.
     pub fn passed_over(&mut self, durable: Lsn) {
         self.durable = self.durable.max(durable);

@@ -311,6 +311,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         | Message::MemberReport(_)
         | Message::Changed(_)
         | Message::CallReply(_)
+        | Message::Terms(_)
         | Message::Probe(_) => Need::Node,
     }
 }

@@ -104,6 +104,11 @@ impl Shard {
                     self.replication().on_probe(from, probe);
                 }
             }
+            v2::Message::Terms(terms) => {
+                if let Some(from) = self.peer(connection) {
+                    self.replication().on_terms(from, terms);
+                }
+            }
             v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
                 let group = GroupId(keep.group);
                 if self.replicas.groups.find(group).is_some() {

@@ -57,6 +57,7 @@ impl Shard {
                 .push(Report::Settled(self.replicas.groups[slot].id, settled)),
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {
+                self.repair.on_committed(slot);
                 self.replication().note_outpaced(slot, index);
                 self.requests().on_committed(slot, index, term);
             }

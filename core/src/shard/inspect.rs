@@ -63,6 +63,11 @@ impl Shard {
         self.transfer.fragments.joined_count
     }
 
+    #[cfg(test)]
+    pub(crate) fn epoch(&self) -> u64 {
+        self.replicas.quiescence.epoch()
+    }
+
     pub(crate) fn balance_move_count(&self) -> u64 {
         self.replication.balancer.move_count
     }

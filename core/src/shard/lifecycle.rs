@@ -67,7 +67,7 @@ impl Shard {
         for (id, log) in topology.logs.iter().filter(|(_, log)| log.shard == shard) {
             match self.replicas.groups.find(*id) {
                 Some(slot) if !Arc::ptr_eq(&self.replicas.groups[slot].log, log) => {
-                    self.replicas.groups[slot].log = Arc::clone(log)
+                    self.replicas.groups[slot].set_log(Arc::clone(log))
                 }
                 None if log.holders.contains(&me) && !self.lifecycle.deleting.contains(id) => {
                     new.push((*id, log))

@@ -55,6 +55,8 @@ pub use input::{Input, Shortage};
 pub use open::OpenError;
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
+#[doc(hidden)]
+pub use storage::JournalLink;
 
 use bytes::Bytes;
 
@@ -171,6 +173,29 @@ impl Shard {
                 .lease
                 .extend_promise(self.cx.now.after(span));
         }
+    }
+
+    /// Links a journal file to a log's segments instead of copying it, if the log has `share` percent of
+    /// its bytes. The caller must then ask [`link_of`](Self::link_of) about every segment write.
+    #[doc(hidden)]
+    pub fn link_journal_files(&mut self, share: Option<u64>) {
+        self.storage.set_link_share(share);
+    }
+
+    /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn upgraded_log_count(&self) -> usize {
+        self.replicas.groups.len() * usize::from(self.cx.topology.is_upgraded)
+    }
+
+    /// The link that an [`Effect::SegmentWrite`] must create along with its file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link_of(&self, write: SegmentWriteId) -> Option<JournalLink> {
+        let (file, size) = self.storage.link_of(write)?;
+        let slot = self.cx.shape.ring.slot_of(file);
+        Some(JournalLink { slot, size })
     }
 
     /// Balances leaders at once, including logs that were transferred explicitly.

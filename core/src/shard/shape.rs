@@ -123,7 +123,7 @@ impl Shape {
 
     /// The number of segment write buffers.
     pub(super) fn segment_memory_count(&self) -> usize {
-        (self.arena_count / 4).max(2)
+        (self.arena_count / 3).max(2)
     }
 
     /// The size of a client's segment read while the journal is busy.

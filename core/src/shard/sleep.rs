@@ -14,6 +14,7 @@ impl Shard {
     pub(super) fn wake_due(&mut self) {
         let now = self.cx.now;
 
+        self.replicas().expire_term_waits();
         self.replicas.quiescence.update_silence(now);
         let version = self.replicas.quiescence.version();
         if std::mem::replace(&mut self.checked_version, version) != version {
@@ -47,7 +48,7 @@ impl Shard {
 
     /// Puts idle groups to sleep, and returns the earliest deadline of all groups.
     pub(super) fn settle_groups(&mut self) -> Nanos {
-        let mut due = self.replicas.quiescence.silent_at();
+        let mut due = self.replicas.quiescence.deadline();
         let mut sizes = Sizes::default();
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {

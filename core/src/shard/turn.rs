@@ -63,6 +63,7 @@ impl Shard {
     }
 
     fn advance_groups(&mut self) {
+        self.storage().expire_link_wait();
         let mut election_count = 0;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
@@ -134,6 +135,7 @@ impl Shard {
                 self.replicas.groups[slot].is_dirty = false;
             }
         }
+        self.replication().report_terms();
         if self.peers.liveness.take_heartbeat_due(now) {
             self.replication().send_heartbeats();
         }

@@ -6,6 +6,7 @@
 //! Knows no content.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -14,7 +15,8 @@ use super::chance::Chance;
 use crate::id::GroupId;
 use crate::log::recovery::DiskFault;
 use crate::log::ring::Ring;
-use crate::shard::Source;
+use crate::log::segment::link::LinkMap;
+use crate::shard::{JournalLink, Source};
 
 /// What the smallest drives write as one.
 const PIECE: usize = 512;
@@ -122,6 +124,7 @@ struct Write {
     bytes: Vec<Bytes>,
     /// It syncs its target and puts it in the segment's place, and writes nothing.
     is_replacement: bool,
+    link: Option<JournalLink>,
 }
 
 impl Write {
@@ -156,6 +159,8 @@ pub(super) struct Disk {
     removed: BTreeMap<(u32, u32), File>,
     writes: BTreeMap<u64, Write>,
     next_write: u64,
+    /// Journal files that were linked to a segment.
+    pub(super) link_count: u64,
 }
 
 impl Disk {
@@ -177,6 +182,7 @@ impl Disk {
             removed: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 0,
+            link_count: 0,
         }
     }
 
@@ -217,7 +223,39 @@ impl Disk {
             position,
             bytes: bytes.into_iter().collect(),
             is_replacement: false,
+            link: None,
         })
+    }
+
+    /// Like `write`, for the head and map of a linked segment.
+    pub(super) fn link(&mut self, target: Target, buffer: Bytes, link: JournalLink) -> u64 {
+        *self.file_mut(target) = File::default();
+        self.push(Write {
+            target,
+            position: 0,
+            bytes: vec![buffer],
+            is_replacement: false,
+            link: Some(link),
+        })
+    }
+
+    /// Turns a link into the bytes that a reader would see, taken from the journal as it is now.
+    fn resolve(&mut self, mut write: Write) -> Write {
+        let Some(link) = write.link.take() else {
+            return write;
+        };
+        let read = |file: &Bytes, at: u64, size: usize| {
+            file.slice(at as usize..file.len().min(at as usize + size))
+        };
+        let journal = self.journal[link.slot as usize].content.share();
+        let map = LinkMap::find(|at, size| read(&write.bytes[0], at, size));
+        let mut bytes = write.bytes.concat();
+        bytes.resize(link.size as usize, 0);
+        let from_journal = |at, size| Ok::<_, Infallible>(read(&journal, at, size));
+        let Ok(()) = (map.expect("the map is valid")).fill(0, &mut bytes, from_journal);
+        self.link_count += 1;
+        write.bytes = vec![bytes.into()];
+        write
     }
 
     /// Takes the wish that what was written beside a segment takes its place.
@@ -227,6 +265,7 @@ impl Disk {
             position: 0,
             bytes: Vec::new(),
             is_replacement: true,
+            link: None,
         })
     }
 
@@ -243,12 +282,14 @@ impl Disk {
 
     /// A write is done: it survives everything from here on.
     pub(super) fn complete(&mut self, number: u64) {
+        let write = self.writes.remove(&number).expect("a write completes once");
         let Write {
             target,
             position,
             bytes,
             is_replacement,
-        } = self.writes.remove(&number).expect("a write completes once");
+            ..
+        } = self.resolve(write);
         if is_replacement {
             self.put_in_place(target);
             return;
@@ -293,12 +334,13 @@ impl Disk {
 
     /// A write is reported done, and some of it is not there. Gives what it should have left.
     pub(super) fn lose(&mut self, number: u64, chance: &mut Chance) -> Lost {
+        let write = self.writes.remove(&number).expect("a write completes once");
         let Write {
             target,
             position,
             bytes,
             ..
-        } = self.writes.remove(&number).expect("a write completes once");
+        } = self.resolve(write);
         let bytes = bytes.concat();
         let unit = chance.pick(&[PIECE, 8 * PIECE]);
         let place = usize::try_from(position).expect("small files");
@@ -435,6 +477,7 @@ impl Disk {
     /// is done. `power`: so is what was never synced.
     pub(super) fn crash(&mut self, power: bool, chance: &mut Chance) {
         for (_, write) in std::mem::take(&mut self.writes) {
+            let write = self.resolve(write);
             if !write.is_replacement {
                 self.tear(&write, chance);
             } else if chance.one_in(2) {

@@ -8,6 +8,7 @@ use super::node::party_of;
 use crate::frame::Lane;
 use crate::frame::link::LinkReplies;
 use crate::id::{Nanos, NodeId};
+use crate::shard::Outgoing;
 
 /// The lanes between nodes, by their numbers here.
 pub(super) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
@@ -38,6 +39,8 @@ pub(super) struct Link {
     pub(super) replies: LinkReplies,
     /// What was sent on lane bulk and waits for a connection.
     pub(super) kept: Vec<Bytes>,
+    /// The frames of this turn, if they leave in batches.
+    pub(super) unsent: Vec<Outgoing>,
 }
 
 impl Link {
@@ -52,6 +55,7 @@ impl Link {
             pause_max,
             replies: LinkReplies::new(id, None),
             kept: Vec::new(),
+            unsent: Vec::new(),
         }
     }
 

@@ -443,6 +443,18 @@ impl Swarm {
             && !self.skipped.contains(&0)
     }
 
+    /// Whether nodes join the frames of a turn into batches. Without them, the network can drop and
+    /// reorder single messages.
+    pub(super) fn has_batches(&self) -> bool {
+        self.seed % 5 == 4
+    }
+
+    /// The share of a journal file that a log must fill to be linked. Simulated flushes are mostly
+    /// padding, so it is far below that of a real node.
+    pub(super) fn link_share(&self) -> Option<u64> {
+        [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
+    }
+
     /// The read lease of every node; 0 unless the clocks are good enough.
     pub(super) fn read_lease(&self) -> Nanos {
         let factor = if self.freeze > 0 { 12 } else { 4 };

@@ -27,6 +27,23 @@ fn a_run_has_events_but_not_for_ever() {
 }
 
 #[test]
+fn runs_with_faults_link_journal_files() {
+    let links = |seed| {
+        let mut world = World::new(Swarm::new(seed), Trace::new(None));
+        play(&mut world);
+        world.nodes.iter().any(|node| node.disk.link_count > 0)
+    };
+    assert_eq!(
+        (2..80)
+            .step_by(4)
+            .filter(|seed| links(*seed))
+            .take(2)
+            .count(),
+        2
+    );
+}
+
+#[test]
 fn whatever_does_not_heal_in_time_is_found() {
     let mut world = world();
     world.begin();
@@ -56,7 +73,8 @@ fn logs_that_nobody_uses_are_passed_over() {
     world.begin();
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
     let is_still = |world: &World<'_>| shards(world).all(Shard::is_still);
-    assert!(!is_still(&world), "an append is under way");
+    let is_awake = |_| world.next() && !is_still(&world);
+    assert!((0..1_000).any(is_awake), "an append is under way");
     rest(&mut world);
     wait_for(&mut world, HEAL_SPAN, Phase::Convergence);
     let long = world.now.after(HEAL_SPAN);

@@ -15,6 +15,7 @@ use super::world::{Event, PendingRead, World};
 use crate::frame::header::FrameHeader;
 use crate::frame::refusal::Refusal;
 use crate::frame::v2::Received;
+use crate::frame::v2::batch::Packer;
 use crate::frame::{Kind, Lane, OwnedFrame};
 use crate::id::{ConnectionId, Nanos, NodeId};
 use crate::shard::{Effect, Input, Outgoing, SegmentWriteId, Shortage, Source};
@@ -441,6 +442,7 @@ impl World<'_> {
             }
         }
         self.process(node).effects.list = list;
+        self.send_batches(node);
         let closing = std::mem::take(&mut self.process(node).closing);
         for connection in closing {
             self.end_connection(node, connection)?;
@@ -535,7 +537,10 @@ impl World<'_> {
             } => {
                 self.marks.segment_rolls += u64::from(position == 0 && number > 0);
                 let target = Target::File(Source::Segment { group, number });
-                let number = self.nodes[node].disk.write(target, position, [buffer]);
+                let number = match self.process(node).shard.link_of(write) {
+                    Some(link) => self.nodes[node].disk.link(target, buffer, link),
+                    None => self.nodes[node].disk.write(target, position, [buffer]),
+                };
                 self.plan_segment_done(node, number, write);
             }
             Effect::SegmentMend {
@@ -621,14 +626,32 @@ impl World<'_> {
         self.check_sent(node, to, lane, &frame);
 
         assert!(LANES.contains(&lane), "peers talk on their lanes");
+        let has_batches = self.wild.has_batches();
         let mut links = self.process(node).links.iter_mut();
         let Some(link) = links.find(|link| link.id == to && link.lane == lane) else {
             return;
         };
         match link.stream() {
+            Some(_) if has_batches && link.replies.is_accepted() => link.unsent.push(frame),
             Some(stream) => self.send(stream, Way::Forth, joined(frame)),
             None if lane == Lane::Bulk => link.kept.push(joined(frame)),
             None => {}
+        }
+    }
+
+    fn send_batches(&mut self, node: Party) {
+        for at in 0..self.process(node).links.len() {
+            let link = &mut self.process(node).links[at];
+            let frames = std::mem::take(&mut link.unsent);
+            let Some(stream) = link.stream().filter(|_| !frames.is_empty()) else {
+                continue;
+            };
+            let (mut packer, mut slices) = (Packer::default(), Vec::new());
+            for frame in frames {
+                packer.push(frame.head, frame.payload, &mut slices);
+            }
+            packer.finish(&mut slices);
+            self.send(stream, Way::Forth, slices.concat().into());
         }
     }
 

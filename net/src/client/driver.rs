@@ -462,12 +462,14 @@ fn take_frames(
     core: &mut Core,
     effects: &mut Effects,
 ) -> Result<(), Refusal> {
+    let now = clock::now();
     while let Some(received) = link.assembler.next_any()? {
         match received {
-            Received::V1(frame) => {
-                core.step(clock::now(), Input::Received { connection, frame }, effects)
+            Received::V1(frame) => core.step(now, Input::Received { connection, frame }, effects),
+            Received::V2(message) => {
+                link.packer.get_or_insert_default();
+                core.step_v2(connection, message);
             }
-            Received::V2(message) => core.step_v2(connection, message),
         }
     }
     // Consumed chunks are dropped: they are slices of memory that nobody pools.

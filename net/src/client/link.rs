@@ -6,12 +6,14 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::client::LinkFault;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::v2::batch::Packer;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::dial::{self, Greeted};
@@ -53,6 +55,8 @@ pub(super) struct Link {
     tls: Option<Session>,
     /// Frames that wait to be encrypted into `unsent`.
     unencrypted: VecDeque<Bytes>,
+    /// The appends since the last write, once the node is known to read batch frames.
+    pub(super) packer: Option<Packer>,
 }
 
 /// What a look at the socket gave.
@@ -82,6 +86,7 @@ impl Link {
             unsent: VecDeque::new(),
             tls: None,
             unencrypted: VecDeque::new(),
+            packer: None,
         }
     }
 
@@ -91,8 +96,10 @@ impl Link {
             Some(_) => &mut self.unencrypted,
             None => &mut self.unsent,
         };
-        queue.push_back(head);
-        queue.extend(payload);
+        match &mut self.packer {
+            Some(packer) => packer.push(head, payload, queue),
+            None => queue.extend(std::iter::once(head).chain(payload)),
+        }
     }
 
     /// Goes on with what comes in.
@@ -130,29 +137,19 @@ impl Link {
         if self.read.capacity() < READ_SIZE_MIN {
             self.read = BytesMut::with_capacity(READ_SIZE);
         }
-        loop {
-            match stream.poll_read_ready(cx) {
-                Poll::Pending => return Read::Nothing,
-                Poll::Ready(Err(error)) => return Read::Ended(fault(&error)),
-                Poll::Ready(Ok(())) => {}
-            }
-            match stream.try_read_buf(&mut self.read) {
-                Ok(0) => {
-                    let end = self.assembler.finish();
-                    return Read::Ended(end.err().map_or(LinkFault::Closed, LinkFault::Garbled));
-                }
-                Ok(_) => {
-                    match dial::decrypt(&mut self.tls, &mut self.read) {
-                        Ok(plaintext) => self.assembler.push(plaintext),
-                        Err(error) => return Read::Ended(fault(&error)),
-                    }
-                    return Read::Bytes;
-                }
-                // The readiness was stale and is cleared now: asking again leaves a waker.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Read::Ended(fault(&error)),
-            }
+        // Unlike `try_read_buf`, this clears the readiness after a short read, which saves a system call.
+        let Poll::Ready(read) = pin!(stream.read_buf(&mut self.read)).poll(cx) else {
+            return Read::Nothing;
+        };
+        if matches!(read, Ok(0)) {
+            let end = self.assembler.finish();
+            return Read::Ended(end.err().map_or(LinkFault::Closed, LinkFault::Garbled));
         }
+        match read.and_then(|_| dial::decrypt(&mut self.tls, &mut self.read)) {
+            Ok(plaintext) => self.assembler.push(plaintext),
+            Err(error) => return Read::Ended(fault(&error)),
+        }
+        Read::Bytes
     }
 
     /// Sends what is queued, as far as the system takes it.
@@ -160,6 +157,12 @@ impl Link {
         let Stage::Open(stream) = &self.stage else {
             return Ok(());
         };
+        if let Some(packer) = &mut self.packer {
+            packer.finish(match self.tls {
+                Some(_) => &mut self.unencrypted,
+                None => &mut self.unsent,
+            });
+        }
         while !self.unsent.is_empty() || !self.unencrypted.is_empty() {
             if let Some(tls) = self.tls.as_mut().filter(|_| self.unsent.is_empty()) {
                 let mut size = 0;

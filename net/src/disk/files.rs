@@ -11,7 +11,10 @@ use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::shard::{SegmentWriteId, Shortage, Source};
 use ringwood_core::topology::Topology;
 
-use crate::disk::{self, Calibration, Directory, DiskError, SegmentWrite, StoredTogether};
+use crate::disk::linker::{Done, LinkRequest, Linker};
+use crate::disk::packs::queue::PackQueue;
+use crate::disk::segment_reader::SegmentReader;
+use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::event_loop::worker::Worker;
 use crate::node::failure::{NodeFailure, StartError};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
@@ -37,6 +40,9 @@ pub(crate) struct Files {
     /// Segment writes for the next batch.
     next_batch: Vec<SegmentWrite>,
     is_storing: bool,
+    pub(crate) linker: Linker,
+    pub(crate) packer: PackQueue,
+    pub(crate) reader: SegmentReader,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
     remover: Worker<Removal, Removed>,
     /// Queued deletions: for each group, the first segment to keep.
@@ -64,6 +70,9 @@ pub(crate) struct Files {
 
 /// A request to delete a group's segments below a number.
 type Removal = (GroupId, u32);
+
+/// The result of creating a linked segment.
+type Linked = (SegmentWriteId, Result<(), DiskError>);
 
 /// A deletion and its result.
 type Removed = (Removal, Result<(), DiskError>);
@@ -108,6 +117,7 @@ struct Segment {
     file: File,
     /// `use_count` at the last use.
     used: u64,
+    is_linked: bool,
 }
 
 impl Files {
@@ -132,18 +142,34 @@ impl Files {
         }
         directory.sync_names()?;
         let journal = directory.open_journal(JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE)?;
+        Self::start(Arc::new(directory), journal, calibration.mode, waker)
+    }
+
+    /// Opens the other files, and starts the workers.
+    fn start(
+        directory: Arc<Directory>,
+        journal: Vec<File>,
+        mode: WriteMode,
+        waker: Waker,
+    ) -> Result<Self, StartError> {
         let pins = directory.open_pins()?;
         let persist = directory.open_persist()?;
         directory.discard_unfinished()?;
-        let directory = Arc::new(directory);
+        let packs = Arc::new(Packs::open(&directory)?);
         let writer = start_writer(Arc::clone(&directory), waker.clone());
-        let rebuilder = start_rebuilder(Arc::clone(&directory), waker.clone());
+        let rebuilder = start_rebuilder(Arc::clone(&directory), Arc::clone(&packs), waker.clone());
+        let linker = Linker::start(&directory, &waker);
+        let reader = SegmentReader::start(Arc::clone(&packs), waker.clone());
+        let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
         let remover = start_remover(Arc::clone(&directory), waker);
         Ok(Self {
             directory,
             writer: writer.map_err(StartError::Thread)?,
             next_batch: Vec::new(),
             is_storing: false,
+            linker: linker.map_err(StartError::Thread)?,
+            packer: packer.map_err(StartError::Thread)?,
+            reader: reader.map_err(StartError::Thread)?,
             rebuilder: rebuilder.map_err(StartError::Thread)?,
             remover: remover.map_err(StartError::Thread)?,
             to_remove: BTreeMap::new(),
@@ -158,7 +184,7 @@ impl Files {
             creating: BTreeSet::new(),
             open_max: SEGMENT_OPEN_MAX,
             use_count: 0,
-            mode: calibration.mode,
+            mode,
             open_error: None,
         })
     }
@@ -176,6 +202,10 @@ impl Files {
         &self.journal[slot as usize]
     }
 
+    pub(crate) fn packs(&self) -> &Packs {
+        &self.packer.packs
+    }
+
     pub(crate) fn pins(&self) -> &File {
         &self.pins
     }
@@ -185,11 +215,7 @@ impl Files {
     }
 
     /// Opens a segment for writing. `None` means that `store_together` must create it.
-    pub(crate) fn segment_to_write(
-        &mut self,
-        group: GroupId,
-        number: u32,
-    ) -> Result<Option<File>, DiskError> {
+    fn segment_to_write(&mut self, group: GroupId, number: u32) -> Result<Option<File>, DiskError> {
         if let Some(file) = self.opened(group, number) {
             return Ok(Some(file));
         }
@@ -206,6 +232,54 @@ impl Files {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Like `segment_to_write`. A write at position 0 first deletes a linked segment that a crash has
+    /// left without a checkpoint.
+    pub(crate) fn segment_for(
+        &mut self,
+        group: GroupId,
+        number: u32,
+        position: u64,
+    ) -> Result<Option<File>, DiskError> {
+        let file = self.segment_to_write(group, number)?;
+        if position > 0 || file.as_ref().and_then(File::link).is_none() {
+            return Ok(file);
+        }
+        self.segments.remove(&(group, number));
+        self.directory.unlink_segment(group, number)?;
+        self.segment_to_write(group, number)
+    }
+
+    /// Starts to create a linked segment. `take_linked` returns the result.
+    pub(crate) fn link(&mut self, request: LinkRequest) {
+        self.deleted.remove(&request.segment.0);
+        self.segments.remove(&request.segment);
+        self.creating.insert(request.segment);
+        self.linker.link(request);
+    }
+
+    /// The result of a finished link. Also installs the journal's new files.
+    ///
+    /// # Errors
+    /// If a journal file cannot be replaced.
+    pub(crate) fn take_linked(&mut self, now: Nanos) -> Result<Option<Linked>, DiskError> {
+        while let Some(done) = self.linker.take_done(now) {
+            match done {
+                Done::Replaced(slot, Ok(file)) => self.journal[slot as usize] = file,
+                Done::Replaced(_, Err(error)) if error.shortage().is_none() => return Err(error),
+                Done::Replaced(_, Err(error)) => self.free_descriptors(&error),
+                Done::Linked {
+                    request, result, ..
+                } => {
+                    let (group, number) = request.segment;
+                    self.creating.remove(&request.segment);
+                    let result = result.map(|file| self.cache(group, number, &file));
+                    return Ok(Some((request.write, result)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Queues a segment write for the next batch. `take_stored` returns the result.
@@ -265,6 +339,7 @@ impl Files {
 
     /// Queues the deletion of a group's segments below a number.
     pub(crate) fn remove_segments(&mut self, group: GroupId, below: u32) {
+        self.packer.forget(group, below);
         self.segments
             .retain(|(of, number), _| *of != group || *number >= below);
         let to_remove = self.to_remove.entry(group).or_default();
@@ -371,7 +446,7 @@ impl Files {
     }
 
     /// Frees descriptors for the retry, if `error` was a lack of them.
-    fn free_descriptors(&mut self, error: &DiskError) {
+    pub(crate) fn free_descriptors(&mut self, error: &DiskError) {
         if error.shortage() == Some(Shortage::Descriptors) {
             for _ in 0..CREATE_DESCRIPTOR_COUNT {
                 self.close_oldest();
@@ -382,12 +457,18 @@ impl Files {
     /// Caches an open file.
     fn cache(&mut self, group: GroupId, number: u32, file: &File) {
         // Exceed the limit if all files are in use. In-flight operations are bounded separately.
-        while self.segments.len() >= self.open_max && self.close_oldest() {}
+        while self.descriptor_count() >= self.open_max && self.close_oldest() {}
         let segment = Segment {
             file: file.clone(),
             used: self.use_count,
+            is_linked: file.link().is_some(),
         };
         self.segments.insert((group, number), segment);
+    }
+
+    fn descriptor_count(&self) -> usize {
+        let linked = self.segments.values().filter(|it| it.is_linked);
+        self.segments.len() + linked.count()
     }
 
     /// Closes the least recently used idle segment, if any. An in-flight operation holds its file's
@@ -425,7 +506,14 @@ impl Files {
                 return Err(DiskFault { errno });
             }
         };
-        disk::read(&file, position, size).map_err(|error| DiskFault {
+        let own = || disk::read(&file, position, size);
+        let bytes = match source {
+            Source::Segment { group, number } => {
+                self.packs().read((group, number), (position, size), own)
+            }
+            _ => own(),
+        };
+        bytes.map_err(|error| DiskFault {
             errno: errno_of(error),
         })
     }
@@ -463,6 +551,7 @@ fn start_writer(
 /// Starts the worker for segment rebuilds, which are rare and large.
 fn start_rebuilder(
     directory: Arc<Directory>,
+    packs: Arc<Packs>,
     waker: Waker,
 ) -> std::io::Result<Worker<RebuildRequest, RebuildDone>> {
     // One step at a time, plus a discard, which the shard does not wait for.
@@ -483,7 +572,8 @@ fn start_rebuilder(
                 result: directory.mend_segment(group, number, position, &buffer),
             },
             RebuildStep::Replace { write, keeps_old } => {
-                let result = directory.replace_segment(group, number, keeps_old);
+                let result = (packs.unpack(&directory, (group, number)))
+                    .and_then(|()| directory.replace_segment(group, number, keeps_old));
                 RebuildDone {
                     write: Some(write),
                     replaced: result.is_ok().then_some((group, number)),
@@ -521,178 +611,4 @@ fn errno_of(error: IoError) -> i32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::disk::Access;
-    use crate::ring::{IoBackend, Ring, RingOptions};
-
-    /// Opens a segment, creating it if needed.
-    fn made(files: &mut Files, ring: &mut Ring, group: GroupId, number: u32) -> File {
-        let open = files.segment_to_write(group, number).expect("no fault");
-        if let Some(file) = open {
-            return file;
-        }
-        files.store_together(SegmentWrite {
-            write: SegmentWriteId(1),
-            group,
-            number,
-            position: 0,
-            buffer: Bytes::from(vec![1; 4096]),
-            file: None,
-        });
-        files.store_next();
-        let mut completions = Vec::new();
-        loop {
-            if let Some(mut stored) = files.take_stored() {
-                stored.synced.expect("there is room");
-                let write = stored.writes.pop().expect("it was asked for");
-                assert_eq!((write.group, write.number), (group, number));
-                return write.result.expect("there is room");
-            }
-            let wait = std::time::Duration::from_secs(10);
-            let count = ring.submit_and_wait(Some(wait), &mut completions);
-            assert!(count.is_ok_and(|count| count > 0), "the loop is woken");
-        }
-    }
-
-    /// Files with a limit of three open segments.
-    fn files(directory: &Arc<Directory>, ring: &Ring) -> Files {
-        let writer = start_writer(Arc::clone(directory), ring.waker());
-        let rebuilder = start_rebuilder(Arc::clone(directory), ring.waker());
-        let remover = start_remover(Arc::clone(directory), ring.waker());
-        Files {
-            pins: directory.open_pins().expect("there is room"),
-            persist: directory.open_persist().expect("there is room"),
-            directory: Arc::clone(directory),
-            writer: writer.expect("a thread"),
-            next_batch: Vec::new(),
-            is_storing: false,
-            rebuilder: rebuilder.expect("a thread"),
-            remover: remover.expect("a thread"),
-            to_remove: BTreeMap::new(),
-            is_removing: false,
-            deleted: BTreeSet::new(),
-            removal_at: None,
-            removed_below: BTreeMap::new(),
-            journal: Vec::new(),
-            segments: BTreeMap::new(),
-            creating: BTreeSet::new(),
-            open_max: 3,
-            use_count: 0,
-            mode: WriteMode::Plain,
-            open_error: None,
-        }
-    }
-
-    #[test]
-    fn only_idle_files_are_evicted_oldest_first() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let access = Access::BufferedForDevelopmentOnly;
-        let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let mut ring =
-            Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
-        let mut files = files(&directory, &ring);
-        let group = GroupId(1);
-        // The least recently used segment is still in use by an operation.
-        let active = made(&mut files, &mut ring, group, 0);
-        for number in 1..6 {
-            drop(made(&mut files, &mut ring, GroupId(2), number));
-        }
-        let begun = std::time::Instant::now();
-        let again = made(&mut files, &mut ring, group, 0);
-        assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
-        assert!(active.is_shared() && again.is_shared());
-        let open: Vec<_> = files.segments.keys().copied().collect();
-        assert_eq!(open, [(group, 0), (GroupId(2), 4), (GroupId(2), 5)]);
-        drop((active, again));
-        let source = |number| Source::Segment {
-            group: GroupId(2),
-            number,
-        };
-        drop(files.source(source(4)).expect("it is open"));
-        drop(files.source(source(1)).expect("it opens again"));
-        let open: Vec<_> = files.segments.keys().copied().collect();
-        assert_eq!(open, [(group, 0), (GroupId(2), 1), (GroupId(2), 4)]);
-        // Deleted segments close at once, and a second deletion queues. Reopening one would block
-        // on a remaining reader.
-        let read_on = files.source(source(1)).expect("it is open");
-        files.remove_segments(GroupId(2), 3);
-        let begun = std::time::Instant::now();
-        assert!(matches!(
-            files.source(source(1)),
-            Err(DiskError::Missing { .. })
-        ));
-        assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
-        drop(read_on);
-        files.remove_segments(GroupId(2), 5);
-        files.remove_segments(group, 1);
-        let open: Vec<_> = files.segments.keys().copied().collect();
-        assert!(open.is_empty());
-        let begun = std::time::Instant::now();
-        while files.is_removing {
-            files.on_removed(Nanos(0)).expect("no fault");
-            assert!(begun.elapsed().as_secs() < 10, "they are deleted");
-        }
-        assert_eq!(files.directory.segments(GroupId(2)).unwrap(), [5]);
-        assert!(files.directory.segments(group).unwrap().is_empty());
-    }
-
-    #[test]
-    fn an_unopenable_file_is_not_reported_as_missing() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let access = Access::BufferedForDevelopmentOnly;
-        let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
-        let mut files = files(&directory, &ring);
-        let (group, number) = (GroupId(1), 0);
-        let source = Source::Segment { group, number };
-        let errno = |files: &mut Files| files.read(source, 0, 4096).expect_err("no file").errno;
-        assert_eq!(errno(&mut files), libc::ENOENT);
-        let path = directory.segment_path(group, number);
-        std::fs::create_dir_all(path).expect("there is room");
-        assert_ne!(errno(&mut files), libc::ENOENT);
-    }
-
-    #[test]
-    fn a_segment_that_is_replaced_is_opened_once() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let access = Access::BufferedForDevelopmentOnly;
-        let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
-        let mut ring =
-            Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
-        let mut files = files(&directory, &ring);
-        let (group, number) = (GroupId(1), 0);
-        let old = made(&mut files, &mut ring, group, number);
-        let source = Source::Segment { group, number };
-        for is_seen_early in [false, true] {
-            directory
-                .mend_segment(group, number, 0, &[7; 4096])
-                .expect("there is room");
-            if is_seen_early {
-                files.segments.clear();
-            }
-            files.rebuild(RebuildRequest {
-                group,
-                number,
-                step: RebuildStep::Replace {
-                    write: SegmentWriteId(1),
-                    keeps_old: false,
-                },
-            });
-            let mut completions = Vec::new();
-            let wait = std::time::Duration::from_secs(10);
-            let count = ring.submit_and_wait(Some(wait), &mut completions);
-            assert!(count.is_ok_and(|count| count > 0), "the loop is woken");
-            // The file has been replaced, but the result has not been taken.
-            let early = files.source(source).expect("it is there");
-            let done = files.take_rebuilt().expect("it is done");
-            done.result.expect("there is room");
-            let begun = std::time::Instant::now();
-            let next = files.source(source).expect("it is there");
-            assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
-            assert!(directory.is_segment(group, number, &next));
-            assert_eq!(directory.is_segment(group, number, &early), is_seen_early);
-        }
-        drop(old);
-    }
-}
+mod tests;

@@ -9,6 +9,8 @@
 //!               journal.persist          two sectors: how far the journal was durable
 //!               pins                     two sectors: starts of this node, and of the others
 //!               log-<group>/segment-<8 digits>
+//!               log-<group>/segment-<8 digits>.journal   the journal file that holds its blocks, if any
+//!               packs/pack-<12 digits>       small segment writes of many logs
 //! ```
 //!
 //! Opening a missing journal or segment is an error, so a wiped or swapped disk is never taken for
@@ -19,9 +21,13 @@ mod calibration;
 mod error;
 mod file_system;
 pub(super) mod files;
+mod link;
+pub(super) mod linker;
 mod lock;
 pub(crate) mod owner;
+pub(super) mod packs;
 pub(super) mod read_retry;
+pub(super) mod segment_reader;
 mod segments;
 pub(super) mod split_read;
 
@@ -46,6 +52,10 @@ pub use calibration::Calibration;
 pub use error::DiskError;
 #[doc(hidden)]
 pub use file_system::{StorageWarning, storage_warning};
+#[doc(hidden)]
+pub use link::{LINK_SUFFIX, spare_name};
+#[doc(hidden)]
+pub use packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
 pub use segments::{log_name, segment_name};
 
 /// How files are opened.
@@ -57,6 +67,15 @@ pub enum Access {
     Direct,
     /// Uses the page cache, on any file system. The on-disk state is unknown after a failed sync.
     BufferedForDevelopmentOnly,
+}
+
+impl Access {
+    fn flags(self) -> OFlags {
+        match self {
+            Self::Direct => OFlags::DIRECT,
+            Self::BufferedForDevelopmentOnly => OFlags::empty(),
+        }
+    }
 }
 
 /// File system space, in bytes.
@@ -435,13 +454,9 @@ impl Directory {
     }
 
     fn open_file(&self, name: &str, flags: OFlags) -> Result<File, DiskError> {
-        let direct = match self.access {
-            Access::Direct => OFlags::DIRECT,
-            Access::BufferedForDevelopmentOnly => OFlags::empty(),
-        };
         let path = self.path.join(name);
         let fd = self
-            .open_at(name, flags | direct)
+            .open_at(name, flags | self.access.flags())
             .map_err(DiskError::io("opening", &path))?;
         lock_file(&fd, &path).map_err(|error| match flags.contains(OFlags::EXCL) {
             true => self.undo_create(name, AtFlags::empty(), error),
@@ -459,6 +474,10 @@ impl Directory {
 /// # Panics
 /// If `size` is 0, or the file is direct and `position` is not sector-aligned.
 pub fn read(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
+    link::read_through_link(file, position, size, read_plain)
+}
+
+fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
     assert!(!file.is_direct() || position.is_multiple_of(SECTOR_SIZE as u64));
     let mut buffer = AlignedBuffer::zeroed(size);
     let mut done = 0;

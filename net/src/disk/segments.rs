@@ -9,6 +9,7 @@ use ringwood_core::id::GroupId;
 use rustix::fs::{AtFlags, Dir, OFlags};
 use rustix::io::Errno;
 
+use super::link::LINK_SUFFIX;
 use super::{Directory, DiskError, PRIVATE, open_directory, sync_directory, write_all};
 use crate::ring::{File, IoError};
 
@@ -18,8 +19,11 @@ const REPLACEMENT: &str = ".new";
 /// Suffix of a corrupt segment that is kept because it may hold the only copy of some records.
 const LOST: &str = ".lost";
 
+/// Suffix of that segment's journal file, if it is linked.
+const LOST_LINK: &str = ".lost.journal";
+
 impl Directory {
-    /// Deletes the segments of `group` below a number, and their `.lost` files.
+    /// Deletes the segments of `group` below a number, with their `.lost` and journal files.
     ///
     /// # Errors
     /// `Io`.
@@ -31,7 +35,7 @@ impl Directory {
             opened => opened?,
         };
         let mut is_changed = false;
-        for suffix in [LOST, ""] {
+        for suffix in [LOST_LINK, LOST, LINK_SUFFIX, ""] {
             let numbers = numbers(&log, &path, "segment-", suffix)?;
             for number in numbers.into_iter().filter(|number| *number < below) {
                 self.unlink(&relative_path(group, number, suffix))?;
@@ -56,13 +60,14 @@ impl Directory {
         self.path.join(log_name(group)).join(segment_name(number))
     }
 
-    /// Opens segment `number` of `group`.
+    /// Opens segment `number` of `group`. Use [`read`](super::read) on it: its blocks may be in a
+    /// second file.
     ///
     /// # Errors
     /// `Missing`, `Io`.
     pub fn open_segment(&self, group: GroupId, number: u32) -> Result<File, DiskError> {
         let name = relative_path(group, number, "");
-        self.open_file(&name, OFlags::RDWR)
+        self.attach_link(&name, self.open_file(&name, OFlags::RDWR)?)
     }
 
     /// Whether this open file is segment `number` of `group`, and not one that another has replaced.
@@ -134,9 +139,14 @@ impl Directory {
             path: log.path.clone(),
             error: IoError::Device,
         })?;
-        if !keeps_old {
-            // On failure, the file is deleted later with the segment.
-            let _ = log.unlink(&lost);
+        // On failure, these files are deleted later with the segment.
+        let [link, lost_link] = [LINK_SUFFIX, LOST_LINK].map(|it| segment_name(number) + it);
+        if keeps_old {
+            let _ = rustix::fs::renameat(&log.fd, link, &log.fd, lost_link);
+        } else {
+            [lost, link, lost_link]
+                .iter()
+                .for_each(|name| _ = log.unlink(name));
         }
         Ok(())
     }
@@ -150,7 +160,7 @@ impl Directory {
     }
 
     /// Deletes a file if it exists.
-    fn unlink(&self, name: &str) -> Result<(), DiskError> {
+    pub(super) fn unlink(&self, name: &str) -> Result<(), DiskError> {
         match rustix::fs::unlinkat(&self.fd, name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(errno) => Err(DiskError::io("removing", &self.path.join(name))(errno)),
@@ -215,7 +225,7 @@ fn replacement_name(group: GroupId, number: u32) -> String {
 }
 
 /// A segment's path relative to the data directory, plus `suffix`.
-fn relative_path(group: GroupId, number: u32, suffix: &str) -> String {
+pub(super) fn relative_path(group: GroupId, number: u32, suffix: &str) -> String {
     format!("{}/{}{suffix}", log_name(group), segment_name(number))
 }
 

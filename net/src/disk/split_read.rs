@@ -1,7 +1,9 @@
-//! Bisects a failed read, so that only the bad sectors are lost. The caller performs the I/O.
+//! Bisects a failed read, so that only the bad sectors are lost.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringwood_core::limits::SECTOR_SIZE;
+
+use crate::ring::{File, IoError};
 
 /// Unreadable bytes at which a read gives up. Each bad sector can take seconds, and peers can
 /// supply the rest.
@@ -73,6 +75,26 @@ impl SplitRead {
             return Some(Bytes::new());
         }
         Some(std::mem::take(&mut self.done).freeze())
+    }
+}
+
+/// A blocking read that returns zeros for bad sectors. It fails only for a lack of resources.
+pub(super) fn read_around_errors(
+    file: &File,
+    position: u64,
+    size: usize,
+) -> Result<Bytes, IoError> {
+    let mut parts = SplitRead::new(size);
+    loop {
+        let (offset, size) = parts.next();
+        let whole = match super::read_plain(file, position + offset, size) {
+            Ok(bytes) => parts.on_read(bytes),
+            Err(error) if error.shortage().is_some() => return Err(error),
+            Err(_) => parts.on_failed(),
+        };
+        if let Some(bytes) = whole {
+            return Ok(bytes);
+        }
     }
 }
 

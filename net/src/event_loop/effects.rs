@@ -2,21 +2,14 @@
 
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
-use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_WRITE_SIZE};
-use ringwood_core::log::journal::Store;
-use ringwood_core::shard::{Effect, Input, SegmentWriteId};
+use ringwood_core::shard::Effect;
 
 use super::reads::Read;
 use super::{EventLoop, Job, Write};
 use crate::disk::files::{RebuildRequest, RebuildStep};
 use crate::disk::split_read::SplitRead;
-use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
 use crate::node::failure::NodeFailure;
-use crate::ring::WriteMode;
 use crate::transport::stream;
-
-/// A smaller write to a segment shares its sync with others.
-const UNBATCHED_SIZE_MIN: usize = SEGMENT_WRITE_SIZE / 4;
 
 impl EventLoop {
     /// Performs all effects, then submits the queued sends.
@@ -34,6 +27,7 @@ impl EventLoop {
             }
         }
         self.files.store_next();
+        self.files.packer.advance(now);
         self.router
             .flush(|to, envelope| self.mesh.send(to, envelope));
         self.connections.regulate(now, &self.router, &mut self.ring);
@@ -65,28 +59,7 @@ impl EventLoop {
                     self.end_connection(now, connection);
                 }
             }
-            Effect::Store(Store {
-                write,
-                slot,
-                position,
-                runs,
-                opens_life,
-            }) => {
-                if opens_life {
-                    // What recovery read may still be in the drive's cache only.
-                    self.files.sync_journal()?;
-                }
-                if let Some(why) = self.ring.register(self.shard.memory()) {
-                    let text =
-                        format!("io_uring: RegisteredBuffers is not used for all writes: {why}");
-                    self.notices.report(text);
-                }
-                let mode = self.files.write_mode();
-                let file = self.files.journal(slot);
-                let token = Job::Write(Write::Journal { write, slot }).token();
-                self.ring.write(token, file, position, runs, mode);
-                self.writes_in_flight += 1;
-            }
+            Effect::Store(store) => self.store(store)?,
             Effect::StorePins { position, sector } => {
                 let (token, file) = (Job::Write(Write::Pins).token(), self.files.pins());
                 let mode = self.files.write_mode();
@@ -105,28 +78,7 @@ impl EventLoop {
                 number,
                 position,
                 buffer,
-            } => {
-                assert!(buffer.len().is_multiple_of(SECTOR_SIZE));
-                let is_large = buffer.len() >= UNBATCHED_SIZE_MIN;
-                match self.files.segment_to_write(group, number) {
-                    Ok(Some(file)) if is_large && position > 0 => {
-                        let token = Job::Write(Write::Segment(write)).token();
-                        let mode = WriteMode::DurableInPieces;
-                        self.ring.write(token, &file, position, [buffer], mode);
-                        self.segment_writes.push((write, group, number));
-                        self.writes_in_flight += 1;
-                    }
-                    Ok(file) => self.files.store_together(SegmentWrite {
-                        write,
-                        group,
-                        number,
-                        position,
-                        buffer,
-                        file,
-                    }),
-                    Err(error) => self.on_segment_fault(now, write, error)?,
-                }
-            }
+            } => self.write_segment(now, write, (group, number), position, buffer)?,
             Effect::SegmentMend {
                 write,
                 group,
@@ -171,67 +123,10 @@ impl EventLoop {
                 let read = Read {
                     source,
                     position,
+                    size,
                     parts: SplitRead::new(size),
                 };
                 self.read(now, load, read);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reports a resource shortage to the shard, which still has the blocks in its journal. Any
-    /// other error stops the node.
-    fn on_segment_fault(
-        &mut self,
-        now: Nanos,
-        write: SegmentWriteId,
-        error: DiskError,
-    ) -> Result<(), NodeFailure> {
-        let Some(shortage) = error.shortage() else {
-            return Err(error.into());
-        };
-        let input = Input::SegmentRefused(write, shortage);
-        self.shard.step(now, input, &mut self.effects);
-        Ok(())
-    }
-
-    /// Reports finished segment rebuild steps to the shard.
-    pub(crate) fn report_rebuilds(&mut self, now: Nanos) -> Result<(), NodeFailure> {
-        while let Some(done) = self.files.take_rebuilt() {
-            match (done.write, done.result) {
-                (Some(write), Ok(())) => {
-                    let input = Input::SegmentStored(write);
-                    self.shard.step(now, input, &mut self.effects);
-                }
-                (Some(write), Err(error)) => self.on_segment_fault(now, write, error)?,
-                // The temporary file is overwritten or deleted later.
-                (None, Err(error)) if error.shortage().is_some() => {}
-                (None, result) => result?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Reports a finished batch of segment writes to the shard.
-    pub(crate) fn report_stored(&mut self, now: Nanos) -> Result<(), NodeFailure> {
-        let Some(StoredTogether { writes, synced }) = self.files.take_stored() else {
-            return Ok(());
-        };
-        let shortage = synced.as_ref().err().and_then(DiskError::shortage);
-        if shortage.is_none() {
-            synced?;
-        }
-        for SegmentStored { write, result, .. } in writes {
-            match (result, shortage) {
-                (Err(error), _) => self.on_segment_fault(now, write, error)?,
-                (Ok(_), Some(shortage)) => {
-                    let input = Input::SegmentRefused(write, shortage);
-                    self.shard.step(now, input, &mut self.effects);
-                }
-                (Ok(_), None) => {
-                    let input = Input::SegmentStored(write);
-                    self.shard.step(now, input, &mut self.effects);
-                }
             }
         }
         Ok(())

@@ -7,6 +7,7 @@ mod inbound;
 pub(super) mod mesh;
 mod reads;
 pub(super) mod worker;
+mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,6 +248,9 @@ impl EventLoop {
             }
             self.evict_silent(now);
             self.report_stored(now)?;
+            self.report_links(now)?;
+            self.report_packed(now)?;
+            self.report_segment_reads(now);
             self.report_rebuilds(now)?;
             self.files.on_removed(now)?;
             self.retry_reads(now);
@@ -276,6 +280,7 @@ impl EventLoop {
                 return Ok(false);
             }
             let now = clock::now();
+            self.report_links(now)?;
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
             self.perform(now)?;
             self.ring.submit_and_wait(Some(SLEEP_MAX), completions)?;
@@ -318,6 +323,9 @@ impl EventLoop {
         }
         if let Some(retry_at) = self.reads.deadline() {
             deadline = deadline.min(retry_at);
+        }
+        if let Some(due) = self.files.packer.deadline() {
+            deadline = deadline.min(due);
         }
         if let Some(resume_at) = self.connections.deadline() {
             deadline = deadline.min(resume_at);

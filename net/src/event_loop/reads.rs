@@ -10,6 +10,7 @@ use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Input, LoadId, Source};
 
 use super::{EventLoop, Job};
+use crate::disk::segment_reader::SegmentRead;
 use crate::disk::split_read::SplitRead;
 use crate::ring::{IoError, Outcome};
 
@@ -21,6 +22,7 @@ const RETRY_DELAY: Nanos = Nanos::from_millis(20);
 pub(crate) struct Read {
     pub(crate) source: Source,
     pub(crate) position: u64,
+    pub(crate) size: usize,
     pub(crate) parts: SplitRead,
 }
 
@@ -48,6 +50,22 @@ impl EventLoop {
     /// Submits the next part of a read.
     pub(crate) fn read(&mut self, now: Nanos, load: LoadId, read: Read) {
         match self.files.source(read.source) {
+            Ok(file)
+                if let Source::Segment { group, number } = read.source
+                    && (file.link().is_some() || self.files.packs().holds((group, number))) =>
+            {
+                let whole = SegmentRead {
+                    load,
+                    segment: (group, number),
+                    file,
+                    position: read.position,
+                    size: read.size,
+                };
+                match self.files.reader.submit(whole) {
+                    true => _ = self.reads.in_flight.insert(load, read),
+                    false => self.reads.deferred(now, load, read),
+                }
+            }
             Ok(file) => {
                 let token = Job::Load(load).token();
                 let (begin, size) = read.parts.next();
@@ -76,6 +94,19 @@ impl EventLoop {
         match whole {
             Some(bytes) => self.complete_read(now, load, bytes),
             None => self.read(now, load, read),
+        }
+    }
+
+    /// Handles the finished reads of linked and packed segments, which a worker performs whole.
+    pub(crate) fn report_segment_reads(&mut self, now: Nanos) {
+        while let Some((load, result)) = self.files.reader.take() {
+            let read = self.reads.in_flight.remove(&load);
+            match result {
+                Ok(bytes) => self.complete_read(now, load, bytes),
+                Err(_) => self
+                    .reads
+                    .deferred(now, load, read.expect("it is in flight")),
+            }
         }
     }
 

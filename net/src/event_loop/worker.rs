@@ -59,6 +59,10 @@ where
         self.pending_count.update(|count| count + 1);
     }
 
+    pub(crate) fn pending_count(&self) -> usize {
+        self.pending_count.get()
+    }
+
     pub(crate) fn take(&self) -> Option<Response> {
         if self.pending_count.get() == 0 {
             return None;

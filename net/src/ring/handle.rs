@@ -7,10 +7,11 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ringwood_core::log::segment::link::LinkMap;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, sockopt};
@@ -210,6 +211,15 @@ pub struct File {
 struct FileShared {
     fd: OwnedFd,
     direct: bool,
+    link: Option<Link>,
+}
+
+/// The journal file that holds a linked segment's blocks.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) file: File,
+    /// Read on first use.
+    pub(crate) map: OnceLock<Option<LinkMap>>,
 }
 
 impl File {
@@ -226,6 +236,18 @@ impl File {
         Arc::strong_count(&self.shared) > 1
     }
 
+    pub(crate) fn link(&self) -> Option<&Link> {
+        self.shared.link.as_ref()
+    }
+
+    /// Attaches a journal file to a segment that was just opened.
+    pub(crate) fn with_link(mut self, file: Self) -> Self {
+        let shared = Arc::get_mut(&mut self.shared).expect("it has no clone yet");
+        let map = OnceLock::new();
+        shared.link = Some(Link { file, map });
+        self
+    }
+
     pub(super) fn raw(&self) -> RawFd {
         self.shared.fd.as_raw_fd()
     }
@@ -234,8 +256,9 @@ impl File {
 impl From<OwnedFd> for File {
     fn from(fd: OwnedFd) -> Self {
         let direct = rustix::fs::fcntl_getfl(&fd).is_ok_and(|flags| flags.contains(OFlags::DIRECT));
+        let link = None;
         Self {
-            shared: Arc::new(FileShared { fd, direct }),
+            shared: Arc::new(FileShared { fd, direct, link }),
         }
     }
 }

@@ -434,7 +434,8 @@ impl Connection {
                 .list
                 .extend(board.addresses_frame().map(|frame| reply(id, frame)));
         }
-        let is_within_frame = self.assembler.held_size() > 0;
+        self.outbox.may_pack = self.assembler.has_read_batch();
+        let is_within_frame = self.assembler.is_within_frame();
         self.timeouts.on_received(now, frame_count, is_within_frame);
         Ok(greeted)
     }

@@ -239,6 +239,7 @@ impl Link {
                 failure = failure.or(decrypted.err().map(|why| (None, why)));
             }
         }
+        self.outbox.may_pack = self.replies.is_accepted();
         failure.inspect(|_| self.skips_address = true)
     }
 

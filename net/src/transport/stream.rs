@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use ringwood_core::frame::v2::batch::Packer;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::Outgoing;
 
@@ -37,6 +38,9 @@ pub(crate) struct Outbox {
     size_sending: usize,
     /// When the in-flight send was submitted.
     sending_since: Nanos,
+    /// The receiver reads batch frames.
+    pub(crate) may_pack: bool,
+    packer: Packer,
 }
 
 impl Outbox {
@@ -47,6 +51,8 @@ impl Outbox {
             size: 0,
             size_sending: 0,
             sending_since: Nanos(0),
+            may_pack: false,
+            packer: Packer::default(),
         }
     }
 
@@ -123,13 +129,29 @@ impl Outbox {
             let Some(slice) = self.slices.front() else {
                 break;
             };
-            if !batch.is_empty() && self.size_sending + slice.bytes.len() > SEND_SIZE_MAX {
+            let is_head = self.may_pack && !self.is_within_frame;
+            let packed = is_head.then(|| Packer::frame_size(&slice.bytes)).flatten();
+            let size = packed.unwrap_or(slice.bytes.len());
+            if self.size_sending > 0 && self.size_sending + size > SEND_SIZE_MAX {
                 break;
             }
-            self.size_sending += slice.bytes.len();
-            self.is_within_frame = !slice.ends_frame;
-            batch.extend(self.slices.pop_front().map(|slice| slice.bytes));
+            self.size_sending += size;
+            let Slice { bytes, ends_frame } = self.slices.pop_front().expect("it is the front");
+            if packed.is_none() {
+                self.is_within_frame = !ends_frame;
+                self.packer.finish(batch);
+                batch.push(bytes);
+                continue;
+            }
+            let mut is_whole = ends_frame;
+            let payload = std::iter::from_fn(|| {
+                let slice = self.slices.pop_front_if(|_| !is_whole)?;
+                is_whole = slice.ends_frame;
+                Some(slice.bytes)
+            });
+            self.packer.push(bytes, payload, batch);
         }
+        self.packer.finish(batch);
     }
 
     /// Like [`take_batch`](Self::take_batch), through TLS if the connection has it. Frames stay queued
@@ -179,6 +201,7 @@ impl Outbox {
     pub(crate) fn clear(&mut self) {
         self.slices.clear();
         self.is_within_frame = false;
+        self.may_pack = false;
         self.size = 0;
         self.size_sending = 0;
     }
@@ -193,6 +216,9 @@ pub(crate) fn is_ready(socket: Option<&Socket>, outbox: &Outbox) -> bool {
 #[cfg(test)]
 mod tests {
     use ringwood_core::InlineVec;
+    use ringwood_core::frame::client::AppendReply;
+    use ringwood_core::frame::header::ClusterTag;
+    use ringwood_core::frame::writer::FrameWriter;
 
     use super::*;
 
@@ -227,6 +253,20 @@ mod tests {
             (batch, outbox.size()),
             (vec!["hello".into(), "waited".into()], 11)
         );
+    }
+
+    #[test]
+    fn queued_replies_leave_as_one_frame_if_the_receiver_reads_batches() {
+        let mut head = bytes::BytesMut::new();
+        FrameWriter::new(ClusterTag::UNKNOWN).write(&AppendReply::default(), &mut head);
+        for (may_pack, slice_count) in [(false, 500), (true, 1)] {
+            let (mut outbox, mut batch) = (Outbox::new(), Vec::new());
+            outbox.may_pack = may_pack;
+            (0..500).for_each(|_| outbox.push_bytes(head.clone().freeze()));
+            outbox.take_batch(Nanos(1), &mut batch);
+            outbox.on_sent();
+            assert_eq!((batch.len(), outbox.size()), (slice_count, 0));
+        }
     }
 
     #[test]

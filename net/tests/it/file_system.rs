@@ -39,12 +39,12 @@ pub(crate) fn unmount(at: &Path) -> bool {
 
 impl FileSystem {
     /// Makes one for the node of this number, whose directory it will be.
-    fn make(dir: &Path, number: usize) -> Result<Self, String> {
+    fn make(dir: &Path, number: usize, size: u64) -> Result<Self, String> {
         let image = dir.join(format!("image-{number}"));
         let mount = dir.join(format!("mount-{number}"));
         let io = |error: std::io::Error| error.to_string();
         let file = std::fs::File::create(&image).map_err(io)?;
-        file.set_len(SIZE).map_err(io)?;
+        file.set_len(size).map_err(io)?;
         std::fs::create_dir(&mount).map_err(io)?;
         let shown = image.display().to_string();
         run("mkfs.ext4", &["-q", "-F", "-m", "0", &shown])?;
@@ -112,7 +112,11 @@ impl Drop for FileSystem {
 
 /// None, with a word to whoever reads along, where this machine does not let a test do it.
 pub(crate) fn file_systems(dir: &Path, count: usize) -> Option<Vec<FileSystem>> {
-    let made = (1..=count).map(|number| FileSystem::make(dir, number));
+    file_systems_of_size(dir, count, SIZE)
+}
+
+pub(crate) fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Option<Vec<FileSystem>> {
+    let made = (1..=count).map(|number| FileSystem::make(dir, number, size));
     match made.collect() {
         Ok(file_systems) => Some(file_systems),
         Err(why) => {

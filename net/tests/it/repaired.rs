@@ -82,8 +82,13 @@ fn a_spoilt_directory_heals_from_the_others() {
             assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         }
     });
-    cluster.stop_node(BAD).expect("it ran");
     let name = format!("node-{}", BAD + 1);
+    let (segment, begun) = (format!("{name}/log-1/segment-00000000"), Instant::now());
+    while std::fs::metadata(dir.path().join(&segment)).map_or(0, |it| it.len()) < 9_000_000 {
+        assert!(begun.elapsed() < Duration::from_secs(60), "no segment");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    cluster.stop_node(BAD).expect("it ran");
     for file in segments(&dir.path().join(&name)) {
         let mut bytes = std::fs::read(&file).expect("readable");
         // Somewhere in the blocks: the header is looked at when the node starts.

@@ -3,17 +3,17 @@
 
 pub(crate) mod bad;
 pub(crate) mod donor;
+mod file;
 mod holder;
 pub(crate) mod journal;
 pub(crate) mod log;
 pub(crate) mod repair;
 
+use std::cell::RefCell;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use ringwood_core::id::{GroupId, Lsn, NodeId, ShardId};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_core::log::offline::{JournalPieces, Piece, SegmentPieces};
@@ -28,14 +28,13 @@ use ringwood_net::config::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files, 
 use ringwood_net::config::{
     ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, shard_directory,
 };
-use ringwood_net::disk::{PERSIST_FILE, PINS_FILE, journal_name, log_name, segment_name};
-use rustix::fs::OFlags;
+use ringwood_net::disk::{PACKS_DIRECTORY, PERSIST_FILE, PINS_FILE, PackIndex};
+use ringwood_net::disk::{journal_name, log_name, segment_name, spare_name};
 
 use crate::cli::exit::{Exit, Failure};
 use bad::Bad;
-
-/// Reported for a failed read whose errno is unknown.
-const EIO: i32 = 5;
+pub(crate) use file::OpenFile;
+use file::fault;
 
 /// The directory of one shard. That of shard 0 is the node's.
 #[derive(Debug)]
@@ -44,6 +43,8 @@ pub(crate) struct Directory {
     pub(crate) shard: ShardId,
     placement: Placement,
     topology: Option<Topology>,
+    /// Read on first use.
+    packs: RefCell<Option<PackIndex>>,
     /// The node's identity with this shard's logs, or why it cannot be read.
     pub(crate) identity: Result<Identity, ConfigError>,
     /// Keeps others out while it lives.
@@ -98,6 +99,7 @@ impl Directory {
             placement,
             identity,
             topology,
+            packs: RefCell::default(),
             _lock: None,
         }
     }
@@ -208,9 +210,19 @@ impl Directory {
         }
     }
 
+    /// Call it after the packs have changed.
+    pub(crate) fn forget_packs(&self) {
+        self.packs.take();
+    }
+
     /// A segment's file, if it is there.
     pub(crate) fn segment(&self, group: GroupId, number: u32) -> Option<OpenFile> {
-        self.open(&segment_file(group, number))
+        let mut packs = self.packs.borrow_mut();
+        if packs.is_none() {
+            *packs = PackIndex::load(&self.path).ok();
+        }
+        let packed = packs.as_ref()?.packed((group, number));
+        OpenFile::segment(&self.path.join(segment_file(group, number)), packed)
     }
 
     fn open(&self, name: &str) -> Option<OpenFile> {
@@ -284,9 +296,7 @@ impl Directory {
         damaged_sectors: impl Fn(&[u8]) -> Vec<usize>,
     ) -> (Option<Bad>, Option<String>) {
         let bad = |size: usize, what: String| Some(Bad::at(name, 0, size as u64, what));
-        let read = OpenFile::open(&self.path.join(name)).map_err(|error| DiskFault {
-            errno: error.raw_os_error().unwrap_or(EIO),
-        });
+        let read = OpenFile::open(&self.path.join(name)).map_err(fault);
         let bytes = match read.and_then(|file| file.read(0, size)) {
             Ok(bytes) => bytes,
             Err(fault) if fault.errno == libc_enoent() => {
@@ -373,9 +383,11 @@ impl Directory {
                 CATALOG_FILES[1],
                 EXCLUDED_FILE,
                 PERSIST_FILE,
+                PACKS_DIRECTORY,
             ]
             .contains(&name)
                 || number(name, "journal-").is_some_and(|slot| slot < JOURNAL_FILE_COUNT)
+                || (0..JOURNAL_FILE_COUNT).any(|slot| name == spare_name(slot))
                 || number(name, "log-").is_some()
                 || self
                     .placement
@@ -387,55 +399,6 @@ impl Directory {
         names.retain(|name| !known(name));
         names.sort_unstable();
         Ok(names)
-    }
-}
-
-/// A file for reading.
-#[derive(Debug)]
-pub(crate) struct OpenFile {
-    file: File,
-    pub(crate) size: u64,
-}
-
-impl OpenFile {
-    pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
-        // A blocking open of a FIFO would wait for a writer.
-        let flags = OFlags::NONBLOCK.bits().cast_signed();
-        let file = File::options().read(true).custom_flags(flags).open(path)?;
-        let found = file.metadata()?;
-        if found.is_file() || found.is_dir() {
-            let size = found.len();
-            return Ok(Self { file, size });
-        }
-        let why = "neither a file nor a directory";
-        Err(std::io::Error::new(ErrorKind::InvalidInput, why))
-    }
-
-    /// Up to `size` bytes: fewer where the file ends.
-    pub(crate) fn read(&self, position: u64, size: usize) -> Result<Bytes, DiskFault> {
-        let mut bytes = vec![0; size];
-        let mut done = 0;
-        while done < size {
-            match self
-                .file
-                .read_at(&mut bytes[done..], position + done as u64)
-            {
-                Ok(0) => break,
-                Ok(count) => done += count,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    let errno = error.raw_os_error().unwrap_or(EIO);
-                    return Err(DiskFault { errno });
-                }
-            }
-        }
-        bytes.truncate(done);
-        Ok(bytes.into())
-    }
-
-    /// The read callback for the scanners of `ringwood-core`.
-    pub(crate) fn reader(self) -> Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>> {
-        Box::new(move |position, size| self.read(position, size))
     }
 }
 

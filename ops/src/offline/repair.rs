@@ -128,8 +128,12 @@ impl Repairer<'_> {
         let count = rebuild.given_count();
         let bytes = rebuild.finish(&state).map_err(|error| error.to_string())?;
         let written = self.writer.mend_segment(log.group, number, 0, &bytes);
-        let named = written.and_then(|()| self.writer.replace_segment(log.group, number, false));
-        named.map_err(|error| error.to_string())?;
+        written
+            .and_then(|()| disk::Packs::open(self.writer))
+            .and_then(|packs| packs.unpack(self.writer, (log.group, number)))
+            .and_then(|()| self.writer.replace_segment(log.group, number, false))
+            .map_err(|error| error.to_string())?;
+        self.directory.forget_packs();
         Ok(count)
     }
 

@@ -68,13 +68,22 @@ fn append(dev: &Dev, count: &str) {
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
 }
 
+/// Appends `RECORD_COUNT` records. The pause makes the nodes copy them instead of linking the journal.
+fn fill_first_segment(dev: &Dev, home: &Path) {
+    append(dev, "4000");
+    for (name, ..) in &dev.nodes {
+        await_growth(&home.join(name).join("log-1/segment-00000000"), 1);
+    }
+    append(dev, "68000");
+}
+
 type Corruption = fn(&Path);
 
 #[test]
 fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
     let home = tempdir();
     let dev = Dev::start(home.path(), &["--processes"]);
-    append(&dev, RECORD_COUNT);
+    fill_first_segment(&dev, home.path());
     dev.await_status(0);
     let donors = format!("{},{}", dev.nodes[0].1, dev.nodes[1].1);
     let (name, _, pid) = &dev.nodes[2];
@@ -158,7 +167,7 @@ fn serve_while(dev: &Dev, node: &Path, run: impl FnOnce()) {
 fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     let home = tempdir();
     let dev = Dev::start(home.path(), &["--processes"]);
-    append(&dev, RECORD_COUNT);
+    fill_first_segment(&dev, home.path());
     // The second segment must reach beyond the trim, or it is deleted with the first.
     for (name, ..) in &dev.nodes {
         let segment = |number| {

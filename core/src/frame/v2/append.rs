@@ -1,7 +1,7 @@
 //! The extended append: an `Append` whose body ends with [`Conditions`].
 //!
-//! It is the one version 2 kind with a payload. The assembler presents it as an `Append`, so it takes
-//! the same path as one, without a copy. The answer is an `AppendReply`.
+//! The assembler presents it as an `Append`, so it takes the same path as one, without a copy.
+//! The answer is an `AppendReply`.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -12,8 +12,14 @@ use crate::frame::sum::crc32c;
 use crate::frame::{Frame, Kind};
 
 pub(in crate::frame) const KIND: u8 = 81;
-pub(in crate::frame) const CONDITIONS_SIZE: usize = 32;
-pub(in crate::frame) const BODY_SIZE: usize = size_of::<ArchivedAppend>() + CONDITIONS_SIZE;
+const CONDITIONS_SIZE: usize = 32;
+const BODY_SIZE: usize = size_of::<ArchivedAppend>() + CONDITIONS_SIZE;
+
+/// Whether an extended append may have these sizes.
+pub(in crate::frame) fn is_valid(header: &FrameHeader) -> bool {
+    header.body_size as usize == BODY_SIZE
+        && header.payload_size as usize <= Kind::Append.payload_size_max()
+}
 
 /// Set in `Fetch::mode` by a client that reads record attributes.
 pub const MODE_ATTRIBUTES: u8 = 0x80;

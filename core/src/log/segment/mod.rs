@@ -25,6 +25,8 @@
 
 pub mod footer;
 pub mod lead_in;
+#[doc(hidden)]
+pub mod link;
 
 use std::fmt;
 

@@ -8,12 +8,15 @@ use crate::limits::VOTER_COUNT_MAX;
 /// Enough to replace every voter in one change.
 pub(crate) const MEMBER_COUNT_MAX: usize = 2 * VOTER_COUNT_MAX;
 
+/// Inline for three nodes, because every message reads the list.
+type Nodes = smallvec::SmallVec<[NodeId; 3]>;
+
 /// The members of a group. All lists are sorted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Configuration {
-    voters: Box<[NodeId]>,
-    outgoing: Box<[NodeId]>,
-    members: Box<[NodeId]>,
+    voters: Nodes,
+    outgoing: Nodes,
+    members: Nodes,
 }
 
 /// Why lists of nodes do not form a configuration.
@@ -113,10 +116,8 @@ impl Configuration {
     }
 }
 
-fn sorted<'a>(
-    nodes: impl Iterator<Item = &'a NodeId>,
-) -> Result<Box<[NodeId]>, InvalidConfiguration> {
-    let mut nodes: Box<[_]> = nodes.copied().collect();
+fn sorted<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> Result<Nodes, InvalidConfiguration> {
+    let mut nodes: Nodes = nodes.copied().collect();
     nodes.sort_unstable();
     match nodes.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => Err(InvalidConfiguration::Duplicate(pair[0])),

@@ -74,6 +74,11 @@ impl Producers {
         }
     }
 
+    /// The number of appends above the base.
+    pub(crate) fn pending_count(&self) -> usize {
+        self.overlay.len()
+    }
+
     /// The table at the end of the log.
     pub(crate) fn latest(&self) -> &ProducerTable {
         &self.latest

@@ -1,7 +1,5 @@
 //! Slots, the handles by which a shard refers to its groups, and collections keyed by them.
 
-use std::collections::BTreeSet;
-
 /// The handle of a group. It stays valid when other groups are added or removed, and its generation
 /// keeps it from reaching a later group at the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,11 +65,6 @@ impl<T> SlotMap<T> {
         assert!(self.entries[index].is_none(), "the slot is in use");
         self.entries[index] = Some((slot, value));
         self.len += 1;
-    }
-
-    fn get(&self, slot: Slot) -> Option<&T> {
-        let (key, value) = self.entries.get(slot.index as usize)?.as_ref()?;
-        (*key == slot).then_some(value)
     }
 
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
@@ -147,10 +140,11 @@ impl SlotSet {
         self.generations[index] = slot.generation;
     }
 
-    pub(crate) fn remove(&mut self, slot: Slot) {
-        if let Some(mask) = self.bits.get_mut(slot.index as usize / 64) {
-            *mask &= !(1 << (slot.index % 64));
-        }
+    /// Returns whether the slot was in the set.
+    pub(crate) fn remove(&mut self, slot: Slot) -> bool {
+        let bit = 1 << (slot.index % 64);
+        let mask = self.bits.get_mut(slot.index as usize / 64);
+        mask.is_some_and(|mask| std::mem::replace(mask, *mask & !bit) & bit != 0)
     }
 
     #[inline]
@@ -170,11 +164,12 @@ impl SlotSet {
     }
 }
 
-/// A priority queue of slots, keyed by a time or an LSN.
+/// A priority queue of slots, keyed by a time or an LSN: a binary heap that knows each slot's position.
 #[derive(Debug, Default)]
 pub(crate) struct SlotQueue {
-    order: BTreeSet<(u64, Slot)>,
-    keys: SlotMap<u64>,
+    heap: Vec<(u64, Slot)>,
+    /// By slot index. A slot must leave the queue before its index is reused.
+    positions: Vec<Option<u32>>,
 }
 
 impl SlotQueue {
@@ -182,20 +177,44 @@ impl SlotQueue {
     pub(crate) const NEVER: u64 = u64::MAX;
 
     pub(crate) fn set(&mut self, slot: Slot, key: u64) {
-        if self.keys.get(slot).copied().unwrap_or(Self::NEVER) == key {
-            return;
+        let index = slot.index as usize;
+        if index >= self.positions.len() {
+            self.positions.resize(index + 1, None);
         }
-        if let Some(before) = self.keys.remove(slot) {
-            self.order.remove(&(before, slot));
+        match (self.positions[index].take(), key) {
+            (None, Self::NEVER) => {}
+            (Some(at), Self::NEVER) => {
+                let last = self.heap.pop().expect("the slot is in the heap");
+                if last.1 != slot {
+                    self.sift(at as usize, last);
+                }
+            }
+            (Some(at), _) => self.sift(at as usize, (key, slot)),
+            (None, _) => {
+                self.heap.push((key, slot));
+                self.sift(self.heap.len() - 1, (key, slot));
+            }
         }
-        if key != Self::NEVER {
-            self.keys.insert(slot, key);
-            self.order.insert((key, slot));
+    }
+
+    /// Stores an entry in place of the one at `at`, and restores the order.
+    fn sift(&mut self, mut at: usize, entry: (u64, Slot)) {
+        loop {
+            let parent = at.checked_sub(1).map(|at| at / 2);
+            let children = 2 * at + 1..self.heap.len().min(2 * at + 3);
+            let child = || children.min_by_key(|child| self.heap[*child]);
+            let next = (parent.filter(|parent| entry < self.heap[*parent]))
+                .or_else(|| child().filter(|child| self.heap[*child] < entry));
+            let moved = next.map_or(entry, |next| self.heap[next]);
+            self.heap[at] = moved;
+            self.positions[moved.1.index as usize] = Some(at as u32);
+            let Some(next) = next else { return };
+            at = next;
         }
     }
 
     pub(crate) fn first(&self) -> Option<(u64, Slot)> {
-        self.order.first().copied()
+        self.heap.first().copied()
     }
 
     /// The first slot, if its key is at most `key`.
@@ -231,6 +250,19 @@ mod tests {
         set.remove(Slot::at(9999));
         let slots = std::iter::from_fn(|| set.next(&mut cursor));
         assert!(slots.eq([0, 63, 64, 127, 700].map(Slot::at)));
+    }
+
+    #[test]
+    fn the_queue_agrees_with_a_scan() {
+        let (mut queue, mut keys) = (SlotQueue::default(), [SlotQueue::NEVER; 40]);
+        let mut rng = crate::log::test_rng::Rng::new(1);
+        for _ in 0..20_000 {
+            let index = rng.below(40) as usize;
+            keys[index] = [rng.below(50), SlotQueue::NEVER][rng.below(2) as usize];
+            queue.set(Slot::at(index as u32), keys[index]);
+            let first = keys.into_iter().zip((0..).map(Slot::at)).min();
+            assert_eq!(queue.first(), first.filter(|it| it.0 < SlotQueue::NEVER));
+        }
     }
 
     #[test]

@@ -196,11 +196,15 @@ impl Peers<'_> {
     pub(super) fn retune(&mut self) {
         let now = self.cx.now;
         let PeersState {
-            liveness, nodes, ..
+            liveness,
+            nodes,
+            handshake,
+            ..
         } = &mut *self.peers;
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
             liveness.review_outages(now, self.replicas.term_changed_at);
+            self.replicas.quiescence.may_wait = nodes.iter().all(|it| handshake.is_upgraded(*it));
             for peer in nodes {
                 self.replicas
                     .quiescence

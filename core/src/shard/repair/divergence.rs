@@ -16,7 +16,7 @@ use crate::frame::Lane;
 use crate::frame::peer::{ArchivedBlockSums, BlockSum, BlockSums};
 use crate::id::{GroupId, Index, Nanos, NodeId};
 use crate::log::block::blocks;
-use crate::shard::common::{Cursor, Slot};
+use crate::shard::common::{Cursor, Slot, SlotSet};
 use crate::shard::reader::{ChecksumReport, Job, Purpose, ReadResult, Want};
 use crate::shard::replicas::Stopped;
 
@@ -26,8 +26,8 @@ const INTERVAL: Nanos = Nanos::from_millis(1_000);
 /// Idle logs are announced this often, in case a message was lost.
 const REPEAT_INTERVAL: Nanos = Nanos::from_millis(10_000);
 
-/// With more logs, that interval grows in proportion, because each round wakes them all.
-const REPEAT_LOG_COUNT: usize = 1_000;
+/// With more logs, both intervals grow in proportion, which keeps the cost constant.
+const ROUND_LOG_COUNT: usize = 1_000;
 
 /// Allows for one disk read at the peer.
 const QUERY_TIMEOUT: Nanos = Nanos::from_millis(500);
@@ -63,8 +63,8 @@ struct Poll {
 #[derive(Debug, Default)]
 pub(crate) struct Agreement {
     peers: Vec<PeerAgreement>,
-    /// The commit index last announced.
-    pub(super) announced: Index,
+    /// Some peer's announcement waits for a commit here.
+    has_deferred: bool,
     poll: Option<Poll>,
     is_reading: bool,
     /// There is work at the end of the turn.
@@ -74,8 +74,10 @@ pub(crate) struct Agreement {
 /// When the next announcement is due: of logs that grew, and of all logs.
 #[derive(Debug)]
 pub(super) struct Rounds {
-    pub(super) next: Nanos,
+    next: Nanos,
     all: Nanos,
+    /// The logs with commits since the last announcement.
+    pub(super) grown: SlotSet,
 }
 
 impl Rounds {
@@ -83,11 +85,15 @@ impl Rounds {
         Self {
             next: now.after(INTERVAL),
             all: now.after(REPEAT_INTERVAL),
+            grown: SlotSet::default(),
         }
     }
 
     pub(super) fn deadline(&self) -> Nanos {
-        self.all.max(self.next)
+        match self.grown.next(&mut Cursor::default()) {
+            Some(_) => self.next,
+            None => self.all.max(self.next),
+        }
     }
 }
 
@@ -99,6 +105,10 @@ impl Agreement {
 
     pub(super) fn retain(&mut self, members: &[NodeId]) {
         self.peers.retain(|peer| members.contains(&peer.node));
+    }
+
+    pub(super) fn on_committed(&mut self) {
+        self.is_due |= self.has_deferred;
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -140,6 +150,10 @@ impl Agreement {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
+        // A query or a poll keeps the agreement due.
+        if !self.is_due {
+            return None;
+        }
         let query = self.peers.iter().filter_map(|peer| Some(peer.query?.1));
         query.chain(self.poll.as_ref().map(|poll| poll.due)).min()
     }
@@ -215,13 +229,13 @@ impl Repair<'_> {
     }
 
     fn on_report(&mut self, slot: Slot, report: ChecksumReport) {
-        let group = &mut self.replicas.groups[slot];
+        let group = &self.replicas.groups[slot];
         if report.index > group.raft.commit() {
             // Keeps the oldest, or a replica that always lags would never compare.
             if let Some(sum) = report.sum {
                 let peer = self.repair.agreements[slot].peer(report.from);
                 peer.deferred.get_or_insert((report.index, sum));
-                self.repair.agreements[slot].is_due = true;
+                self.repair.agreements[slot].has_deferred = true;
             }
             return;
         }
@@ -266,7 +280,7 @@ impl Repair<'_> {
 
     fn compare(&mut self, slot: Slot, report: ChecksumReport, own: u32) {
         let ChecksumReport { from, index, .. } = report;
-        let group = &mut self.replicas.groups[slot];
+        let group = &self.replicas.groups[slot];
         let is_comparable = !group.is_retired() && group.raft.membership().is_other(from);
         if report.is_asked {
             let answer = announced(group.id, index, own);
@@ -283,6 +297,9 @@ impl Repair<'_> {
         let is_new = agreement.peer(from).note(index, own, sum == own);
         let is_found = agreement.is_exact() && !was_exact;
         agreement.is_due |= agreement.poll.is_some() || agreement.differs(from);
+        if agreement.is_due {
+            self.replicas.groups.wake(slot);
+        }
         let is_final = self.replicas.groups[slot].stopped == Some(Stopped::Minority);
         if is_new && !is_final && agreement.poll.is_none() {
             agreement.poll = Some(Poll {
@@ -331,8 +348,9 @@ impl Repair<'_> {
                 self.bisect(slot);
                 let agreement = &mut self.repair.agreements[slot];
                 let mut peers = agreement.peers.iter();
-                agreement.is_due = agreement.poll.is_some()
-                    || peers.any(|peer| peer.deferred.is_some() || peer.query.is_some());
+                agreement.has_deferred = peers.clone().any(|peer| peer.deferred.is_some());
+                agreement.is_due =
+                    agreement.poll.is_some() || peers.any(|peer| peer.query.is_some());
             }
         }
     }
@@ -342,29 +360,25 @@ impl Repair<'_> {
         if now < self.repair.rounds.next {
             return;
         }
-        let are_all = now >= self.repair.rounds.all;
-        let mut sums = Vec::new();
-        if are_all {
-            self.replicas.groups.wake_all();
+        let (rounds, groups) = (&mut self.repair.rounds, &self.replicas.groups);
+        let factor = (groups.len() / ROUND_LOG_COUNT).max(1) as u64;
+        if now >= rounds.all {
+            rounds.all = now.after(Nanos(REPEAT_INTERVAL.0 * factor));
+            let slots = groups.slots().into_iter();
+            slots.for_each(|slot| rounds.grown.insert(slot));
         }
-        let mut cursor = Cursor::default();
-        while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            let group = &self.replicas.groups[slot];
-            let index = group.raft.commit();
-            if index <= self.repair.agreements[slot].announced && !are_all {
-                continue;
-            }
-            if let Some(sum) = group.sum_at(index) {
-                self.repair.agreements[slot].announced = index;
-                sums.push(announced(group.id, index, sum));
-            }
-        }
-        if are_all {
-            let factor = (self.replicas.groups.len() / REPEAT_LOG_COUNT).max(1) as u64;
-            self.repair.rounds.all = now.after(Nanos(REPEAT_INTERVAL.0 * factor));
+        let (mut sums, mut cursor) = (Vec::new(), Cursor::default());
+        while let Some(slot) = rounds.grown.next(&mut cursor) {
+            rounds.grown.remove(slot);
+            let (group, index) = (&groups[slot], groups[slot].raft.commit());
+            sums.extend(
+                group
+                    .sum_at(index)
+                    .map(|sum| announced(group.id, index, sum)),
+            );
         }
         if !sums.is_empty() {
-            self.repair.rounds.next = now.after(INTERVAL);
+            rounds.next = now.after(Nanos(INTERVAL.0 * factor));
             let peers = self.peers.nodes().to_vec();
             self.send_checksums(&peers, sums);
         }
@@ -496,9 +510,10 @@ impl Repair<'_> {
 
     /// Repeats all checksums and queries, which a reconnected peer may have missed.
     pub(crate) fn resend_checksums(&mut self) {
-        self.replicas.groups.wake_all();
-        for (_, agreement) in self.repair.agreements.iter_mut() {
-            (agreement.announced, agreement.is_due) = (Index(0), true);
+        for (slot, agreement) in self.repair.agreements.iter_mut() {
+            self.replicas.groups.wake(slot);
+            self.repair.rounds.grown.insert(slot);
+            agreement.is_due = true;
             for peer in &mut agreement.peers {
                 peer.try_count = 0;
             }

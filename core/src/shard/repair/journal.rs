@@ -66,6 +66,10 @@ impl Repairs {
             .count()
     }
 
+    pub(super) fn has_any(&self, slot: Slot) -> bool {
+        self.list.iter().any(|repair| repair.slot == slot)
+    }
+
     pub(super) fn refused(&self, slot: Slot) -> impl Iterator<Item = BlockRange> {
         let refused = self.list.iter().filter(move |repair| {
             let is_open = !matches!(repair.stage, Stage::Put(_));

@@ -57,6 +57,7 @@ impl RepairState {
 
     pub(super) fn add_group(&mut self, slot: Slot) {
         self.agreements.insert(slot, Agreement::default());
+        self.rounds.grown.insert(slot);
     }
 
     pub(super) fn is_rebuilding(&self, slot: Slot) -> bool {
@@ -66,9 +67,15 @@ impl RepairState {
     /// `next` is the slot after it.
     pub(super) fn remove_group(&mut self, slot: Slot, next: Option<Slot>) {
         self.agreements.remove(slot);
+        self.rounds.grown.remove(slot);
         self.scrub.remove_group(slot, next);
         self.repaired_count +=
             (self.repairs.remove_group(slot) + self.rebuilds.remove_group(slot)) as u64;
+    }
+
+    pub(super) fn on_committed(&mut self, slot: Slot) {
+        self.agreements[slot].on_committed();
+        self.rounds.grown.insert(slot);
     }
 
     pub(super) fn on_members_changed(&mut self, slot: Slot, group: &Group) {
@@ -82,6 +89,7 @@ impl RepairState {
     /// A snapshot has replaced the log.
     pub(super) fn on_reset(&mut self, slot: Slot) {
         self.agreements[slot].reset();
+        self.rounds.grown.insert(slot);
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
@@ -94,11 +102,8 @@ impl RepairState {
     }
 
     pub(super) fn group_deadline(&self, slot: Slot, group: &Group) -> Option<Nanos> {
-        let agreement = &self.agreements[slot];
-        let has_advanced = group.raft.commit() > agreement.announced;
         earliest([
-            agreement.deadline(),
-            has_advanced.then_some(self.rounds.next),
+            self.agreements[slot].deadline(),
             group.gaps.as_ref().and_then(Gaps::deadline),
         ])
     }
@@ -134,6 +139,10 @@ impl RepairState {
 impl RepairStatus for RepairState {
     fn is_frozen(&self, slot: Slot, number: u32) -> bool {
         self.rebuilds.is_frozen(slot, number)
+    }
+
+    fn is_repairing_journal(&self, slot: Slot) -> bool {
+        self.repairs.has_any(slot)
     }
 
     fn unrecoverable(&self, slot: Slot) -> impl Iterator<Item = BlockRange> {

@@ -68,7 +68,7 @@ impl Replicas<'_> {
                     .leadership
                     .insert(self.replicas.groups[slot].id, role);
             }
-            self.end_epoch();
+            self.on_leader_changed(slot, before);
         }
         if have_members_changed {
             self.replicas.groups.refresh_members(slot);
@@ -229,7 +229,7 @@ impl Replicas<'_> {
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             let raft = &mut self.replicas.groups[slot].raft;
-            if raft.awaits_disk() {
+            if raft.needs_stored() {
                 self.notify_raft(slot, |raft, out| raft.stored(now, durable, out));
             } else {
                 raft.passed_over(durable);

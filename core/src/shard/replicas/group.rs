@@ -18,6 +18,8 @@ pub(crate) struct Group {
     pub(crate) name: String,
     /// The log's entry in the topology.
     pub(crate) log: Arc<Log>,
+    /// The topology asks for members that are not committed yet. Cached, since every turn checks it.
+    pub(super) is_unsettled: bool,
     /// The last epoch that this node has reported as settled.
     pub(super) reported_epoch: u64,
     /// The replica is deleted as soon as its I/O has finished.
@@ -74,6 +76,7 @@ impl Group {
         Self {
             id,
             name: log.name.clone(),
+            is_unsettled: log.settled.epoch < log.epoch,
             log,
             reported_epoch: 0,
             is_retired: false,
@@ -97,6 +100,11 @@ impl Group {
             are_loss_flags_due: false,
             is_dirty: false,
         }
+    }
+
+    pub(crate) fn set_log(&mut self, log: Arc<Log>) {
+        self.is_unsettled = log.settled.epoch < log.epoch;
+        self.log = log;
     }
 
     pub(crate) fn tail(&self) -> &Tail {
@@ -236,7 +244,7 @@ impl Group {
         let needs_no_op = self.raft.is_leader() && self.tail().last_term() < self.raft.term();
         !self.is_dirty
             && self.replicates.is_empty()
-            && !self.raft.awaits_disk()
+            && !self.raft.needs_stored()
             && !needs_no_op
             && !self.is_retired
             && !self.has_member_work()

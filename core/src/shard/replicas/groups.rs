@@ -260,10 +260,6 @@ impl Groups {
         self.sleeping
     }
 
-    pub(crate) fn wake_all(&mut self) {
-        self.slots().into_iter().for_each(|slot| self.wake(slot));
-    }
-
     /// Wakes the groups that could move blocks below `lsn` to a segment.
     pub(crate) fn wake_below(&mut self, lsn: Lsn) {
         while let Some(slot) = lsn.0.checked_sub(1).and_then(|key| self.floors.due(key)) {

@@ -65,7 +65,7 @@ impl Group {
     /// Whether [`Replicas::advance_members`] must run in every turn.
     pub(crate) fn has_member_work(&self) -> bool {
         let is_unfinished = || {
-            self.log.epoch > self.log.settled.epoch.max(self.reported_epoch)
+            self.is_unsettled && self.log.epoch > self.reported_epoch
                 || self.raft.is_changing()
                 || !self.raft.voters().contains(&self.raft.me())
         };
@@ -76,9 +76,9 @@ impl Group {
         let (log, epoch) = (&self.log, || self.producers.state().epoch());
         // A crash can come after the forced block, but before the loss flags are cleared.
         let is_interrupted = || epoch() == log.epoch && self.raft.doubt().is_any();
-        log.is_forced
+        self.is_unsettled
+            && log.is_forced
             && log.voters == [self.raft.me()]
-            && log.settled.epoch < log.epoch
             && (epoch() < log.epoch || is_interrupted())
     }
 

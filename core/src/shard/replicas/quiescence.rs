@@ -1,20 +1,27 @@
 //! Leaves idle groups out of heartbeats, so that ten thousand idle logs cost as much as one.
 //!
-//! A node's epoch increases whenever one of its groups changes leader or term. Heartbeats and their
-//! replies carry it. Once a follower has acknowledged a group's whole log and commit index, the
+//! A node's epoch increases when one of its groups loses its leader. Heartbeats and their replies
+//! carry it. Once a follower has acknowledged a group's whole log and commit index, the
 //! group is omitted. While both epochs stay the same, the node's heartbeat then stands for the
 //! group's.
+//!
+//! A new epoch costs a beat for every group. It is not needed if all members of the one group soon
+//! report a later term, as in a leadership transfer: they have then dropped what they knew of it.
 //!
 //! Liveness is recorded per node, and applied to a group's Raft when that is called, when its timer
 //! expires, and before an epoch ends. Safety does not depend on any of this.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::Replicas;
+use crate::InlineVec;
 use crate::bugs::{self, Bug};
-use crate::id::{Nanos, NodeId};
+use crate::id::{Nanos, NodeId, Term};
 use crate::raft::{Beat, Raft, Timeouts};
 use crate::shard::common::{Slot, SlotMap};
+
+/// A shard waits this long per group for those reports, and at most half an election timeout.
+const REPORT_WAIT: Nanos = Nanos::from_millis(1);
 
 /// A follower's acknowledgement of a beat, valid while both epochs last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +57,9 @@ struct GroupAcks {
     /// The leader, and its epoch when it last named the group.
     leader: Option<(NodeId, u64)>,
     /// At most one per follower.
-    acks: Vec<QuiesceAck>,
+    acks: InlineVec<QuiesceAck>,
+    /// The terms that peers have reported.
+    terms: Vec<(NodeId, Term)>,
 }
 
 #[derive(Debug)]
@@ -63,6 +72,14 @@ pub(crate) struct Quiescence {
     is_applied: bool,
     peers: BTreeMap<NodeId, PeerEpoch>,
     groups: SlotMap<GroupAcks>,
+    /// All peers report their terms.
+    pub(crate) may_wait: bool,
+    /// Groups that have left a term with a leader: when all members must have done so, and that term.
+    waits: VecDeque<(Nanos, Slot, Term)>,
+    /// The groups whose new term is not reported yet.
+    pub(crate) unreported: Vec<Slot>,
+    /// Counts the changes of any group's leader or term.
+    pub(crate) change_count: u64,
 }
 
 impl Quiescence {
@@ -75,6 +92,10 @@ impl Quiescence {
             is_applied: true,
             peers: BTreeMap::new(),
             groups: SlotMap::default(),
+            may_wait: false,
+            waits: VecDeque::new(),
+            unreported: Vec::new(),
+            change_count: 0,
         }
     }
 
@@ -85,6 +106,8 @@ impl Quiescence {
     fn end_epoch(&mut self, now: Nanos) {
         self.epoch += 1;
         self.epoch_since = now;
+        self.change_count += 1;
+        self.waits.clear();
         self.version += 1;
     }
 
@@ -137,7 +160,6 @@ impl Quiescence {
         {
             let acks = &mut self.groups[slot].acks;
             acks.retain(|ack| ack.follower != from);
-            acks.reserve_exact(1);
             acks.push(QuiesceAck {
                 follower: from,
                 beat,
@@ -186,11 +208,18 @@ impl Quiescence {
         }
     }
 
-    /// When the next peer becomes silent if nothing arrives.
-    pub(crate) fn silent_at(&self) -> Nanos {
+    pub(crate) fn on_term_reported(&mut self, slot: Slot, from: NodeId, term: Term) {
+        let terms = &mut self.groups[slot].terms;
+        terms.retain(|(node, _)| *node != from && self.peers.contains_key(node));
+        terms.push((from, term));
+    }
+
+    /// When the next peer becomes silent or a wait for reports ends, if nothing arrives.
+    pub(crate) fn deadline(&self) -> Nanos {
         let heard = self.peers.values().filter(|party| !party.is_silent);
-        let silent_at = heard.map(PeerEpoch::silent_at);
-        silent_at.min().unwrap_or(Nanos(u64::MAX))
+        let wait = self.waits.front().map(|(until, ..)| *until);
+        let deadlines = heard.map(PeerEpoch::silent_at).chain(wait);
+        deadlines.min().unwrap_or(Nanos(u64::MAX))
     }
 
     /// Whether node liveness covers the group's leader or, on the leader, a quorum.
@@ -226,13 +255,15 @@ impl Quiescence {
     pub(super) fn add_group(&mut self, slot: Slot) {
         let acks = GroupAcks {
             leader: None,
-            acks: Vec::new(),
+            acks: InlineVec::new(),
+            terms: Vec::new(),
         };
         self.groups.insert(slot, acks);
     }
 
     pub(crate) fn remove_group(&mut self, slot: Slot) {
         self.groups.remove(slot);
+        self.unreported.retain(|it| *it != slot);
     }
 
     /// A member that returns has a new replica, which has acknowledged nothing.
@@ -246,6 +277,45 @@ impl Replicas<'_> {
     pub(super) fn end_epoch(&mut self) {
         self.apply_liveness();
         self.replicas.quiescence.end_epoch(self.cx.now);
+    }
+
+    /// A group's term or leader is no longer `before`.
+    pub(super) fn on_leader_changed(&mut self, slot: Slot, before: (Term, Option<NodeId>)) {
+        let (groups, quiescence) = (&self.replicas.groups, &mut self.replicas.quiescence);
+        let raft = &groups[slot].raft;
+        quiescence.change_count += 1;
+        quiescence.groups[slot].leader = None;
+        quiescence.groups[slot].acks.clear();
+        let may_wait = quiescence.may_wait && raft.term() > before.0 && !groups[slot].is_stopped();
+        if may_wait {
+            quiescence.unreported.push(slot);
+        }
+        match before.1 {
+            // No peer relies on this replica.
+            None => {}
+            Some(_) if may_wait => {
+                let wait =
+                    (REPORT_WAIT.0 * groups.len() as u64).min(raft.timeouts().election.0 / 2);
+                let until = self.cx.now.after(Nanos(wait));
+                quiescence.waits.push_back((until, slot, before.0));
+            }
+            Some(_) => self.end_epoch(),
+        }
+    }
+
+    /// Ends the epoch if some member has not reported a new term in time.
+    pub(crate) fn expire_term_waits(&mut self) {
+        let (now, me) = (self.cx.now, self.cx.config.me);
+        let waits = |it: &mut (Nanos, Slot, Term)| it.0 <= now;
+        while let Some((_, slot, left)) = self.replicas.quiescence.waits.pop_front_if(waits) {
+            let group = &self.replicas.groups[slot];
+            let terms = &self.replicas.quiescence.groups[slot].terms;
+            let has_left = |peer| terms.iter().any(|it| it.0 == peer && it.1 > left);
+            let others = group.raft.membership().others();
+            if !others.chain(group.sources(me)).all(has_left) {
+                self.end_epoch();
+            }
+        }
     }
 
     pub(crate) fn set_peers(&mut self, nodes: &[NodeId]) {

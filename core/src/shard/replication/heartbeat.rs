@@ -5,6 +5,7 @@ use crate::frame::Lane;
 use crate::frame::peer::{
     ArchivedHeartbeat, ArchivedHeartbeatAck, Beat, BeatAck, Heartbeat, HeartbeatAck,
 };
+use crate::frame::v2::{self, GroupTerm, Terms};
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
 use crate::limits::GROUP_COUNT_MAX;
 use crate::shard::peers::PeerTimings;
@@ -107,6 +108,33 @@ impl Replication<'_> {
                 self.replicas
                     .quiescence
                     .ack(slot, from, knows_all.then_some(beat), sent_at);
+            }
+        }
+    }
+
+    /// Tells the peers of the terms that groups have entered in this turn.
+    pub(crate) fn report_terms(&mut self) {
+        let slots = std::mem::take(&mut self.replicas.quiescence.unreported);
+        for slots in slots.chunks(GROUP_COUNT_MAX) {
+            let groups = slots.iter().map(|slot| &self.replicas.groups[*slot]);
+            let terms = groups.map(|group| GroupTerm {
+                term: group.raft.term().0,
+                group: group.id.0,
+            });
+            let terms = terms.collect();
+            let frame = (self.cx.encoder).frame_v2(&v2::Message::Terms(Terms { terms }));
+            for peer in self.peers.nodes() {
+                if self.peers.is_upgraded(*peer) {
+                    self.cx.send(*peer, Lane::Control, frame.clone());
+                }
+            }
+        }
+    }
+
+    pub(crate) fn on_terms(&mut self, from: NodeId, body: &Terms) {
+        for GroupTerm { term, group } in &body.terms {
+            if let Some(slot) = self.replicas.groups.find(GroupId(*group)) {
+                (self.replicas.quiescence).on_term_reported(slot, from, Term(*term));
             }
         }
     }

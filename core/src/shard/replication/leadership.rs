@@ -56,7 +56,7 @@ impl Replication<'_> {
                 && !self.repair.agreement(slot).differs(peer)
                 && self.peers.liveness.has_timely_disk(peer)
         };
-        let epoch = self.replicas.quiescence.epoch();
+        let epoch = self.replicas.quiescence.change_count;
         let moves = match is_drained {
             false => self.replication.balancer.plan(now, epoch, logs, can_take),
             true => self.replication.balancer.plan_drain(now, logs, can_take),

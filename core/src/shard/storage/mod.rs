@@ -6,6 +6,7 @@
 mod checkpoint;
 mod discard;
 mod heads;
+mod link;
 mod lost;
 mod marker;
 mod reclaim;
@@ -15,6 +16,7 @@ mod write_queue;
 mod writer;
 
 pub(super) use heads::{HeadForeign, Heads, LostHead};
+pub use link::JournalLink;
 pub(super) use marker::DurableMarker;
 pub(super) use reclaim::evict_below;
 
@@ -26,6 +28,7 @@ use super::replicas::{Replicas, ReplicasState};
 use super::{SegmentWriteId, Shape, Shortage};
 use crate::id::{Index, Nanos};
 use crate::log::arena::{Arenas, Region};
+use link::Links;
 use reclaim::Reclaim;
 use relocate::Relocation;
 use write_queue::WriteQueue;
@@ -43,6 +46,8 @@ pub(super) enum StorageEvent {
 pub(super) trait RepairStatus {
     /// Whether a rebuild needs this segment to stay unchanged.
     fn is_frozen(&self, slot: Slot, number: u32) -> bool;
+    /// Whether any journal block of the log is known to be corrupt.
+    fn is_repairing_journal(&self, slot: Slot) -> bool;
     /// The corrupt journal blocks that no peer could supply.
     fn unrecoverable(&self, slot: Slot) -> impl Iterator<Item = BlockRange>;
 
@@ -59,6 +64,7 @@ pub(super) struct StorageState {
     queue: WriteQueue,
     relocation: Relocation,
     reclaim: Reclaim,
+    links: Links,
     /// Buffers for segment writes.
     segment_memory: Arenas,
     last_write_id: u64,
@@ -75,6 +81,7 @@ impl StorageState {
             queue: WriteQueue::default(),
             relocation: Relocation::default(),
             reclaim: Reclaim::default(),
+            links: Links::default(),
             segment_memory: Arenas::new(shape.segment_memory_size(), shape.segment_memory_count()),
             last_write_id: 0,
             shortage: None,
@@ -126,7 +133,8 @@ impl StorageState {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        self.queue.deadline().or(self.marker.deadline())
+        let writes = self.queue.deadline().or(self.marker.deadline());
+        writes.into_iter().chain(self.links.deadline()).min()
     }
 
     #[cfg(feature = "sim")]

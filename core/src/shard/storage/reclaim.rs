@@ -44,6 +44,8 @@ impl Storage<'_> {
             let group = self.replicas.groups.without_waking(slot);
             let covered = self.replicas.journal.checkpoint_durable(group.id);
             let needed = group.oldest_required(covered, durable);
+            let linking = self.storage.writers[slot].linking();
+            let needed = linking.map_or(needed, |file| needed.min(ring.start_of(file)));
             if ring.file_of(needed) <= self.storage.reclaim.file {
                 self.storage.reclaim.slot = Some(slot);
                 return needed

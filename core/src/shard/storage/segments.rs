@@ -5,8 +5,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::link::Route;
 use super::reclaim::evict_below;
-use super::writer::{Batch, PendingWrite, Plan, Stage};
+use super::writer::{Batch, Content, PendingWrite, Plan, Stage};
 use super::{RepairStatus, Storage};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
@@ -51,6 +52,7 @@ impl Storage<'_> {
     /// relocated instead.
     fn maybe_queue(&mut self, slot: Slot, repairs: &impl RepairStatus) {
         let (shape, durable) = (&self.cx.shape, self.replicas.journal.durable());
+        let below = evict_below(self.replicas, shape);
         let group = &mut self.replicas.groups[slot];
         let (writer, relocation) = (
             &mut self.storage.writers[slot],
@@ -67,13 +69,14 @@ impl Storage<'_> {
         }
         let is_enough = waiting >= shape.segment_write_size as u64 || writer.is_roll_due;
         // The first block may have been relocated, so it need not be the oldest.
-        let oldest = group.oldest_required(group.segmented, durable);
-        let must_evict = oldest < evict_below(self.replicas, shape);
+        // The last result is a lower bound, and cheaper to read.
+        let must_evict =
+            group.floor.floor() < below && group.oldest_required(group.segmented, durable) < below;
         let may_relocate = must_evict && !is_enough && repairs.unrecoverable(slot).next().is_none();
         if may_relocate && relocation.try_reserve(shape, waiting) {
             writer.relocated_size = waiting;
-        } else if is_enough || must_evict {
-            writer.stage = Stage::Queued;
+        } else if (is_enough || must_evict) && !self.waits_for_link(slot, repairs) {
+            self.storage.writers[slot].stage = Stage::Queued;
             self.storage.queue.queue(slot);
         }
     }
@@ -86,7 +89,7 @@ impl Storage<'_> {
         memory.make_room(room.next_multiple_of(SECTOR_SIZE))
     }
 
-    /// Returns false if the queued write is no longer wanted.
+    /// Starts a queued write, unless it is no longer wanted. Returns whether it reads blocks.
     pub(super) fn begin_batch(&mut self, slot: Slot, repairs: &impl RepairStatus) -> bool {
         let group = &mut self.replicas.groups[slot];
         if !matches!(self.storage.writers[slot].stage, Stage::Queued) {
@@ -97,7 +100,17 @@ impl Storage<'_> {
             self.storage.writers[slot].stage = Stage::Idle;
             return false;
         }
-        let next = group.segmented.next();
+        let (next, has_segment) = (group.segmented.next(), last.is_some());
+        if let Route::Link(file) = self.route_of(slot, repairs)
+            && self.map_file(slot, file).is_some()
+        {
+            self.storage.writers[slot].stage = Stage::Idle;
+            match has_segment {
+                true => self.seal_segment(slot, Content::Link(file)),
+                false => self.plan_link(slot, file),
+            }
+            return false;
+        }
         self.storage.writers[slot].stage = Stage::Batching(Batch::default());
         self.extend_batch(slot, next, repairs);
         true
@@ -194,14 +207,14 @@ impl Storage<'_> {
         let is_full =
             |file: &SegmentFile| file.size + batch.size as u64 > self.cx.shape.segment_size_max;
         if last.is_some_and(|last| is_full(last) || self.storage.writers[slot].is_roll_due) {
-            self.seal_segment(slot, batch);
+            self.seal_segment(slot, Content::Batch(batch));
         } else {
             let grows = last.copied();
             self.plan_segment(slot, batch, grows);
         }
     }
 
-    fn seal_segment(&mut self, slot: Slot, batch: Batch) {
+    fn seal_segment(&mut self, slot: Slot, next: Content) {
         if !self.storage.segment_memory.make_room(SEGMENT_FOOTER_SIZE) {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
@@ -219,7 +232,7 @@ impl Storage<'_> {
             .put_slice(&footer.encode());
         let buffer = self.storage.segment_memory.cut();
         let footer = self.new_write(slot, file.header.segment, file.size, buffer);
-        self.storage.writers[slot].stage = Stage::Sealing { footer, batch };
+        self.storage.writers[slot].stage = Stage::Sealing { footer, next };
         self.write_segment(slot);
     }
 
@@ -234,75 +247,79 @@ impl Storage<'_> {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
         }
-        // A head with thousands of producers does not fit in the shared buffers.
-        let mut oversized = None;
-        let (mut file, mut growing) = match grows {
+        let (mut file, mut growing, head) = match grows {
             Some(file) => {
                 let growing = self.replicas.groups[slot].segments.growing().clone();
-                (file, growing)
+                (file, growing, Vec::new())
             }
-            None => {
-                let (header, state) = self.segment_head(slot);
-                let head_size = header.state.head_size as usize;
-                if head_size > SEGMENT_HEAD_SIZE_MAX {
-                    let size = (head_size + batch.size).next_multiple_of(SECTOR_SIZE);
-                    oversized.insert(Arenas::new(size, 1)).make_room(size);
-                }
-                let buffer = oversized
-                    .as_mut()
-                    .unwrap_or(&mut self.storage.segment_memory)
-                    .current();
-                for _ in 0..2 {
-                    buffer.put_slice(&header.encode());
-                    buffer.put_slice(&state);
-                }
-                let growing = FooterBuilder::new(u64::from(header.state.head_size));
-                let (size, layout) = (0, 0);
-                let file = SegmentFile {
-                    header,
-                    size,
-                    layout,
-                };
-                (file, growing)
-            }
+            None => self.begin_segment(slot),
         };
-        let number = file.header.segment;
+        let (at, through) = (file.size, batch.through);
+        let first_at = at + head.len() as u64;
+        let corrupt_at = self.index_blocks(slot, &mut growing, first_at, through, batch.lost);
+        let size = (head.len() + batch.size).next_multiple_of(SECTOR_SIZE);
+        file.size += size as u64;
+        // A head with thousands of producers does not fit in the shared buffers.
+        let mut oversized = (head.len() > SEGMENT_HEAD_SIZE_MAX).then(|| Arenas::new(size, 1));
         let memory = oversized
             .as_mut()
             .unwrap_or(&mut self.storage.segment_memory);
+        assert!(memory.make_room(size), "checked above");
         let buffer = memory.current();
-        let at = file.size;
-        let mut place = at + buffer.len() as u64;
-        for slice in &batch.slices {
-            buffer.put_slice(slice);
-        }
-        let padded = buffer.len().next_multiple_of(SECTOR_SIZE);
-        buffer.resize(padded, 0);
-        file.size += padded as u64;
-        let group = &self.replicas.groups[slot];
-        let mut prev_term = group.tail().term_at(group.segmented);
-        let mut corrupt_at = None;
-        for index in group.segmented.0 + 1..=batch.through.0 {
-            let entry = group.tail().entry(Index(index));
-            let entry = entry.expect("the batch is in the tail");
-            let term = prev_term.expect("the previous term is known");
-            growing.push(entry, Index(index), place, term);
-            if batch.lost == Some(Index(index)) {
-                corrupt_at = Some(place);
-            }
-            prev_term = Some(entry.term);
-            place += u64::from(entry.size);
-        }
+        buffer.put_slice(&head);
+        batch.slices.iter().for_each(|it| buffer.put_slice(it));
+        buffer.resize(size, 0);
         let buffer = memory.cut();
-        let write = self.new_write(slot, number, at, buffer);
-        let id = write.id;
-        let through = batch.through;
         let plan = Plan {
             file,
             growing,
             through,
             corrupt_at,
+            link: None,
         };
+        self.start_write(slot, at, buffer, plan);
+    }
+
+    /// The group's next segment while it is empty, with its index and both copies of its head.
+    pub(super) fn begin_segment(&mut self, slot: Slot) -> (SegmentFile, FooterBuilder, Vec<u8>) {
+        let (header, state) = self.segment_head(slot);
+        let file = SegmentFile {
+            header,
+            size: 0,
+            layout: 0,
+        };
+        let head = [&header.encode()[..], &state].concat().repeat(2);
+        (file, FooterBuilder::new(head.len() as u64), head)
+    }
+
+    /// Indexes the waiting blocks up to `through`, which are stored from `position` on. Returns the
+    /// position of the block `lost`.
+    pub(super) fn index_blocks(
+        &self,
+        slot: Slot,
+        growing: &mut FooterBuilder,
+        mut position: u64,
+        through: Index,
+        lost: Option<Index>,
+    ) -> Option<u64> {
+        let group = &self.replicas.groups[slot];
+        let term = group.tail().term_at(group.segmented);
+        let (mut term, mut lost_at) = (term.expect("the previous term is known"), None);
+        for index in (group.segmented.0 + 1..=through.0).map(Index) {
+            let entry = group.tail().entry(index);
+            let entry = entry.expect("the blocks are in the tail");
+            growing.push(entry, index, position, term);
+            if lost == Some(index) {
+                lost_at = Some(position);
+            }
+            (term, position) = (entry.term, position + u64::from(entry.size));
+        }
+        lost_at
+    }
+
+    pub(super) fn start_write(&mut self, slot: Slot, position: u64, buffer: BytesMut, plan: Plan) {
+        let write = self.new_write(slot, plan.file.header.segment, position, buffer);
+        let id = write.id;
         self.storage.writers[slot].stage = Stage::Writing { write, plan };
         self.write_segment(slot);
         if bugs::is_on(Bug::CheckpointBeforeSegmentSync) {
@@ -366,21 +383,32 @@ impl Storage<'_> {
     pub(crate) fn on_segment_stored(&mut self, write: SegmentWriteId) {
         self.storage.shortage = None;
         let slot = self.storage.queue.take_write(write);
+        self.replicas.groups.wake(slot);
         let stage = &mut self.storage.writers[slot].stage;
         match std::mem::replace(stage, Stage::Idle) {
-            Stage::Sealing { footer, batch } => {
+            Stage::Sealing { footer, next } => {
                 drop(footer); // The next write may need its buffer.
-                self.plan_segment(slot, batch, None);
+                match next {
+                    Content::Batch(batch) => self.plan_segment(slot, batch, None),
+                    Content::Link(file) => self.plan_link(slot, file),
+                }
             }
             Stage::Writing { plan, .. } => *stage = Stage::Stored(plan),
             _ => unreachable!("a stage that writes"),
         }
     }
 
-    /// The journal still has the blocks, so the write is retried.
+    /// The journal still has the blocks, so the write is retried, and a link is replaced by a copy.
     pub(crate) fn on_segment_refused(&mut self, write: SegmentWriteId, shortage: Shortage) {
+        let slot = self.storage.queue.find(write);
+        let slot = slot.expect("the write is in flight");
+        self.replicas.groups.wake(slot);
+        if let Some(file) = self.storage.writers[slot].linking() {
+            self.storage.queue.take_write(write);
+            self.storage.writers[slot].stage = Stage::Idle;
+            return self.copy_instead(file);
+        }
         self.storage.shortage = Some(shortage);
-        let slot = self.storage.queue.writing(write);
         let write = self.storage.writers[slot].stage.write_mut();
         write.expect("a stage that writes").retry_at = Some(self.cx.now.after(FULL_PAUSE));
     }

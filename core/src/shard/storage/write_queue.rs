@@ -10,6 +10,9 @@ use crate::limits::{GATHER_COUNT_MAX, SEGMENT_WRITE_COUNT_MAX};
 use crate::shard::SegmentWriteId;
 use crate::shard::common::Slot;
 
+/// Writes that one turn begins. Opening a file for each must not hold up the loop.
+const TURN_WRITE_COUNT_MAX: usize = 64;
+
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     line: VecDeque<Slot>,
@@ -43,8 +46,8 @@ impl WriteQueue {
         slot.expect("the write is in flight")
     }
 
-    pub(super) fn writing(&self, write: SegmentWriteId) -> Slot {
-        self.writes[&write]
+    pub(super) fn find(&self, write: SegmentWriteId) -> Option<Slot> {
+        self.writes.get(&write).copied()
     }
 
     /// Drops a group's failed write, which will not be retried.
@@ -72,7 +75,7 @@ impl Storage<'_> {
             && let Some(slot) = self.storage.queue.line.front().copied()
             && self.has_batch_memory(slot)
         {
-            if begun_count == GATHER_COUNT_MAX {
+            if begun_count == TURN_WRITE_COUNT_MAX {
                 self.storage.queue.is_due = true;
                 return;
             }

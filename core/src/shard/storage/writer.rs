@@ -16,10 +16,10 @@ pub(super) enum Stage {
     Queued,
     /// Collecting blocks from the cache or the journal.
     Batching(Batch),
-    /// Only if the active segment is full: writing its footer.
+    /// Writing the footer of the active segment, if the blocks start a new one.
     Sealing {
         footer: PendingWrite,
-        batch: Batch,
+        next: Content,
     },
     Writing {
         write: PendingWrite,
@@ -32,6 +32,14 @@ pub(super) enum Stage {
         lsn: Lsn,
         through: Index,
     },
+}
+
+/// What a new segment starts with.
+#[derive(Debug)]
+pub(super) enum Content {
+    Batch(Batch),
+    /// The log's blocks in this journal file.
+    Link(u64),
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +69,8 @@ pub(super) struct Plan {
     pub(super) through: Index,
     /// The byte position of the first filler.
     pub(super) corrupt_at: Option<u64>,
+    /// The journal file that holds the blocks, if they are not copied.
+    pub(super) link: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +88,14 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         self.stage.write()?.retry_at
+    }
+
+    /// The journal file that is being linked. It must not be reused, even if its blocks are relocated.
+    pub(super) fn linking(&self) -> Option<u64> {
+        match &self.stage {
+            Stage::Writing { plan, .. } => plan.link,
+            _ => None,
+        }
     }
 
     /// Whether no read or write is in flight.
@@ -118,8 +136,9 @@ impl Writer {
             && self
                 .evictable_from(group)
                 .is_some_and(|lsn| lsn < evict_below);
-        match self.stage {
+        match &self.stage {
             Stage::Queued => true,
+            Stage::Writing { write, .. } => write.retry_at.is_none(),
             Stage::Idle => self.lost_until.is_none() && is_small && !must_evict,
             _ => false,
         }

@@ -102,6 +102,7 @@ impl World<'_> {
             }
         };
         shard.enable_read_leases(self.wild.read_lease());
+        shard.link_journal_files(self.wild.link_share());
         if let Some(max) = self.timeout_max {
             shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
         }

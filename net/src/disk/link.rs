@@ -1,0 +1,165 @@
+//! Creates and reads linked segments, and replaces the journal files that they keep.
+//!
+//! A journal file with a second name must never be overwritten. Its replacement is allocated before
+//! the link is made, so that a full disk cannot stop the journal.
+
+use bytes::Bytes;
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::{JOURNAL_FILE_SIZE, SECTOR_SIZE};
+use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::shard::JournalLink;
+use rustix::fs::{AtFlags, FallocateFlags, OFlags};
+use rustix::io::Errno;
+
+use super::segments::relative_path;
+use super::split_read::read_around_errors;
+use super::{Directory, DiskError, journal_name, log_name, sync_directory, sync_file, write_all};
+use crate::ring::{AlignedBuffer, File, IoError};
+
+/// Added to a segment's name for the journal file that holds its blocks.
+pub const LINK_SUFFIX: &str = ".journal";
+
+/// The name of the file that will replace a linked journal file.
+#[must_use]
+pub fn spare_name(slot: u32) -> String {
+    format!("{}.next", journal_name(slot))
+}
+
+impl Directory {
+    /// Attaches a segment's journal file, if it has one. That file is not locked: the journal may
+    /// still hold its lock.
+    pub(super) fn attach_link(&self, name: &str, segment: File) -> Result<File, DiskError> {
+        let name = format!("{name}{LINK_SUFFIX}");
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags();
+        let opened = self.open_at(&name, flags);
+        match opened.map_err(DiskError::io("opening", &self.path.join(name))) {
+            Ok(fd) => Ok(segment.with_link(fd.into())),
+            Err(error) if error.is_inconclusive() => Err(error),
+            // If the segment needs the file, readers find it corrupt.
+            Err(_) => Ok(segment),
+        }
+    }
+
+    /// Durably creates a linked segment that starts with `head`. A failure leaves no files behind.
+    pub(super) fn link_segment(
+        &self,
+        (group, number): (GroupId, u32),
+        head: &[u8],
+        link: JournalLink,
+    ) -> Result<File, DiskError> {
+        let name = relative_path(group, number, "");
+        let path = self.path.join(&name);
+        let create = || {
+            self.allocate_spare(link.slot)?;
+            let (log, _) = self.make_child(&log_name(group))?;
+            // A crash may have left either file.
+            self.unlink_segment(group, number)?;
+            let file = self.open_file(&name, OFlags::RDWR | OFlags::CREATE)?;
+            write_all(&file, head, 0, &path)?;
+            rustix::fs::ftruncate(&file, link.size).map_err(DiskError::io("extending", &path))?;
+            let (old, new) = (journal_name(link.slot), format!("{name}{LINK_SUFFIX}"));
+            rustix::fs::linkat(&self.fd, old, &self.fd, new, AtFlags::empty())
+                .map_err(DiskError::io("linking a journal file to", &path))?;
+            let file = self.attach_link(&name, file)?;
+            let journal = file
+                .link()
+                .ok_or(DiskError::Missing { path: path.clone() })?;
+            sync_file(&file, &path)?;
+            // Makes the link count durable.
+            sync_file(&journal.file, &path)?;
+            sync_directory(&log.fd, &log.path)?;
+            sync_directory(&self.fd, &self.path)?;
+            Ok(file)
+        };
+        create().inspect_err(|_| _ = self.unlink_segment(group, number))
+    }
+
+    /// Deletes a segment that no checkpoint names, with its journal file.
+    pub(super) fn unlink_segment(&self, group: GroupId, number: u32) -> Result<(), DiskError> {
+        self.unlink(&relative_path(group, number, LINK_SUFFIX))?;
+        self.unlink(&relative_path(group, number, ""))
+    }
+
+    /// Returns whether a journal file must be replaced before its slot is reused. Allocates its
+    /// replacement if so and if there is space, and otherwise deletes it.
+    pub(super) fn review_journal(&self, slot: u32) -> bool {
+        let stat = rustix::fs::statat(&self.fd, journal_name(slot), AtFlags::empty());
+        let is_linked = stat.map_or_else(|errno| errno != Errno::NOENT, |it| it.st_nlink > 1);
+        let _ = match is_linked {
+            true => self.allocate_spare(slot),
+            false => self.unlink(&spare_name(slot)),
+        };
+        is_linked
+    }
+
+    /// The file reads as zeros. Filling it would write every byte twice again.
+    fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
+        let name = spare_name(slot);
+        let path = self.path.join(&name);
+        let stat = rustix::fs::statat(&self.fd, &name, AtFlags::empty());
+        // A copy of the directory may have made it sparse.
+        let sizes = stat.map(|stat| (stat.st_size as u64, 512 * stat.st_blocks as u64));
+        if sizes.is_ok_and(|(size, allocated)| size == JOURNAL_FILE_SIZE && allocated >= size) {
+            return Ok(());
+        }
+        let file = self.open_file(&name, OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC)?;
+        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, JOURNAL_FILE_SIZE)
+            .map_err(DiskError::io("preallocating", &path))?;
+        sync_file(&file, &path)
+    }
+
+    /// Durably puts a new file in a slot whose contents the journal no longer needs.
+    pub(super) fn replace_journal(&self, slot: u32) -> Result<File, DiskError> {
+        self.allocate_spare(slot)?;
+        let (spare, name) = (spare_name(slot), journal_name(slot));
+        let path = self.path.join(&name);
+        let file = self.open_file(&spare, OFlags::RDWR)?;
+        // A killed process may have allocated it without a sync.
+        sync_file(&file, &path)?;
+        rustix::fs::renameat(&self.fd, spare, &self.fd, name)
+            .map_err(DiskError::io("replacing", &path))?;
+        sync_directory(&self.fd, &self.path)?;
+        Ok(file)
+    }
+}
+
+/// A blocking read of one file.
+pub(super) type ReadPart = fn(&File, u64, usize) -> Result<Bytes, IoError>;
+
+/// Reads a file with `read`. If it is a linked segment, its blocks come from its journal file.
+pub(super) fn read_through_link(
+    file: &File,
+    position: u64,
+    size: usize,
+    read: ReadPart,
+) -> Result<Bytes, IoError> {
+    // Startup reads the header of every segment, and needs no map for that.
+    let is_header = position + size as u64 <= SECTOR_SIZE as u64;
+    let Some(link) = file.link().filter(|_| !is_header) else {
+        return read(file, position, size);
+    };
+    if link.map.get().is_none() {
+        let mut failure = Ok(());
+        let map = LinkMap::find(|position, size| {
+            let bytes = read_around_errors(file, position, size);
+            bytes
+                .inspect_err(|error| failure = Err(*error))
+                .unwrap_or_default()
+        });
+        failure?;
+        link.map.get_or_init(|| map);
+    }
+    let Some(Some(map)) = link.map.get() else {
+        return read(file, position, size);
+    };
+    let mut buffer = AlignedBuffer::zeroed(size);
+    let mut size = size;
+    if !map.covers(position, size) {
+        let own = read(file, position, size)?;
+        size = own.len();
+        buffer.as_mut_slice()[..size].copy_from_slice(&own);
+    }
+    let bytes = &mut buffer.as_mut_slice()[..size];
+    map.fill(position, bytes, |at, size| read(&link.file, at, size))?;
+    Ok(buffer.into_bytes(size))
+}

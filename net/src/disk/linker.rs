@@ -1,0 +1,114 @@
+//! The worker thread that links segments, and the journal writes that wait for a new file.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::limits::JOURNAL_FILE_COUNT;
+use ringwood_core::log::Store;
+use ringwood_core::shard::{JournalLink, SegmentWriteId};
+
+use super::{Directory, DiskError};
+use crate::event_loop::worker::Worker;
+use crate::ring::{File, Waker};
+
+/// Delay before a journal file's replacement is retried after a resource shortage.
+const RETRY_DELAY: Nanos = Nanos::from_millis(20);
+
+const SLOT_COUNT: usize = JOURNAL_FILE_COUNT as usize;
+
+/// A linked segment to create.
+#[derive(Debug)]
+pub(crate) struct LinkRequest {
+    pub(crate) write: SegmentWriteId,
+    pub(crate) segment: (GroupId, u32),
+    pub(crate) head: Bytes,
+    pub(crate) link: JournalLink,
+}
+
+#[derive(Debug)]
+enum Request {
+    Link(LinkRequest),
+    Replace(u32),
+}
+
+#[derive(Debug)]
+pub(super) enum Done {
+    Linked {
+        request: LinkRequest,
+        result: Result<File, DiskError>,
+        /// The journal file has a second name now.
+        is_linked: bool,
+    },
+    Replaced(u32, Result<File, DiskError>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Linker {
+    worker: Worker<Request, Done>,
+    /// By slot: the file must be replaced before the journal starts it again.
+    is_linked: [bool; SLOT_COUNT],
+    /// Journal writes in order. The first waits for its file.
+    held: Vec<Store>,
+    retry_at: Option<Nanos>,
+}
+
+impl Linker {
+    pub(super) fn start(directory: &Arc<Directory>, waker: &Waker) -> std::io::Result<Self> {
+        let is_linked = std::array::from_fn(|slot| directory.review_journal(slot as u32));
+        let directory = Arc::clone(directory);
+        let work = move |request| match request {
+            Request::Link(request) => Done::Linked {
+                result: directory.link_segment(request.segment, &request.head, request.link),
+                is_linked: directory.review_journal(request.link.slot),
+                request,
+            },
+            Request::Replace(slot) => Done::Replaced(slot, directory.replace_journal(slot)),
+        };
+        Ok(Self {
+            // Only one log can dominate a file.
+            worker: Worker::start("links", SLOT_COUNT + 1, waker.clone(), work)?,
+            is_linked,
+            held: Vec::new(),
+            retry_at: None,
+        })
+    }
+
+    pub(super) fn link(&self, request: LinkRequest) {
+        self.worker.submit(Request::Link(request));
+    }
+
+    /// Returns a journal write if it may start now. Otherwise `release` returns it later.
+    pub(crate) fn admit(&mut self, store: Store) -> Option<Store> {
+        if self.held.is_empty() {
+            if store.position > 0 || !self.is_linked[store.slot as usize] {
+                return Some(store);
+            }
+            self.worker.submit(Request::Replace(store.slot));
+        }
+        self.held.push(store);
+        None
+    }
+
+    /// The held journal writes, once their file is there. They must be admitted again.
+    pub(crate) fn release(&mut self, now: Nanos) -> Vec<Store> {
+        let is_ready = |store: &Store| !self.is_linked[store.slot as usize];
+        let is_due = self.retry_at.take_if(|at| *at <= now).is_some();
+        match is_due || self.held.first().is_some_and(is_ready) {
+            true => std::mem::take(&mut self.held),
+            false => Vec::new(),
+        }
+    }
+
+    pub(super) fn take_done(&mut self, now: Nanos) -> Option<Done> {
+        let done = self.worker.take()?;
+        match &done {
+            Done::Linked {
+                request, is_linked, ..
+            } => self.is_linked[request.link.slot as usize] = *is_linked,
+            Done::Replaced(slot, Ok(_)) => self.is_linked[*slot as usize] = false,
+            Done::Replaced(_, Err(_)) => self.retry_at = Some(now.after(RETRY_DELAY)),
+        }
+        Some(done)
+    }
+}

@@ -1,0 +1,93 @@
+//! The layout of a pack file: two copies of a header, then the data of its entries.
+//!
+//! ```text
+//!  header:  0       4     8         9      12            16
+//!           | magic | sum | version | zero | entry count | entries | zeros to 16 KiB
+//!  entry:   0       4         8          16     20            24
+//!           | group | segment | position | size | stored size |
+//! ```
+
+use bytes::{Buf, BufMut};
+use ringwood_core::frame::sum::crc32c;
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::SECTOR_SIZE;
+
+const MAGIC: &[u8; 4] = b"RWPK";
+const VERSION: u32 = 1;
+const HEADER_SIZE: usize = 16 << 10;
+const ENTRY_SIZE: usize = 24;
+pub(super) const ENTRY_COUNT_MAX: usize = (HEADER_SIZE - 16) / ENTRY_SIZE;
+pub(super) const DATA_AT: usize = 2 * HEADER_SIZE;
+
+/// A write of this size or more goes to its segment.
+pub(super) const PACKED_SIZE_MAX: usize = 64 << 10;
+
+/// A group and a segment number.
+pub(crate) type Segment = (GroupId, u32);
+
+/// One write to a segment. It supersedes the segment's earlier entries from `position` on. An entry of
+/// size 0 at position 0 thus records that the segment file has all data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) segment: Segment,
+    pub(super) position: u64,
+    pub(super) size: u32,
+    /// Without the trailing zeros.
+    pub(super) stored_size: u32,
+}
+
+/// A pack of these writes, and its entries.
+pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
+    assert!(writes.len() <= ENTRY_COUNT_MAX, "batches are bounded");
+    let (mut pack, mut entries) = (vec![0; DATA_AT], Vec::new());
+    let mut header = Vec::with_capacity(HEADER_SIZE);
+    header.put_slice(MAGIC);
+    for field in [0, VERSION, writes.len() as u32] {
+        header.put_u32_le(field);
+    }
+    for &(segment, position, bytes) in writes {
+        let stored_size = bytes.iter().rposition(|it| *it != 0).map_or(0, |at| at + 1);
+        let entry = Entry {
+            segment,
+            position,
+            size: bytes.len() as u32,
+            stored_size: stored_size as u32,
+        };
+        header.put_u32_le(segment.0.0);
+        header.put_u32_le(segment.1);
+        header.put_u64_le(position);
+        header.put_u32_le(entry.size);
+        header.put_u32_le(entry.stored_size);
+        pack.put_slice(&bytes[..stored_size]);
+        entries.push(entry);
+    }
+    header.resize(HEADER_SIZE, 0);
+    let sum = crc32c(&header[8..]);
+    header[4..8].copy_from_slice(&sum.to_le_bytes());
+    pack[..DATA_AT].copy_from_slice(&header.repeat(2));
+    (pack, entries)
+}
+
+/// The entries in the first valid copy of the header.
+pub(super) fn decode(start: &[u8]) -> Option<Vec<Entry>> {
+    let mut copies = start.chunks_exact(HEADER_SIZE).take(2);
+    copies.find_map(|header| {
+        let mut rest = header.strip_prefix(MAGIC)?;
+        let is_valid = rest.get_u32_le() == crc32c(rest) && rest.get_u32_le() == VERSION;
+        let count = rest.get_u32_le() as usize;
+        let entries = (0..count).map(|_| {
+            let entry = Entry {
+                segment: (GroupId(rest.get_u32_le()), rest.get_u32_le()),
+                position: rest.get_u64_le(),
+                size: rest.get_u32_le(),
+                stored_size: rest.get_u32_le(),
+            };
+            let is_valid = entry.position <= u32::MAX.into()
+                && (entry.position as usize | entry.size as usize).is_multiple_of(SECTOR_SIZE)
+                && entry.stored_size <= entry.size
+                && entry.size as usize <= PACKED_SIZE_MAX;
+            is_valid.then_some(entry)
+        });
+        (is_valid && count <= ENTRY_COUNT_MAX).then(|| entries.collect())?
+    })
+}

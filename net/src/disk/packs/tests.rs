@@ -1,0 +1,221 @@
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
+
+use super::*;
+use crate::disk::Access;
+
+const SECTOR: usize = 4096;
+
+/// Packs, and what each segment must read as.
+struct Model {
+    directory: Directory,
+    packs: Packs,
+    expected: BTreeMap<Segment, Vec<u8>>,
+}
+
+impl Model {
+    /// Segments of one sector each.
+    fn new(path: &Path, count: u32) -> Self {
+        let directory = Directory::open(path, Access::BufferedForDevelopmentOnly).unwrap();
+        let mut model = Self {
+            packs: Packs::open(&directory).unwrap(),
+            directory,
+            expected: BTreeMap::new(),
+        };
+        model.store((0..count).map(|group| (group, 0, vec![1; SECTOR])));
+        model
+    }
+
+    fn store(&mut self, writes: impl Iterator<Item = (u32, usize, Vec<u8>)>) {
+        let write = |(group, position, bytes): (u32, usize, Vec<u8>)| {
+            let expected = self.expected.entry((GroupId(group), 0)).or_default();
+            expected.truncate(position);
+            expected.extend(&bytes);
+            PackWrite {
+                write: SegmentWriteId(0),
+                segment: (GroupId(group), 0),
+                position: position as u64,
+                buffer: bytes.into(),
+            }
+        };
+        let writes: Vec<_> = writes.map(write).collect();
+        self.packs.store(&self.directory, &writes).unwrap();
+    }
+
+    fn end(&self, group: u32) -> usize {
+        self.expected[&(GroupId(group), 0)].len()
+    }
+
+    fn append(&mut self, groups: std::ops::Range<u32>, byte: u8) {
+        let writes = groups.map(|group| (group, self.end(group), vec![byte; SECTOR]));
+        self.store(writes.collect::<Vec<_>>().into_iter());
+    }
+
+    fn restart(&mut self) {
+        self.packs = Packs::open(&self.directory).unwrap();
+    }
+
+    fn read(&self, segment: Segment, at: usize, size: usize) -> Bytes {
+        let file = self.directory.open_segment(segment.0, segment.1).unwrap();
+        let own = || crate::disk::read(&file, at as u64, size);
+        self.packs.read(segment, (at as u64, size), own).unwrap()
+    }
+
+    fn check(&self, from_end: usize) {
+        for (segment, expected) in &self.expected {
+            let at = expected.len().saturating_sub(from_end);
+            let found = self.read(*segment, at, expected.len() - at);
+            assert!(found == expected[at..], "{segment:?}");
+        }
+    }
+
+    fn file_size(&self, group: u32) -> usize {
+        let path = self.directory.segment_path(GroupId(group), 0);
+        std::fs::metadata(path).unwrap().len() as usize
+    }
+
+    fn pack_paths(&self) -> Vec<std::path::PathBuf> {
+        let entries = std::fs::read_dir(self.directory.path().join(PACKS_DIRECTORY)).unwrap();
+        let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        paths
+    }
+}
+
+#[test]
+fn small_writes_share_one_file_until_they_add_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 32);
+    for round in 1..16 {
+        model.append(0..32, round);
+        assert_eq!(model.pack_paths().len(), usize::from(round));
+    }
+    assert!((0..32).all(|group| model.file_size(group) == SECTOR));
+    (16..32).for_each(|round| model.append(0..32, round));
+    assert!((0..32).all(|group| model.file_size(group) > 16 * SECTOR));
+    assert!(model.pack_paths().len() < 17);
+    model.check(usize::MAX);
+}
+
+#[test]
+fn reads_match_a_model_through_overwrites_merges_and_restarts() {
+    for seed in 0..6 {
+        let mut rng = SplitMix64::seed_from_u64(seed);
+        let mut below = |bound: usize| rng.next_u32() as usize % bound;
+        let dir = tempfile::tempdir().unwrap();
+        let mut model = Model::new(dir.path(), 4);
+        let mut last = [SECTOR; 4];
+        for round in 2..60 {
+            let mut writes = Vec::new();
+            for group in 0..1 + below(4) {
+                // After a crash, the last write is repeated with other data.
+                if below(5) > 0 {
+                    last[group] = model.end(group as u32);
+                }
+                let size = SECTOR * [1, 1, 2, 5, 1, 1, 2, 20][below(8)];
+                let mut bytes = vec![round; size - below(SECTOR + 1)];
+                bytes.resize(size, 0);
+                writes.push((group as u32, last[group], bytes));
+            }
+            model.store(writes.into_iter());
+            match below(8) {
+                0 | 1 => model.restart(),
+                2 => (model.packs.unpack(&model.directory, (GroupId(0), 0))).unwrap(),
+                _ => {}
+            }
+            model.check(1 + below(200_000));
+        }
+    }
+}
+
+#[test]
+fn a_replaced_segment_does_not_get_its_old_writes_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 2);
+    model.append(0..2, 2);
+    let segment = (GroupId(0), 0);
+    model.packs.unpack(&model.directory, segment).unwrap();
+    assert_eq!(model.file_size(0), 2 * SECTOR);
+    let rebuilt = vec![9; 3 * SECTOR];
+    std::fs::write(model.directory.segment_path(GroupId(0), 0), &rebuilt).unwrap();
+    model.expected.insert(segment, rebuilt);
+    model.restart();
+    model.check(usize::MAX);
+}
+
+#[test]
+fn packs_are_deleted_with_their_last_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 2);
+    (2..5).for_each(|round| model.append(0..2, round));
+    for (group, count) in [(0, 3), (1, 0)] {
+        assert!(model.packs.forget(GroupId(group), 1));
+        model.store([].into_iter());
+        assert_eq!(model.pack_paths().len(), count);
+    }
+}
+
+#[test]
+fn a_quiet_log_does_not_keep_later_packs_for_ever() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 3);
+    model.append(0..3, 2);
+    model.directory.remove_segments(GroupId(2), 1).unwrap();
+    model.expected.remove(&(GroupId(2), 0));
+    lock(&model.packs.index).size += SIZE_MAX;
+    model.append(1..2, 3);
+    assert_eq!(
+        (model.file_size(0), model.pack_paths().len()),
+        (2 * SECTOR, 1)
+    );
+    assert!(model.directory.segments(GroupId(2)).unwrap().is_empty());
+    model.restart();
+    model.check(usize::MAX);
+}
+
+#[test]
+fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 1);
+    (2..5).for_each(|round| model.append(0..1, round));
+    let path = &model.pack_paths()[1];
+    let mut pack = std::fs::read(path).unwrap();
+    for copy in 0..2 {
+        pack[copy * format::DATA_AT / 2 + 20] ^= 1;
+        std::fs::write(path, &pack).unwrap();
+        model.restart();
+        if copy == 1 {
+            model.expected.first_entry().unwrap().get_mut()[2 * SECTOR..3 * SECTOR].fill(0);
+        }
+        model.check(usize::MAX);
+    }
+    (model.packs.unpack(&model.directory, (GroupId(0), 0))).unwrap();
+    model.check(usize::MAX);
+}
+
+#[test]
+fn the_header_has_the_published_layout_and_survives_mutations() {
+    let mut bytes = vec![7; 10];
+    bytes.resize(SECTOR, 0);
+    let (pack, entries) = format::encode(&[((GroupId(3), 4), 8192, &bytes)]);
+    let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0]
+        .map(u32::to_le_bytes)
+        .concat();
+    assert_eq!((&pack[..4], &pack[8..44]), (&b"RWPK"[..], &fields[..]));
+    assert_eq!(pack[format::DATA_AT..], [7; 10]);
+    assert_eq!(format::decode(&pack), Some(entries));
+    let mut rng = SplitMix64::seed_from_u64(1);
+    for _ in 0..500 {
+        let mut header = pack[..format::DATA_AT / 2].to_vec();
+        header[8 + rng.next_u32() as usize % 56] ^= 1 << (rng.next_u32() % 8);
+        assert_eq!(format::decode(&header), None);
+        let sum = ringwood_core::frame::sum::crc32c(&header[8..]);
+        header[4..8].copy_from_slice(&sum.to_le_bytes());
+        let mut index = PackIndex::default();
+        index.add(0, 0, &format::decode(&header).unwrap_or_default());
+        assert!(index.live_size <= PACKED_SIZE_MAX as u64);
+    }
+}

@@ -1,0 +1,171 @@
+//! Starts the shard's journal and segment writes, and reports those that worker threads have finished.
+
+use bytes::Bytes;
+use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_WRITE_SIZE};
+use ringwood_core::log::journal::Store;
+use ringwood_core::shard::{Input, SegmentWriteId, Shortage};
+
+use super::{EventLoop, Job, Write};
+use crate::disk::linker::LinkRequest;
+use crate::disk::packs::PackWrite;
+use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
+use crate::node::failure::NodeFailure;
+use crate::ring::{IoError, WriteMode};
+
+/// A smaller write to a segment shares its sync with others.
+const UNBATCHED_SIZE_MIN: usize = SEGMENT_WRITE_SIZE / 4;
+
+impl EventLoop {
+    /// Links, packs, batches or directly performs a segment write.
+    pub(super) fn write_segment(
+        &mut self,
+        now: Nanos,
+        write: SegmentWriteId,
+        segment: (GroupId, u32),
+        position: u64,
+        buffer: Bytes,
+    ) -> Result<(), NodeFailure> {
+        assert!(buffer.len().is_multiple_of(SECTOR_SIZE));
+        let (group, number) = segment;
+        // Release 0.1.0 cannot read packs.
+        let log_count = self.shard.upgraded_log_count();
+        let is_packed = (self.files.packer).wants(segment, position, buffer.len(), log_count);
+        match self.shard.link_of(write) {
+            // The segment was written before, and its checkpoint lost. The shard copies instead.
+            Some(_) if is_packed => self.report_segment(now, write, Some(Shortage::Space)),
+            Some(link) => self.files.link(LinkRequest {
+                write,
+                segment,
+                head: buffer,
+                link,
+            }),
+            None if is_packed => {
+                let write = PackWrite {
+                    write,
+                    segment,
+                    position,
+                    buffer,
+                };
+                self.files.packer.push(now, write);
+            }
+            None => match self.files.segment_for(group, number, position) {
+                Ok(Some(file)) if buffer.len() >= UNBATCHED_SIZE_MIN && position > 0 => {
+                    let token = Job::Write(Write::Segment(write)).token();
+                    let mode = WriteMode::DurableInPieces;
+                    self.ring.write(token, &file, position, [buffer], mode);
+                    self.segment_writes.push((write, group, number));
+                    self.writes_in_flight += 1;
+                }
+                Ok(file) => self.files.store_together(SegmentWrite {
+                    write,
+                    group,
+                    number,
+                    position,
+                    buffer,
+                    file,
+                }),
+                Err(error) => self.report_segment(now, write, shortage_of(Err(error))?),
+            },
+        }
+        Ok(())
+    }
+
+    /// Tells the shard that a segment write is durable, or which resource it lacked.
+    fn report_segment(&mut self, now: Nanos, write: SegmentWriteId, shortage: Option<Shortage>) {
+        let refused = |shortage| Input::SegmentRefused(write, shortage);
+        let input = shortage.map_or(Input::SegmentStored(write), refused);
+        self.shard.step(now, input, &mut self.effects);
+    }
+
+    /// Reports a finished pack to the shard.
+    pub(crate) fn report_packed(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        if let Some((writes, result)) = self.files.packer.take_stored() {
+            let shortage = shortage_of(result.inspect_err(|it| self.files.free_descriptors(it)))?;
+            for write in writes {
+                self.report_segment(now, write, shortage);
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a journal write, unless it must wait for a new file.
+    pub(super) fn store(&mut self, store: Store) -> Result<(), NodeFailure> {
+        let Some(store) = self.files.linker.admit(store) else {
+            return Ok(());
+        };
+        if store.opens_life {
+            // What recovery read may still be in the drive's cache only.
+            self.files.sync_journal()?;
+        }
+        if let Some(why) = self.ring.register(self.shard.memory()) {
+            let text = format!("io_uring: RegisteredBuffers is not used for all writes: {why}");
+            self.notices.report(text);
+        }
+        let Store { write, slot, .. } = store;
+        let (file, mode) = (self.files.journal(slot), self.files.write_mode());
+        let token = Job::Write(Write::Journal { write, slot }).token();
+        self.ring
+            .write(token, file, store.position, store.runs, mode);
+        self.writes_in_flight += 1;
+        Ok(())
+    }
+
+    /// Reports finished links to the shard, and starts the journal writes whose new file is ready.
+    pub(crate) fn report_links(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        while let Some((write, result)) = self.files.take_linked(now)? {
+            let input = match result {
+                Ok(()) => Input::SegmentStored(write),
+                Err(
+                    error @ DiskError::Io {
+                        error: IoError::Device,
+                        ..
+                    },
+                ) => return Err(error.into()),
+                // The shard copies the blocks instead.
+                Err(error) => {
+                    if error.shortage().is_none() {
+                        self.shard.link_journal_files(None);
+                        let text = "segments will be copied from the journal, not linked to it";
+                        self.notices.report(format!("{text}: {error}"));
+                    }
+                    Input::SegmentRefused(write, error.shortage().unwrap_or(Shortage::Space))
+                }
+            };
+            self.shard.step(now, input, &mut self.effects);
+        }
+        let mut released = self.files.linker.release(now).into_iter();
+        released.try_for_each(|store| self.store(store))
+    }
+
+    /// Reports finished segment rebuild steps to the shard.
+    pub(crate) fn report_rebuilds(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        while let Some(done) = self.files.take_rebuilt() {
+            let shortage = shortage_of(done.result)?;
+            // After a failed discard, the temporary file is overwritten or deleted later.
+            if let Some(write) = done.write {
+                self.report_segment(now, write, shortage);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a finished batch of segment writes to the shard.
+    pub(crate) fn report_stored(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        if let Some(StoredTogether { writes, synced }) = self.files.take_stored() {
+            let shortage = shortage_of(synced)?;
+            for SegmentStored { write, result, .. } in writes {
+                self.report_segment(now, write, shortage_of(result.map(drop))?.or(shortage));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The resource that a write lacked, if any; the journal still has its blocks. Other errors stop the node.
+fn shortage_of(result: Result<(), DiskError>) -> Result<Option<Shortage>, DiskError> {
+    result.map_or_else(
+        |error| error.shortage().map(Some).ok_or(error),
+        |()| Ok(None),
+    )
+}

@@ -1,0 +1,105 @@
+//! Reads the files of a data directory as the node would see them.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+use bytes::Bytes;
+use ringwood_core::limits::SECTOR_SIZE;
+use ringwood_core::log::recovery::DiskFault;
+use ringwood_core::log::segment::link::LinkMap;
+use ringwood_net::disk::{LINK_SUFFIX, Packed};
+use rustix::fs::OFlags;
+
+/// Reported for a failed read whose errno is unknown.
+const EIO: i32 = 5;
+
+/// A file for reading.
+#[derive(Debug)]
+pub(crate) struct OpenFile {
+    file: File,
+    pub(crate) size: u64,
+    /// For a linked segment: where its blocks are, and the journal file that holds them.
+    link: Option<Box<(LinkMap, Self)>>,
+    /// The part of a segment that is in packs.
+    packed: Option<Packed>,
+}
+
+impl OpenFile {
+    pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
+        // A blocking open of a FIFO would wait for a writer.
+        let flags = OFlags::NONBLOCK.bits().cast_signed();
+        let file = File::options().read(true).custom_flags(flags).open(path)?;
+        let found = file.metadata()?;
+        if found.is_file() || found.is_dir() {
+            return Ok(Self {
+                file,
+                size: found.len(),
+                link: None,
+                packed: None,
+            });
+        }
+        let why = "neither a file nor a directory";
+        Err(std::io::Error::new(ErrorKind::InvalidInput, why))
+    }
+
+    /// Opens a segment with the other files that hold parts of it.
+    pub(super) fn segment(path: &Path, packed: Option<Packed>) -> Option<Self> {
+        let mut segment = Self::open(path).ok()?;
+        let mut link = path.as_os_str().to_owned();
+        link.push(LINK_SUFFIX);
+        segment.link = Self::open(link.as_ref()).ok().and_then(|journal| {
+            let map = LinkMap::find(|position, size| segment.read_sectors(position, size))?;
+            Some(Box::new((map, journal)))
+        });
+        segment.size = segment.size.max(packed.as_ref().map_or(0, Packed::end));
+        segment.packed = packed;
+        Some(segment)
+    }
+
+    /// Up to `size` bytes: fewer where the file ends.
+    pub(crate) fn read(&self, position: u64, size: usize) -> Result<Bytes, DiskFault> {
+        let mut bytes = vec![0; size];
+        let mut done = 0;
+        while done < size {
+            match self
+                .file
+                .read_at(&mut bytes[done..], position + done as u64)
+            {
+                Ok(0) => break,
+                Ok(count) => done += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(fault(error)),
+            }
+        }
+        bytes.truncate(done);
+        if let Some((map, journal)) = self.link.as_deref() {
+            map.fill(position, &mut bytes, |at, size| journal.read(at, size))?;
+        }
+        if let Some(packed) = &self.packed {
+            packed.fill(position, size, &mut bytes).map_err(fault)?;
+        }
+        Ok(bytes.into())
+    }
+
+    /// Like `read`, with zeros for unreadable sectors.
+    fn read_sectors(&self, position: u64, size: usize) -> Bytes {
+        let sector = |at| {
+            self.read(at, SECTOR_SIZE)
+                .unwrap_or(vec![0; SECTOR_SIZE].into())
+        };
+        let sectors = (position..position + size as u64).step_by(SECTOR_SIZE);
+        (self.read(position, size)).unwrap_or_else(|_| sectors.flat_map(sector).collect())
+    }
+
+    /// The read callback for the scanners of `ringwood-core`.
+    pub(crate) fn reader(self) -> Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>> {
+        Box::new(move |position, size| self.read(position, size))
+    }
+}
+
+pub(super) fn fault(error: std::io::Error) -> DiskFault {
+    let errno = error.raw_os_error().unwrap_or(EIO);
+    DiskFault { errno }
+}
