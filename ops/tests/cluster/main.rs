@@ -7,6 +7,8 @@ mod appends;
 mod clients;
 mod compat;
 mod corruption;
+#[path = "../../../net/tests/it/cycles.rs"]
+mod cycles;
 mod diverged;
 mod failing;
 #[path = "../../../net/tests/it/file_system.rs"]
@@ -33,6 +35,7 @@ mod service;
 mod shards;
 mod unsure;
 mod web;
+mod write_paths;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -2,7 +2,7 @@
 
 #[path = "../../../net/tests/it/wire.rs"]
 #[allow(dead_code, reason = "the tests of ringwood-net use the rest")]
-mod wire;
+pub(crate) mod wire;
 
 use ringwood_core::frame::client::{Append, Fetch, StatusRequest};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};

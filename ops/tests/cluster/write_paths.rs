@@ -1,0 +1,272 @@
+//! Linked segments and packs keep every acknowledged record through kills, power cuts and corruption.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ringwood_core::frame::code::ReadMode;
+use ringwood_net::client::Client;
+use tempfile::TempDir;
+
+use crate::cycles::cycle_count;
+use crate::file_system::{FileSystem, file_systems_of_size};
+use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
+use crate::offline::document;
+use crate::raw_clients::wire::{Answer, Wire};
+use crate::rebuild::fill;
+use crate::{PATIENCE, Served, feed, tempdir};
+
+/// Cycles between two checks. They write more than the journal holds.
+const ROUND_LENGTH: usize = 6;
+
+#[derive(Clone, Copy)]
+struct Workload {
+    log_count: u32,
+    record_size: usize,
+    /// Records per log and cycle.
+    record_count: u64,
+    /// The directory whose changes are the best moments for a fault.
+    watched: &'static str,
+}
+
+impl Workload {
+    fn record(self, log: u32, offset: u64) -> Vec<u8> {
+        let mut record = format!("{log:07} {offset:07} ").repeat(self.record_size / 16);
+        record.truncate(self.record_size - (offset % 13) as usize);
+        record.into_bytes()
+    }
+
+    async fn append(self, endpoints: Vec<String>, offsets: Range<u64>) {
+        let builder = Client::builder().endpoints(endpoints);
+        let builder = builder.append_timeout(2 * PATIENCE);
+        let client = builder.request_timeout(PATIENCE).connect().await.unwrap();
+        let mut pending = VecDeque::new();
+        for offset in offsets.clone() {
+            for log in 0..self.log_count {
+                let (name, record) = (format!("log-{log}"), self.record(log, offset));
+                pending.push_back((offset, client.enqueue(&name, record).await));
+                let is_last = (offset + 1, log + 1) == (offsets.end, self.log_count);
+                while pending.len() * self.record_size > if is_last { 0 } else { 4 << 20 } {
+                    let (offset, outcome) = pending.pop_front().unwrap();
+                    let outcome = outcome.await;
+                    assert_eq!(outcome.offset(), Some(offset), "{outcome}");
+                }
+            }
+        }
+    }
+}
+
+/// Fields are dropped in order: nodes end before their disks are unmounted.
+struct Campaign {
+    served: Vec<Option<Served>>,
+    disks: Option<Vec<FileSystem>>,
+    nodes: Nodes,
+    workload: Workload,
+    /// The records that every log has.
+    offsets: Range<u64>,
+    home: TempDir,
+}
+
+impl Campaign {
+    /// Without root, nodes are killed instead of losing power.
+    fn run(workload: Workload) -> Self {
+        let home = tempdir();
+        let disks = file_systems_of_size(home.path(), 3, 2 << 30);
+        for number in (1..=3).filter(|_| disks.is_some()) {
+            let link = home.path().join(format!("n{number}"));
+            std::os::unix::fs::symlink(format!("node-{number}"), link).unwrap();
+        }
+        let logs: Vec<_> = (0..workload.log_count)
+            .map(|log| format!("log-{log}"))
+            .collect();
+        let args = format!("--shards 1 --logs {}", logs.join(","));
+        let nodes = Nodes::init(CURRENT, home.path(), 3, &args);
+        let served = nodes.serve_all(CURRENT, "--spin never");
+        let mut campaign = Self {
+            served: served.into_iter().map(Some).collect(),
+            disks,
+            nodes,
+            workload,
+            offsets: 0..0,
+            home,
+        };
+        let cycle_count = cycle_count("POWER_CYCLES", ROUND_LENGTH);
+        for cycle in 0..cycle_count.next_multiple_of(ROUND_LENGTH) {
+            if cycle > 0 && cycle % ROUND_LENGTH == 0 {
+                (0..3).for_each(|node| campaign.check(node));
+                campaign.trim();
+            }
+            let first = fastrand::usize(..3);
+            let victims = (0..[1, 3, 2][cycle % 3]).map(|more| (first + more) % 3);
+            let delay = Duration::from_micros(fastrand::u64(..1 << fastrand::u32(..20)));
+            campaign.cycle(&victims.collect::<Vec<_>>(), delay, cycle % 4 != 2);
+        }
+        (0..3).for_each(|node| campaign.check(node));
+        campaign
+    }
+
+    /// Appends, and stops the victims `delay` after a file is created or deleted.
+    fn cycle(&mut self, victims: &[usize], delay: Duration, cuts_power: bool) {
+        let (workload, endpoints) = (self.workload, self.nodes.addresses.clone());
+        let offsets = self.offsets.end..self.offsets.end + workload.record_count;
+        self.offsets.end = offsets.end;
+        let watched = victims.first().copied().unwrap_or(0);
+        let before = self.files(watched, "");
+        let load = std::thread::spawn(move || block_on(workload.append(endpoints, offsets)));
+        while !load.is_finished() && self.files(watched, "") == before {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        std::thread::sleep(delay);
+        let disks = self.disks.as_ref().filter(|_| cuts_power);
+        let disks = disks.map_or(Vec::new(), |all| {
+            victims.iter().map(|at| &all[*at]).collect()
+        });
+        disks.iter().for_each(|disk| disk.cut_power().unwrap());
+        victims.iter().for_each(|at| self.served[*at] = None);
+        disks.iter().for_each(|disk| disk.restore_power());
+        victims.iter().for_each(|at| self.start(*at));
+        load.join().unwrap();
+    }
+
+    fn start(&mut self, node: usize) {
+        self.served[node] = Some(self.nodes.serve(CURRENT, node, "--spin never"));
+    }
+
+    fn stop(&mut self, node: usize) -> PathBuf {
+        self.served[node].take().unwrap().end();
+        self.nodes.dirs[node].canonicalize().unwrap()
+    }
+
+    /// The watched files with this suffix, sorted.
+    fn files(&self, node: usize, suffix: &str) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.nodes.dirs[node].join(self.workload.watched));
+        let paths = entries.into_iter().flatten().flatten().map(|it| it.path());
+        let mut paths: Vec<_> = paths
+            .filter(|path| path.to_string_lossy().ends_with(suffix))
+            .collect();
+        paths.sort();
+        paths
+    }
+
+    /// Reads every record from one node's replica.
+    fn check(&self, node: usize) {
+        let mut wire = Wire::greet(&self.nodes.addresses[node]);
+        for log in 0..self.workload.log_count {
+            let mut next = self.offsets.start;
+            eventually("the replica has all records", || {
+                while next < self.offsets.end {
+                    wire.fetch(log + 1, next, ReadMode::AnyReplica);
+                    let Answer::Fetch(_, found) = wire.receive() else {
+                        panic!("a fetch is answered")
+                    };
+                    let before = next;
+                    for (offset, record) in found.records.iter().filter(|it| it.0 >= before) {
+                        let is_right =
+                            *offset == next && *record == self.workload.record(log, next);
+                        assert!(is_right, "node {node}, log {log}, offset {next}");
+                        next += 1;
+                    }
+                    if next == before {
+                        return false;
+                    }
+                }
+                true
+            });
+        }
+    }
+
+    fn trim(&mut self) {
+        self.offsets.start = self.offsets.end;
+        block_on(async {
+            let builder = Client::builder().endpoints(self.nodes.addresses.clone());
+            let client = builder.request_timeout(PATIENCE).connect().await.unwrap();
+            let mut trims = tokio::task::JoinSet::new();
+            for log in 0..self.workload.log_count {
+                let (client, end) = (client.clone(), self.offsets.end);
+                trims.spawn(async move { client.trim(&format!("log-{log}"), end).await.unwrap() });
+            }
+            trims.join_all().await;
+        });
+    }
+
+    /// Corrupts one of a stopped node's files for an offline repair, and deletes one for a scrub.
+    fn repair(&mut self, suffix: &str) {
+        let dir = self.stop(2);
+        document(&["verify"], &dir, 0);
+        let copy = self.home.path().join("copy");
+        succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
+        document(&["verify"], &copy, 0);
+        std::fs::remove_dir_all(copy).unwrap();
+
+        let mut files = self.files(2, suffix);
+        files.sort_by_key(|file| std::cmp::Reverse(size_of(file)));
+        assert!(files.len() >= 2, "{files:?}");
+        fill(&files[0], size_of(&files[0]) / 2, 100_000);
+        document(&["verify"], &dir, 4);
+        document(
+            &["verify", "--repair-from", &self.nodes.addresses[0]],
+            &dir,
+            0,
+        );
+        document(&["verify"], &dir, 0);
+
+        std::fs::remove_file(&files[1]).unwrap();
+        document(&["verify"], &dir, 4);
+        self.start(2);
+        eventually("a scrub leaves no corruption", || {
+            let mut scrub = self.nodes.client(CURRENT, "scrub --wait");
+            feed(&mut scrub, b"").status.success()
+        });
+        self.check(2);
+        self.stop(2);
+        document(&["verify"], &dir, 0);
+        self.start(2);
+    }
+}
+
+fn size_of(path: &Path) -> u64 {
+    path.metadata().unwrap().len()
+}
+
+fn block_on(work: impl Future<Output = ()>) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap().block_on(work);
+}
+
+#[test]
+fn a_hot_log_keeps_its_journal_files_as_segments() {
+    let mut campaign = Campaign::run(Workload {
+        log_count: 1,
+        record_size: 64 << 10,
+        record_count: 1_100,
+        watched: "log-1",
+    });
+    eventually("two journal files are linked", || {
+        let is_enough = campaign.files(2, ".journal").len() >= 2;
+        if !is_enough {
+            campaign.cycle(&[], Duration::ZERO, false);
+        }
+        is_enough
+    });
+    campaign.repair(".journal");
+    campaign.trim();
+    eventually("trimming deletes the linked files", || {
+        (0..3).all(|node| campaign.files(node, ".journal").is_empty())
+    });
+}
+
+#[test]
+fn small_writes_of_many_logs_share_packs() {
+    let mut campaign = Campaign::run(Workload {
+        log_count: 1_200,
+        record_size: 4 << 10,
+        record_count: 7,
+        watched: "packs",
+    });
+    campaign.repair("");
+    campaign.trim();
+    eventually("trimming deletes the packs", || {
+        (0..3).all(|node| campaign.files(node, "").len() <= 1)
+    });
+}
