@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::chance::Chance;
 use crate::id::GroupId;
+use crate::log::block::blocks;
 use crate::log::recovery::DiskFault;
 use crate::log::ring::Ring;
 use crate::log::segment::link::LinkMap;
@@ -249,10 +250,21 @@ impl Disk {
         };
         let journal = self.journal[link.slot as usize].content.share();
         let map = LinkMap::find(|at, size| read(&write.bytes[0], at, size));
+        let map = map.expect("the map is valid");
         let mut bytes = write.bytes.concat();
         bytes.resize(link.size as usize, 0);
         let from_journal = |at, size| Ok::<_, Infallible>(read(&journal, at, size));
-        let Ok(()) = (map.expect("the map is valid")).fill(0, &mut bytes, from_journal);
+        let Ok(()) = map.fill(0, &mut bytes, from_journal);
+        // Corruption that the process has not noticed becomes the segment's.
+        let linked = &bytes[map.position() as usize..][..map.size() as usize];
+        let valid = blocks(linked)
+            .map_while(Result::ok)
+            .map(|it| it.bytes().len());
+        if valid.sum::<usize>() < linked.len()
+            && let Target::File(Source::Segment { group, number }) = write.target
+        {
+            self.wounded.insert((group.0, number));
+        }
         self.link_count += 1;
         write.bytes = vec![bytes.into()];
         write

@@ -44,6 +44,13 @@ fn runs_with_faults_link_journal_files() {
 }
 
 #[test]
+fn a_link_neither_blocks_a_full_journal_nor_hides_a_lost_write() {
+    for seed in [1_810_528_004, 1_810_527_878] {
+        assert_eq!(run(&Swarm::new(seed), None).err(), None);
+    }
+}
+
+#[test]
 fn whatever_does_not_heal_in_time_is_found() {
     let mut world = world();
     world.begin();

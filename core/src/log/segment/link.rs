@@ -73,6 +73,12 @@ impl LinkMap {
         true
     }
 
+    /// Where the first block is in the segment.
+    #[cfg(feature = "sim")]
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
     /// Bytes of all blocks.
     #[must_use]
     pub fn size(&self) -> u64 {

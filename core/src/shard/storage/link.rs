@@ -10,6 +10,7 @@ use super::{RepairStatus, Storage, StorageState};
 use crate::id::{Index, Lsn, Nanos};
 use crate::limits::SECTOR_SIZE;
 use crate::log::arena::Arenas;
+use crate::log::ring::Strain;
 use crate::log::segment::link::LinkMap;
 use crate::shard::SegmentWriteId;
 use crate::shard::common::Slot;
@@ -96,9 +97,12 @@ impl Storage<'_> {
         let uncommitted = group.tail().entry(group.raft.commit().next());
         let is_committing = uncommitted.is_some_and(|entry| entry.place.lsn < end)
             && durable.0 < end.0 + ring.file_size / 16;
+        // The log may hold an older file too, if its first block was relocated.
+        let journal = &self.replicas.journal;
+        let has_room = journal.strain() == Strain::None && journal.pressure().size_free > 0;
         match is_hot && is_allowed {
             true if durable > end && !is_committing => Route::Link(file),
-            true if !self.is_backed_up(slot) => Route::Wait,
+            true if has_room && !self.is_backed_up(slot) => Route::Wait,
             _ => Route::Copy,
         }
     }

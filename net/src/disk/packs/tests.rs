@@ -110,15 +110,15 @@ fn reads_match_a_model_through_overwrites_merges_and_restarts() {
         let mut last = [SECTOR; 4];
         for round in 2..60 {
             let mut writes = Vec::new();
-            for group in 0..1 + below(4) {
+            for (group, last) in (0..).zip(&mut last[..1 + below(4)]) {
                 // After a crash, the last write is repeated with other data.
                 if below(5) > 0 {
-                    last[group] = model.end(group as u32);
+                    *last = model.end(group);
                 }
                 let size = SECTOR * [1, 1, 2, 5, 1, 1, 2, 20][below(8)];
                 let mut bytes = vec![round; size - below(SECTOR + 1)];
                 bytes.resize(size, 0);
-                writes.push((group as u32, last[group], bytes));
+                writes.push((group, *last, bytes));
             }
             model.store(writes.into_iter());
             match below(8) {
