@@ -2,10 +2,15 @@
 //!
 //! Otherwise a busy log would take all freed space before a rejected one retries. Each rejected
 //! group reserves one flush's worth, in order of rejection, for as long as its leader keeps
-//! retrying.
+//! retrying. Only a few groups hold a reservation at a time.
 
 use crate::id::Nanos;
+use crate::limits::{JOURNAL_FILE_SIZE, RUN_SIZE_MAX};
 use crate::shard::common::Slot;
+
+/// The reservations take at most half of a freed file. If they exceeded the journal, every other group
+/// would be rejected however much is free, and would keep the queue long.
+const WAITING_COUNT_MAX: usize = (JOURNAL_FILE_SIZE / 2) as usize / RUN_SIZE_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Waiting {
@@ -35,9 +40,11 @@ impl SpaceQueue {
         if has_some {
             self.on_served(slot);
         }
+        let is_full = self.waiting.len() == WAITING_COUNT_MAX;
         let mut waiting = self.waiting.iter_mut();
         match waiting.find(|waiting| waiting.slot == slot) {
             Some(waiting) => waiting.until = until,
+            None if is_full => {}
             None => self.waiting.push(Waiting { slot, until }),
         }
     }
@@ -66,6 +73,21 @@ mod tests {
         assert_eq!(ahead(&queue), [1, 0, 2]);
         queue.on_served(Slot::at(3));
         assert_eq!(ahead(&queue), [0, 1, 1]);
+    }
+
+    #[test]
+    fn thousands_of_rejected_groups_leave_space_for_the_others() {
+        let mut queue = SpaceQueue::default();
+        for at in 0..5_000 {
+            queue.on_rejected(Nanos(1), Slot::at(at), false, UNTIL);
+        }
+        let last = Slot::at(4_999);
+        let reserved = queue.ahead_of(Nanos(2), last) * RUN_SIZE_MAX;
+        assert_eq!(reserved as u64, JOURNAL_FILE_SIZE / 2);
+        // A free place goes to the next group that retries.
+        queue.on_served(Slot::at(0));
+        queue.on_rejected(Nanos(2), last, false, UNTIL);
+        assert_eq!(queue.ahead_of(Nanos(2), last), WAITING_COUNT_MAX - 1);
     }
 
     #[test]
