@@ -23,10 +23,6 @@ const ROUND_MOVES_MAX: usize = 128;
 /// One round removes at most this fraction of the difference between two nodes, or one log.
 const ROUND_FRACTION: usize = 8;
 
-/// A difference below this fraction of a node's logs is left alone, unless an operator asks. Every round
-/// of moves costs a heartbeat for each log of the shard.
-const TOLERATED_FRACTION: usize = 50;
-
 /// Hold-off of a peer without recent failures.
 const HOLD_OFF_MIN: Nanos = Nanos::from_millis(5_000);
 
@@ -256,7 +252,7 @@ impl Balancer {
         let (mut moves, mut is_settled) = (Vec::new(), true);
         for (voters, set) in sets {
             let counts = leader_counts(set.iter().map(|at| &logs[*at]));
-            for (rank, to, count) in self.targets(now, voters, &counts, &state.1) {
+            for (rank, to, count) in self.targets(voters, &counts, &state.1) {
                 is_settled = false;
                 let mut movable: Vec<_> = set
                     .iter()
@@ -307,7 +303,6 @@ impl Balancer {
     /// counted from this node, and with how many logs it should get in this round.
     fn targets(
         &self,
-        now: Nanos,
         voters: &[NodeId],
         counts: &BTreeMap<NodeId, usize>,
         eligible: &[NodeId],
@@ -316,11 +311,7 @@ impl Balancer {
         let quotas = self.quotas.as_ref().and_then(|quotas| quotas.get(voters));
         let quota = |node| quotas.and_then(|it| it.get(&node)).copied().unwrap_or(0);
         let own = count(self.me);
-        let tolerance = own / TOLERATED_FRACTION * usize::from(now >= self.forced_until);
-        let improves = |to| {
-            own >= count(to) + 2 + tolerance
-                || own > quota(self.me) + tolerance && count(to) < quota(to)
-        };
+        let improves = |to| own >= count(to) + 2 || own > quota(self.me) && count(to) < quota(to);
         let (before, after) = voters.split_at(voters.partition_point(|id| *id < self.me));
         let ranked = after.iter().chain(before).copied().enumerate();
         let mut targets: Vec<_> = ranked

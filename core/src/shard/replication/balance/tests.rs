@@ -89,16 +89,7 @@ fn leaders_spread_after_the_hold_off_and_then_stay() {
     model.run(600);
     assert_eq!(model.balancer.move_count, 10);
     assert_eq!(Model::new(1, 0, 1).run(60), [1, 0, 0]);
-}
-
-#[test]
-fn a_small_difference_stays_until_an_operator_asks() {
-    let mut model = Model::new(10_240, 0, 1);
-    let counts = model.run(60);
-    assert!(counts.iter().all(|it| (3_340..3_490).contains(it)));
-    assert_ne!(counts, [3414, 3413, 3413]);
-    model.balancer.force(model.now);
-    assert_eq!(model.run(10), [3414, 3413, 3413]);
+    assert_eq!(Model::new(10_240, 0, 1).run(60), [3414, 3413, 3413]);
 }
 
 #[test]
