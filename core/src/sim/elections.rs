@@ -67,21 +67,20 @@ impl World<'_> {
 
 #[test]
 fn packet_loss_causes_no_election_and_does_not_slow_the_next_one() {
-    // A retransmission that is still pending can delay a single failover.
-    let mut spans = [0, 1, 2, 3, 4, 5, 6].map(|more| {
+    for span_ms in [60_000, 10_777, 14_662, 17_770] {
         let mut world = cluster();
         world.network.loss_per_mille.fill(50);
-        world.pass(if more == 0 {
-            60_000
-        } else {
-            10_000 + 777 * more
-        });
+        world.pass(span_ms);
         assert_eq!(world.marks.elections, 1);
+        let rafts = shards(&world).flat_map(Shard::rafts);
+        let longest = rafts.map(|raft| raft.timeouts().election).max().unwrap();
+        assert!(longest < millis(101), "{longest}");
         world.network.loss_per_mille.fill(0);
-        world.fail_over()
-    });
-    spans.sort();
-    assert!(spans[3] < millis(300), "{spans:?}");
+        // A packet that is already lost holds up its connection for up to 1,420 ms.
+        world.pass(1_500);
+        let span = world.fail_over();
+        assert!(span < millis(200), "{span}");
+    }
 }
 
 #[test]
