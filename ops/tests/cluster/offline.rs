@@ -15,7 +15,7 @@ use crate::{Dev, feed, json, ringwood, stderr, tempdir};
 /// Records of a KiB: enough for three gathered writes, of which the journal has all as well.
 const RECORD_COUNT: u64 = 7_000;
 
-fn run(words: &[&str], path: &Path) -> Output {
+pub(crate) fn run(words: &[&str], path: &Path) -> Output {
     feed(ringwood("").args(words).arg(path), b"")
 }
 

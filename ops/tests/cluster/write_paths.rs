@@ -12,13 +12,16 @@ use tempfile::TempDir;
 use crate::cycles::cycle_count;
 use crate::file_system::{FileSystem, file_systems_of_size};
 use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
-use crate::offline::document;
+use crate::offline::{document, run};
 use crate::raw_clients::wire::{Answer, Wire};
 use crate::rebuild::fill;
 use crate::{PATIENCE, Served, feed, tempdir};
 
 /// Cycles between two checks. They write more than the journal holds.
 const ROUND_LENGTH: usize = 6;
+
+/// Each attempt adds a cycle of records. A log's packed writes are merged every few cycles.
+const DAMAGE_ATTEMPTS: usize = 12;
 
 #[derive(Clone, Copy)]
 struct Workload {
@@ -190,29 +193,42 @@ impl Campaign {
         });
     }
 
-    /// Corrupts one of a stopped node's files for an offline repair, and deletes one for a scrub.
+    /// Stops the third node and damages one of its files, so that `verify` fails. Returns its directory.
+    ///
+    /// A node may have merged all its packs, or the damaged part of one. It then gets more records.
+    fn damage(&mut self, suffix: &str, damage: impl Fn(&Path)) -> PathBuf {
+        for _ in 0..DAMAGE_ATTEMPTS {
+            let dir = self.stop(2);
+            document(&["verify"], &dir, 0);
+            let files = self.files(2, suffix);
+            if let Some(file) = files.into_iter().rfind(|file| size_of(file) > 1 << 20) {
+                let copy = self.home.path().join("copy");
+                succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
+                document(&["verify"], &copy, 0);
+                std::fs::remove_dir_all(copy).unwrap();
+                damage(&file);
+                match run(&["verify"], &dir).status.code() {
+                    Some(4) => return dir,
+                    code => assert_eq!(code, Some(0)),
+                }
+            }
+            self.start(2);
+            // Damage that `verify` has accepted must not affect any record.
+            self.check(2);
+            self.cycle(&[], Duration::ZERO, false);
+        }
+        panic!("the node never needs a file in {}", self.workload.watched);
+    }
+
+    /// Corrupts a file for an offline repair, and deletes one for a scrub.
     fn repair(&mut self, suffix: &str) {
-        let dir = self.stop(2);
+        let dir = self.damage(suffix, |file| fill(file, size_of(file) / 2, 100_000));
+        let peer = &self.nodes.addresses[0];
+        document(&["verify", "--repair-from", peer], &dir, 0);
         document(&["verify"], &dir, 0);
-        let copy = self.home.path().join("copy");
-        succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
-        document(&["verify"], &copy, 0);
-        std::fs::remove_dir_all(copy).unwrap();
+        self.start(2);
 
-        let mut files = self.files(2, suffix);
-        files.sort_by_key(|file| std::cmp::Reverse(size_of(file)));
-        assert!(files.len() >= 2, "{files:?}");
-        fill(&files[0], size_of(&files[0]) / 2, 100_000);
-        document(&["verify"], &dir, 4);
-        document(
-            &["verify", "--repair-from", &self.nodes.addresses[0]],
-            &dir,
-            0,
-        );
-        document(&["verify"], &dir, 0);
-
-        std::fs::remove_file(&files[1]).unwrap();
-        document(&["verify"], &dir, 4);
+        self.damage(suffix, |file| std::fs::remove_file(file).unwrap());
         self.start(2);
         eventually("a scrub leaves no corruption", || {
             let mut scrub = self.nodes.client(CURRENT, "scrub --wait");
@@ -242,13 +258,6 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
         record_count: 1_100,
         watched: "log-1",
     });
-    eventually("two journal files are linked", || {
-        let is_enough = campaign.files(2, ".journal").len() >= 2;
-        if !is_enough {
-            campaign.cycle(&[], Duration::ZERO, false);
-        }
-        is_enough
-    });
     campaign.repair(".journal");
     campaign.trim();
     eventually("trimming deletes the linked files", || {
@@ -259,9 +268,9 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
 #[test]
 fn small_writes_of_many_logs_share_packs() {
     let mut campaign = Campaign::run(Workload {
-        log_count: 1_200,
+        log_count: 2_000,
         record_size: 4 << 10,
-        record_count: 7,
+        record_count: 4,
         watched: "packs",
     });
     campaign.repair("");
