@@ -93,10 +93,11 @@ fn a_node_without_descriptors_loses_neither_its_life_nor_its_trust_in_files() {
     for sequence in 0..12 {
         append(&mut wire, OLD, sequence);
     }
+    // A segment write is at most 2 MiB, and starts once the checkpoint of the previous one is durable.
     wait_for("segment", || {
-        (segment_size(dir.path(), OLD) > 1 << 20).then_some(())
+        (segment_size(dir.path(), OLD) > 3 << 20).then_some(())
     });
-    // Its checkpoint is durable with that; and nothing is cached behind the restart.
+    // The restart empties the cache.
     append(&mut wire, OLD, 12);
     nodes.kill(0);
     nodes.restart(0);
