@@ -56,7 +56,7 @@ struct Line {
 pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let path = &args.file;
-    let file = OpenFile::open(path).map_err(|error| unreadable(path, &error))?;
+    let file = OpenFile::whole(path).map_err(|error| unreadable(path, &error))?;
     if path.is_dir() {
         let cause = format!("{} is a directory", path.display());
         return Err(Failure::new(Exit::Refused, cause)

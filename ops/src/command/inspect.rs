@@ -161,7 +161,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         return Ok(exit(&report.bad));
     }
-    let open = OpenFile::open(&args.path).map_err(|error| unreadable(&args.path, &error))?;
+    let open = OpenFile::whole(&args.path).map_err(|error| unreadable(&args.path, &error))?;
     if let Some(report) = pair::look(&args.path, &open) {
         let _ = match global.output {
             Output::Json => output::print_json(&report)?,

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use ringwood_core::id::{Index, Offset};
 use ringwood_core::log::offline::{Fault, FaultKind};
 use ringwood_core::log::recovery::DiskFault;
+use ringwood_net::disk::LINK_SUFFIX;
 use serde::Serialize;
 
 use crate::cli::output::Wide;
@@ -93,6 +94,10 @@ fn describe_kind(kind: FaultKind) -> String {
         FaultKind::Missing => "blocks are missing".into(),
         FaultKind::Unchained => "the block does not chain to the previous block".into(),
     }
+}
+
+pub(super) fn describe_lost_link(segment: impl Display) -> String {
+    format!("the blocks are in {segment}{LINK_SUFFIX}, which is missing or cannot be opened")
 }
 
 pub(crate) fn describe_torn_sector(sector: usize) -> String {

@@ -6,11 +6,16 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use bytes::Bytes;
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::log::segment::link::LinkMap;
-use ringwood_net::disk::{LINK_SUFFIX, Packed};
+use ringwood_net::disk::{LINK_SUFFIX, PackIndex, Packed};
 use rustix::fs::OFlags;
+
+use super::bad::describe_lost_link;
+use super::number;
+use crate::cli::output;
 
 /// Reported for a failed read whose errno is unknown.
 const EIO: i32 = 5;
@@ -27,7 +32,7 @@ pub(crate) struct OpenFile {
 }
 
 impl OpenFile {
-    pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
+    pub(super) fn open(path: &Path) -> std::io::Result<Self> {
         // A blocking open of a FIFO would wait for a writer.
         let flags = OFlags::NONBLOCK.bits().cast_signed();
         let file = File::options().read(true).custom_flags(flags).open(path)?;
@@ -44,18 +49,36 @@ impl OpenFile {
         Err(std::io::Error::new(ErrorKind::InvalidInput, why))
     }
 
+    /// Opens a file that the user has named. A segment includes its linked and packed parts.
+    pub(crate) fn whole(path: &Path) -> std::io::Result<Self> {
+        let path = path.canonicalize()?;
+        let file = Self::segment(&path, packed_part(&path)?)?;
+        if file.lacks_link() {
+            output::message(format!("warning: {}", describe_lost_link(path.display())));
+        }
+        Ok(file)
+    }
+
     /// Opens a segment with the other files that hold parts of it.
-    pub(super) fn segment(path: &Path, packed: Option<Packed>) -> Option<Self> {
-        let mut segment = Self::open(path).ok()?;
+    pub(super) fn segment(path: &Path, packed: Option<Packed>) -> std::io::Result<Self> {
+        let mut segment = Self::open(path)?;
         let mut link = path.as_os_str().to_owned();
         link.push(LINK_SUFFIX);
-        segment.link = Self::open(link.as_ref()).ok().and_then(|journal| {
-            let map = LinkMap::find(|position, size| segment.read_sectors(position, size))?;
-            Some(Box::new((map, journal)))
-        });
+        let journal = Self::open(link.as_ref()).ok();
+        segment.link = journal.and_then(|journal| Some(Box::new((segment.link_map()?, journal))));
         segment.size = segment.size.max(packed.as_ref().map_or(0, Packed::end));
         segment.packed = packed;
-        Some(segment)
+        Ok(segment)
+    }
+
+    fn link_map(&self) -> Option<LinkMap> {
+        LinkMap::find(|position, size| self.read_sectors(position, size))
+    }
+
+    /// Whether this is a linked segment without its journal file.
+    pub(super) fn lacks_link(&self) -> bool {
+        let is_segment = self.read(0, 4).is_ok_and(|magic| magic == b"RWSG"[..]);
+        is_segment && self.link.is_none() && self.link_map().is_some()
     }
 
     /// Up to `size` bytes: fewer where the file ends.
@@ -97,6 +120,19 @@ impl OpenFile {
     pub(crate) fn reader(self) -> Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>> {
         Box::new(move |position, size| self.read(position, size))
     }
+}
+
+/// What the packs hold of `SHARD/log-G/segment-N`; `None` for any other path.
+fn packed_part(path: &Path) -> std::io::Result<Option<Packed>> {
+    let numbered = |path: &Path, prefix| number(path.file_name()?.to_str()?, prefix);
+    if let Some(segment) = numbered(path, "segment-")
+        && let Some(log) = path.parent()
+        && let Some(group) = numbered(log, "log-")
+        && let Some(shard) = log.parent()
+    {
+        return Ok(PackIndex::load(shard)?.packed((GroupId(group), segment)));
+    }
+    Ok(None)
 }
 
 pub(super) fn fault(error: std::io::Error) -> DiskFault {

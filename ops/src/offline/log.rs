@@ -8,8 +8,9 @@ use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::offline::{Audit, End, FaultKind, Piece, SegmentPieces};
 use ringwood_core::log::recovery::Recovered;
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader};
+use ringwood_net::disk::segment_name;
 
-use super::bad::Bad;
+use super::bad::{Bad, describe_lost_link};
 use super::{Directory, segment_file};
 use crate::cli::exit::Failure;
 
@@ -216,7 +217,12 @@ impl Log {
         let findings = audit.finish(checkpoint.map(Checkpoint::base));
         let bad = findings.faults.iter().map(|fault| {
             let file = segment_file(self.group, fault.number);
-            Bad::in_segment(&self.name, file, fault)
+            let mut bad = Bad::in_segment(&self.name, file, fault);
+            let segment = directory.segment(self.group, fault.number);
+            if fault.kind == FaultKind::Unknown && segment.is_some_and(|it| it.lacks_link()) {
+                bad.what = describe_lost_link(segment_name(fault.number));
+            }
+            bad
         });
         let numbers = |is_state: bool| {
             let faults = findings.faults.iter();

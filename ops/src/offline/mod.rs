@@ -222,7 +222,7 @@ impl Directory {
             *packs = PackIndex::load(&self.path).ok();
         }
         let packed = packs.as_ref()?.packed((group, number));
-        OpenFile::segment(&self.path.join(segment_file(group, number)), packed)
+        OpenFile::segment(&self.path.join(segment_file(group, number)), packed).ok()
     }
 
     fn open(&self, name: &str) -> Option<OpenFile> {

@@ -12,10 +12,10 @@ use tempfile::TempDir;
 use crate::cycles::cycle_count;
 use crate::file_system::{FileSystem, file_systems_of_size};
 use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
-use crate::offline::{document, run};
+use crate::offline::{document, dump, number, run};
 use crate::raw_clients::wire::{Answer, Wire};
 use crate::rebuild::fill;
-use crate::{PATIENCE, Served, feed, tempdir};
+use crate::{PATIENCE, Served, feed, json, tempdir};
 
 /// Cycles between two checks. They write more than the journal holds.
 const ROUND_LENGTH: usize = 6;
@@ -206,6 +206,7 @@ impl Campaign {
                 succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
                 document(&["verify"], &copy, 0);
                 std::fs::remove_dir_all(copy).unwrap();
+                check_segment_tools(&dir);
                 damage(&file);
                 match run(&["verify"], &dir).status.code() {
                     Some(4) => return dir,
@@ -229,6 +230,10 @@ impl Campaign {
         self.start(2);
 
         self.damage(suffix, |file| std::fs::remove_file(file).unwrap());
+        // The report names a journal file that is missing.
+        let report = document(&["verify"], &dir, 4);
+        let what = report["bad"][0]["what"].as_str().unwrap();
+        assert!(what.contains(suffix), "{what}");
         self.start(2);
         eventually("a scrub leaves no corruption", || {
             let mut scrub = self.nodes.client(CURRENT, "scrub --wait");
@@ -238,6 +243,28 @@ impl Campaign {
         self.stop(2);
         document(&["verify"], &dir, 0);
         self.start(2);
+    }
+}
+
+/// `inspect FILE` and `dump` show all checkpointed records, whichever files hold them.
+fn check_segment_tools(dir: &Path) {
+    let all = document(&["inspect"], dir, 0);
+    for log in all["logs"].as_array().unwrap().iter().step_by(67) {
+        let segments = log["segments"].as_array().unwrap();
+        let Some(first) = segments.first() else {
+            continue;
+        };
+        let mut end = number(&first["first_offset"]);
+        for segment in segments {
+            let path = dir.join(segment["file"].as_str().unwrap());
+            // A power cut may have left a torn write behind the checkpoint.
+            let file = json(&run(&["inspect", "-o", "json"], &path));
+            end += number(&file["records"]);
+            let lines = dump(&path);
+            let blocks = lines.iter().filter(|line| line["kind"] == "block");
+            assert!(blocks.count() as u64 >= number(&file["blocks"]), "{file}");
+        }
+        assert!(end >= number(&log["checkpoint"]["next_offset"]), "{log}");
     }
 }
 
