@@ -8,7 +8,7 @@ use ringwood_core::limits::SEGMENT_WRITE_SIZE;
 use rustix::process::Signal;
 
 use crate::nodes::eventually;
-use crate::offline::{document, dump, flip, number};
+use crate::offline::{await_checkpoint, document, dump, flip, number};
 use crate::{Dev, stderr, tempdir};
 
 /// About 1 KiB each: enough for two segment writes, and few enough to stay in the journal too.
@@ -37,12 +37,20 @@ fn corrupt(file: &Path, kind: &str, part: usize, parts: usize, inner: u64) {
     flip(file, places[places.len() * part / parts] + inner);
 }
 
-/// Waits until the segment has all but the last partial write, which means at least four blocks.
-fn await_segment(segment: &Path, appended: usize) {
-    let wanted = (appended - SEGMENT_WRITE_SIZE) as u64;
-    eventually("the segment is written", || {
-        fs::metadata(segment).is_ok_and(|file| file.len() >= wanted)
+/// Waits until each node's checkpoint covers all but the last partial write, which means at least four
+/// blocks. A node may delay that write for seconds, also after a restart.
+fn await_segments(home: &Path, lines: &[u8]) {
+    let mut size = 0;
+    // A record's length takes four bytes, and its newline is not stored.
+    let unwritten = lines.split_inclusive(|byte| *byte == b'\n').rev();
+    let unwritten = unwritten.take_while(|line| {
+        size += line.len() + 3;
+        size < SEGMENT_WRITE_SIZE
     });
+    let last_written = (LINE_COUNT - unwritten.count() - 1) as u64;
+    for number in 1..=3 {
+        await_checkpoint(&home.join(format!("node-{number}")), last_written);
+    }
 }
 
 /// Starts the cluster, reads everything, scrubs, and stops it.
@@ -56,6 +64,7 @@ fn read_and_scrub(home: &Path, expected: &[u8]) {
     });
     dev.await_status(0);
     assert!(dev.run(&["read", "log-0"]).stdout == expected);
+    await_segments(home, expected);
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
 
@@ -68,10 +77,7 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
     assert!(dev.run(&["read", "log-0"]).stdout == expected);
     let node = |number: usize| home.path().join(format!("node-{number}"));
-    for number in 1..=3 {
-        let segment = node(number).join("log-1/segment-00000000");
-        await_segment(&segment, expected.len());
-    }
+    await_segments(home.path(), &expected);
     assert_eq!(dev.end(Signal::TERM), Some(0));
     for number in 1..=3 {
         document(&["verify"], &node(number), 0);
