@@ -75,6 +75,11 @@ pub const GATHER_COUNT_MAX: usize = 16;
 /// Segment writes under way at a time: each keeps its file open.
 pub const SEGMENT_WRITE_COUNT_MAX: usize = 256;
 
+/// A shard with this many logs stores small segment writes in packs. With fewer, the journal holds enough
+/// of each log for a write of its own.
+#[doc(hidden)]
+pub const PACK_LOG_COUNT_MIN: usize = 512;
+
 /// The part of the journal's ring that may go round so: what a flood of appends rewrites for it.
 pub const CARRY_DECIDED_PART: u64 = 8;
 

@@ -107,10 +107,12 @@ impl Shape {
         self.ring.file_size * u64::from(self.ring.file_count) / CARRY_DECIDED_PART
     }
 
-    /// Beyond that limit, small logs are written to segments when their blocks are this many
-    /// journal bytes old. They are still cached then, and there is time to write ten thousand logs.
+    /// When many bytes wait, logs are written to segments once their blocks are this many journal
+    /// bytes old. The other half of the cache leaves time to write them all: a block that has left
+    /// the cache costs a disk read of its own.
     pub(super) fn small_log_lag(&self) -> u64 {
-        self.ring.file_size / 4 * 3
+        let cache_size = (self.arena_count * self.arena_size) as u64;
+        (self.ring.file_size / 4 * 3).min(cache_size / 2)
     }
 
     /// One segment write with head and padding. A half-full batch may still take the largest block.

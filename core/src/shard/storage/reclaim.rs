@@ -62,13 +62,18 @@ impl Storage<'_> {
 /// With this few free files, older blocks are evicted however small they are.
 const FILES_FREE_LOW: u32 = 1;
 
-/// Blocks below this LSN should leave the journal: their file is needed soon, or small logs exceed
-/// the relocation budget and must be written while their blocks are still cached.
+/// Whether so much waits for segments that it should be written while it is cached. Logs that are
+/// written in turn hold half of the lag on average.
+pub(super) fn is_cache_short(replicas: &ReplicasState, shape: &Shape) -> bool {
+    replicas.sizes.unsegmented > shape.small_log_lag() / 2
+}
+
+/// Blocks below this LSN should leave the journal, because their file or their cache is needed soon.
 pub(crate) fn evict_below(replicas: &ReplicasState, shape: &Shape) -> Lsn {
     let (ring, durable) = (replicas.journal.ring(), replicas.journal.durable());
     if replicas.journal.pressure().files_free <= FILES_FREE_LOW {
         ring.start_of(ring.file_of(durable))
-    } else if replicas.sizes.unsegmented > shape.relocated_size_max() {
+    } else if is_cache_short(replicas, shape) {
         Lsn(durable.0.saturating_sub(shape.small_log_lag()))
     } else {
         Lsn(0)

@@ -6,13 +6,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::link::Route;
-use super::reclaim::evict_below;
+use super::reclaim::{evict_below, is_cache_short};
 use super::writer::{Batch, Content, PendingWrite, Plan, Stage};
 use super::{RepairStatus, Storage};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn, Nanos};
-use crate::limits::SECTOR_SIZE;
+use crate::limits::{PACK_LOG_COUNT_MIN, SECTOR_SIZE};
 use crate::log::arena::Arenas;
 use crate::log::footer::{FooterBuilder, SEGMENT_FOOTER_SIZE};
 use crate::log::segment::{SEGMENT_HEAD_SIZE_MAX, SegmentHeader, SegmentState};
@@ -53,6 +53,10 @@ impl Storage<'_> {
     fn maybe_queue(&mut self, slot: Slot, repairs: &impl RepairStatus) {
         let (shape, durable) = (&self.cx.shape, self.replicas.journal.durable());
         let below = evict_below(self.replicas, shape);
+        // A packed write is cheaper than a relocation, which reads each block from the disk.
+        let prefers_pack = self.cx.topology.is_upgraded
+            && self.replicas.groups.len() >= PACK_LOG_COUNT_MIN
+            && is_cache_short(self.replicas, shape);
         let group = &mut self.replicas.groups[slot];
         let (writer, relocation) = (
             &mut self.storage.writers[slot],
@@ -73,7 +77,7 @@ impl Storage<'_> {
         let must_evict =
             group.floor.floor() < below && group.oldest_required(group.segmented, durable) < below;
         let may_relocate = must_evict && !is_enough && repairs.unrecoverable(slot).next().is_none();
-        if may_relocate && relocation.try_reserve(shape, waiting) {
+        if may_relocate && !prefers_pack && relocation.try_reserve(shape, waiting) {
             writer.relocated_size = waiting;
         } else if (is_enough || must_evict) && !self.waits_for_link(slot, repairs) {
             self.storage.writers[slot].stage = Stage::Queued;

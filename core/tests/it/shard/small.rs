@@ -1,6 +1,9 @@
 //! A log with few records: it goes round with the journal's ring, and has no segment of its own. Where there
 //! are too many of those, they are written before the ring stands still.
 
+use ringwood_core::log::ring::Ring;
+use ringwood_core::shard::Shape;
+
 use super::bench::{Bench, RING, SHAPE, record};
 
 const LARGE: u32 = 1;
@@ -71,4 +74,24 @@ fn many_small_logs_never_fill_the_ring() {
             );
         }
     }
+}
+
+#[test]
+fn busy_logs_are_written_to_segments_while_their_blocks_are_cached() {
+    const LOG_COUNT: u32 = 40;
+    // As on a node, the cache is as large as one journal file.
+    let file_size = (SHAPE.arena_count * SHAPE.arena_size) as u64;
+    let ring = Ring { file_size, ..RING };
+    let mut bench = Bench::with_logs(LOG_COUNT, Shape { ring, ..SHAPE });
+    let (entered, read_count) = (bench.files_entered, bench.journal_read_count);
+    let mut round = 0;
+    while bench.files_entered < entered + 2 * u64::from(ring.file_count) {
+        for log in 1..=LOG_COUNT {
+            bench.append(log, round, &record(1_000, round as u8));
+        }
+        bench.turns(4);
+        round += 1;
+    }
+    assert!((1..=LOG_COUNT).all(|log| bench.has_segment(log, 0)));
+    assert_eq!(bench.journal_read_count, read_count);
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::limits::PACK_LOG_COUNT_MIN;
 use ringwood_core::shard::SegmentWriteId;
 
 use super::format::{PACKED_SIZE_MAX, Segment};
@@ -10,9 +11,6 @@ use super::{PackWrite, Packs};
 use crate::disk::{Directory, DiskError};
 use crate::event_loop::worker::Worker;
 use crate::ring::Waker;
-
-/// With fewer logs, the journal holds enough of each for a write of its own.
-const LOG_COUNT_MIN: usize = 512;
 
 /// A pack is written once it has this many writes, or its first has waited this long. No
 /// acknowledgement waits for it.
@@ -52,7 +50,8 @@ impl PackQueue {
 
     /// Whether a write belongs in this queue, on a shard with that many logs.
     pub(crate) fn wants(&self, segment: Segment, at: u64, size: usize, log_count: usize) -> bool {
-        at > 0 && size < PACKED_SIZE_MAX && log_count >= LOG_COUNT_MIN || self.packs.holds(segment)
+        at > 0 && size < PACKED_SIZE_MAX && log_count >= PACK_LOG_COUNT_MIN
+            || self.packs.holds(segment)
     }
 
     pub(crate) fn push(&mut self, now: Nanos, write: PackWrite) {

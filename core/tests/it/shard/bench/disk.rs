@@ -157,6 +157,7 @@ impl Bench {
                 position,
                 size,
             } => {
+                self.journal_read_count += u64::from(matches!(source, Source::Journal { .. }));
                 let read = self.disk.read(source, position, size);
                 let bytes = read.unwrap_or_default();
                 if matches!(source, Source::Segment { .. })

@@ -152,6 +152,7 @@ pub(super) struct Bench {
     pub(super) read_mode: ReadMode,
     /// Bytes read from segments.
     pub(super) read_size: u64,
+    pub(super) journal_read_count: u64,
     /// What the client was answered, by request.
     pub(super) replies: BTreeMap<u64, AppendReply>,
     /// Records of the last answer to a fetch, with their length prefixes.
@@ -295,6 +296,7 @@ impl Bench {
             short_of: None,
             is_mute_at_footers: false,
             read_size: 0,
+            journal_read_count: 0,
             restores: Vec::new(),
             acked: BTreeMap::new(),
             read_mode: ReadMode::Committed,
