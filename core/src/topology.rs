@@ -25,13 +25,56 @@ pub const CATALOG: GroupId = GroupId(0);
 /// The catalog's name in messages. No user's log can have it.
 pub const CATALOG_NAME: &str = "@catalog";
 
+/// The formats and rules that every node of a cluster supports. It only rises.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "StoredLevel", into = "StoredLevel")]
+pub struct Level(pub u8);
+
+impl Level {
+    /// Release 0.1.0: fixed nodes and logs.
+    pub const V0: Self = Self(0);
+    /// Release 0.1.1: the catalog, record attributes, links and packs.
+    pub const V1: Self = Self(1);
+    /// Release 0.1.2: see "Feature levels" in docs/FORMAT.md.
+    pub const V2: Self = Self(2);
+    /// The highest level that this release supports.
+    pub const LATEST: Self = Self::V2;
+}
+
+/// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredLevel {
+    Flag(bool),
+    Number(u8),
+}
+
+impl From<Level> for StoredLevel {
+    fn from(level: Level) -> Self {
+        match level {
+            Level::V0 | Level::V1 => Self::Flag(level == Level::V1),
+            Level(number) => Self::Number(number),
+        }
+    }
+}
+
+impl From<StoredLevel> for Level {
+    fn from(stored: StoredLevel) -> Self {
+        match stored {
+            StoredLevel::Flag(flag) => Self(flag.into()),
+            StoredLevel::Number(number) => Self(number),
+        }
+    }
+}
+
 /// The nodes and logs of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
     /// Increases with every change; 0 for the founding topology.
     pub revision: u64,
-    /// The catalog has committed that every node reads the formats added after 0.1.0.
-    pub is_upgraded: bool,
+    /// The feature level that the catalog has committed.
+    #[serde(rename = "is_upgraded")]
+    pub level: Level,
     /// Shards per node. It only grows.
     pub shard_count: u16,
     /// The nodes that may connect as peers. A removed node does not find itself here.
@@ -152,7 +195,7 @@ impl Topology {
         let log = |log: &LogName| Log::new(&log.name, placement.shard_of(log.group), ids.clone());
         Self {
             revision: 0,
-            is_upgraded: false,
+            level: Level::V0,
             shard_count: placement.shard_count(),
             nodes: voters
                 .iter()
@@ -164,6 +207,12 @@ impl Topology {
                 .collect(),
             next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
         }
+    }
+
+    /// Whether the catalog has started, which enables the formats of [`Level::V1`].
+    #[must_use]
+    pub fn has_catalog(&self) -> bool {
+        self.level >= Level::V1
     }
 
     /// The logs of which this shard of this node keeps a replica.

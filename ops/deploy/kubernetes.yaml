@@ -74,7 +74,7 @@ spec:
       containers:
         - name: ringwood
           # Build it from the Dockerfile, and push it to your registry.
-          image: ringwood:0.1.0
+          image: ringwood:0.1.2
           args: [serve, --http, "0.0.0.0:9401"]
           envFrom:
             - configMapRef: { name: ringwood }

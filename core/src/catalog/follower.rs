@@ -186,7 +186,7 @@ impl Follower {
             ..
         }) = entry
             && founding != self.catalog.founding
-            && !self.catalog.topology.is_upgraded
+            && !self.catalog.topology.has_catalog()
         {
             return Err(FollowError::OtherFounding);
         }

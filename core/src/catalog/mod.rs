@@ -39,7 +39,7 @@ pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
-use crate::topology::{CATALOG, CATALOG_NAME, Log, Node, Topology, is_default};
+use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Node, Topology, is_default};
 
 /// Nodes of a cluster, including those that wait to be added.
 pub const NODE_COUNT_MAX: usize = 4096;
@@ -245,7 +245,7 @@ impl Catalog {
             by,
         } = entry;
         let is_first = matches!(action, Action::Found { .. });
-        if era != self.era() || self.topology.is_upgraded == is_first {
+        if era != self.era() || self.topology.has_catalog() == is_first {
             return Err(Refusal::outdated());
         }
         let is_repeatable = action.is_repeatable();
@@ -259,7 +259,7 @@ impl Catalog {
                     self.set_address(id, address);
                 }
                 self.instance = id.max(1);
-                self.topology.is_upgraded = true;
+                self.topology.level = Level::V1;
                 self.topology.revision += 1;
                 self.record(
                     time,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Catalog, Check, ERA_SHIFT, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::CATALOG;
+use crate::topology::{CATALOG, Level};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
 const GROUP_GAP: u32 = 1 << 20;
@@ -52,7 +52,8 @@ impl Catalog {
         self.recovered_from = self.topology.revision;
         self.topology.revision = (self.era() + 1) << ERA_SHIFT;
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
-        (self.topology.is_upgraded, self.is_detached) = (true, true);
+        self.topology.level = self.topology.level.max(Level::V1);
+        self.is_detached = true;
         self.leases.skip_tokens(self.era());
         if let Some(running) = self.running.take() {
             self.end(time, running.id, OperationState::Cancelled);

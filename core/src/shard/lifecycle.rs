@@ -75,7 +75,7 @@ impl Shard {
                 _ => {}
             }
         }
-        if topology.is_upgraded {
+        if topology.has_catalog() {
             for slot in self.replicas.groups.slots() {
                 let group = self.replicas.groups.without_waking(slot);
                 group.raft.enable_changes();
@@ -232,12 +232,12 @@ impl Shard {
         let tombstone = self.replicas.journal.tombstone(id);
         // Replies to an earlier process or an earlier replica must not count.
         let doubt_number = 2 * self.replicas.journal.life() + tombstone.map_or(0, |it| it.lsn.0);
-        let is_upgraded = self.cx.topology.is_upgraded || producers.latest().is_extended();
-        match is_upgraded {
+        let has_catalog = self.cx.topology.has_catalog() || producers.latest().is_extended();
+        match has_catalog {
             true => producers.extend(self.cx.shape.producer_count_max()),
             false => producers.limit(self.lifecycle.producer_count_max),
         }
-        let raft = if is_upgraded || log.is_forced || !log.founders.contains(&config.me) {
+        let raft = if has_catalog || log.is_forced || !log.founders.contains(&config.me) {
             let base = tail.base().index;
             let mut configurations = vec![configuration_of(log, &producers, base)];
             configurations.extend(producers.configurations_after(base));

@@ -186,7 +186,7 @@ impl Shard {
     #[doc(hidden)]
     #[must_use]
     pub fn upgraded_log_count(&self) -> usize {
-        self.replicas.groups.len() * usize::from(self.cx.topology.is_upgraded)
+        self.replicas.groups.len() * usize::from(self.cx.topology.has_catalog())
     }
 
     /// The link that an [`Effect::SegmentWrite`] must create along with its file.

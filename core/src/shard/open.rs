@@ -229,7 +229,7 @@ impl Shard {
                 None => _ = shard.add_empty_replica(group, &topology.logs[&group]),
             }
         }
-        for (group, found) in groups.into_iter().filter(|_| topology.is_upgraded) {
+        for (group, found) in groups.into_iter().filter(|_| topology.has_catalog()) {
             shard.open_for_deletion(group, found);
         }
         Ok(shard)

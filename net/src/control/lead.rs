@@ -39,7 +39,7 @@ impl Control {
 
     /// Writes the first entry, unless a running founder could not read the new formats.
     async fn found(&self) {
-        while !self.catalog().topology().is_upgraded {
+        while !self.catalog().topology().has_catalog() {
             let answers = self
                 .ask_all::<Option<u64>>(self.all_nodes(), self.comparison())
                 .await;

@@ -66,7 +66,7 @@ impl Control {
         if !self.catalog().is_enabled() {
             return Err(Refusal::not_upgraded().into());
         }
-        self.within(self.until(|| self.catalog().topology().is_upgraded && self.is_attached()))
+        self.within(self.until(|| self.catalog().topology().has_catalog() && self.is_attached()))
             .await
     }
 
@@ -103,7 +103,7 @@ impl Control {
             .or_else(|| self.publish_error.borrow().clone());
         CallError::Unavailable(match own {
             Some(problem) => format!("{}: {problem}", self.setup.identity.node_name),
-            None if self.is_following.get() && !self.catalog().topology().is_upgraded => {
+            None if self.is_following.get() && !self.catalog().topology().has_catalog() => {
                 "the catalog has not started; upgrade every node, then run 'ringwood cluster upgrade'".into()
             }
             None => "the catalog has no quorum".into(),

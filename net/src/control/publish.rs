@@ -116,7 +116,7 @@ impl Control {
 
     /// Tells the catalog if this node was started with another address or rack.
     pub(super) async fn announce(&self) {
-        self.until(|| self.catalog().topology().is_upgraded).await;
+        self.until(|| self.catalog().topology().has_catalog()).await;
         while let Some(action) = self.announcement()
             && self.propose(clock::random_u64(), action).await.is_err()
         {

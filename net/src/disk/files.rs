@@ -358,7 +358,7 @@ impl Files {
     /// Queues the files of deleted logs that an earlier process left behind.
     pub(crate) fn remove_deleted_logs(&mut self, topology: &Topology) -> Result<(), DiskError> {
         for group in self.directory.groups()? {
-            if topology.is_upgraded && topology.is_deleted(group) {
+            if topology.has_catalog() && topology.is_deleted(group) {
                 self.remove_replica(group, u32::MAX);
             }
         }

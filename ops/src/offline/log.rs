@@ -76,7 +76,7 @@ impl Log {
             !directory
                 .topology
                 .as_ref()
-                .is_some_and(|it| it.is_upgraded && it.is_deleted(*group))
+                .is_some_and(|it| it.has_catalog() && it.is_deleted(*group))
         });
         groups
             .into_iter()

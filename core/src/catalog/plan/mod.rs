@@ -31,7 +31,7 @@ impl Catalog {
         change: &Change,
         health: &Health,
     ) -> Result<(Plan, Option<Action>), Refusal> {
-        if !self.topology.is_upgraded && *change != Change::Upgrade {
+        if !self.topology.has_catalog() && *change != Change::Upgrade {
             return Err(Refusal::not_upgraded());
         }
         let mut planner = Planner {
@@ -335,7 +335,7 @@ impl Planner<'_> {
 
     fn upgrade(mut self) -> Result<Plan, Refusal> {
         self.plan.summary = "upgrade the cluster".into();
-        if self.catalog.topology.is_upgraded {
+        if self.catalog.topology.has_catalog() {
             return Ok(self.plan);
         }
         if !self.health.down.is_empty() {

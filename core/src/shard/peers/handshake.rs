@@ -254,7 +254,7 @@ impl Handshake {
     }
 
     /// Whether a peer reads version 2 messages.
-    pub(super) fn is_upgraded(&self, peer: NodeId) -> bool {
+    pub(super) fn speaks_v2(&self, peer: NodeId) -> bool {
         self.upgraded.contains_key(&peer)
     }
 

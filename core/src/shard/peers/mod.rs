@@ -92,8 +92,8 @@ impl PeersState {
     }
 
     /// Whether a peer reads wire version 2.
-    pub(super) fn is_upgraded(&self, peer: NodeId) -> bool {
-        self.handshake.is_upgraded(peer)
+    pub(super) fn speaks_v2(&self, peer: NodeId) -> bool {
+        self.handshake.speaks_v2(peer)
     }
 
     /// Whether a client reads wire version 2.
@@ -204,7 +204,7 @@ impl Peers<'_> {
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
             liveness.review_outages(now, self.replicas.term_changed_at);
-            self.replicas.quiescence.may_wait = nodes.iter().all(|it| handshake.is_upgraded(*it));
+            self.replicas.quiescence.may_wait = nodes.iter().all(|it| handshake.speaks_v2(*it));
             for peer in nodes {
                 self.replicas
                     .quiescence

@@ -124,7 +124,7 @@ impl Replication<'_> {
             let terms = terms.collect();
             let frame = (self.cx.encoder).frame_v2(&v2::Message::Terms(Terms { terms }));
             for peer in self.peers.nodes() {
-                if self.peers.is_upgraded(*peer) {
+                if self.peers.speaks_v2(*peer) {
                     self.cx.send(*peer, Lane::Control, frame.clone());
                 }
             }

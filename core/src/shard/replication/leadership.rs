@@ -20,7 +20,7 @@ impl Replication<'_> {
             self.peers
                 .liveness
                 .stable_since(now, peer)
-                .filter(|_| self.peers.is_upgraded(peer))
+                .filter(|_| self.peers.speaks_v2(peer))
                 .filter(|_| is_drained || !self.peers.liveness.is_lossy(now, peer))
         };
         let peers = self
@@ -79,7 +79,7 @@ impl Replication<'_> {
         };
         if to == self.cx.config.me {
             self.replication.balancer.keep(group, term);
-        } else if self.peers.is_upgraded(to) {
+        } else if self.peers.speaks_v2(to) {
             let keep = KeepLeader {
                 term: term.0 + 1,
                 group: group.0,

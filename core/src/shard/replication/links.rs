@@ -37,7 +37,7 @@ impl Replication<'_> {
     }
 
     fn send_probe(&mut self, to: NodeId, sent_at: u64, is_reply: bool) {
-        if !self.peers.is_upgraded(to) || !self.peers.liveness.is_connected(to) {
+        if !self.peers.speaks_v2(to) || !self.peers.liveness.is_connected(to) {
             return;
         }
         let frame = self.cx.encoder.frame_v2(&v2::Message::Probe(Probe {

@@ -18,7 +18,7 @@ use crate::topology::CATALOG;
 impl Requests<'_> {
     /// A cluster with a catalog is about to be upgraded, so its clients retry.
     pub(super) fn check_upgraded(&self) -> Result<(), AppendRefusal> {
-        match self.cx.topology.is_upgraded {
+        match self.cx.topology.has_catalog() {
             true => Ok(()),
             false if self.cx.topology.logs.contains_key(&CATALOG) => {
                 Err(AppendRefusal::overloaded())

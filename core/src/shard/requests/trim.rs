@@ -144,7 +144,7 @@ impl Requests<'_> {
             return;
         }
         self.requests.retention_at = now.after(RETENTION_PAUSE);
-        if self.cx.topology.is_upgraded {
+        if self.cx.topology.has_catalog() {
             self.evict_producers();
         }
         for slot in self.replicas.groups.slots() {

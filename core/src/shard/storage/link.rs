@@ -90,7 +90,7 @@ impl Storage<'_> {
             && 100 * size >= share * durable.min(end).0.saturating_sub(first.0)
             && append_count * ring.file_size <= APPEND_COUNT_MAX * size;
         // Release 0.1.0 cannot read a linked segment.
-        let is_allowed = self.cx.topology.is_upgraded
+        let is_allowed = self.cx.topology.has_catalog()
             && file >= links.first_file
             && !self.storage.writers[slot].is_roll_due
             && !repairs.is_repairing_journal(slot);

@@ -112,7 +112,7 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
     let mut seen = BTreeMap::<&str, u32>::new();
     for seed in 0..6 {
         let mut cluster = Cluster::before_upgrade(4, Shape::SMALL, seed);
-        cluster.publish(|topology| topology.is_upgraded = true);
+        cluster.publish(|topology| topology.level = ringwood_core::topology::Level::V1);
         let group = cluster.create(&[0, 1, 2]);
         let mut remotes = [(1, 12), (2, 40), (3, 2_000)]
             .map(|(id, timeout)| Remote::new(id, Nanos::from_millis(timeout)));

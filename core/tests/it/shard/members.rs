@@ -4,7 +4,7 @@ use ringwood_core::frame::client::ScrubRequest;
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason};
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Retention, Shape};
-use ringwood_core::topology::CATALOG;
+use ringwood_core::topology::{CATALOG, Level};
 
 use super::cluster::{Cluster, id, ids};
 
@@ -142,7 +142,7 @@ fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage()
     let group = cluster.create(&[0, 1, 2]);
     cluster.fill(group, 0..3);
     cluster.nodes[0].lags = true;
-    cluster.publish(|topology| topology.is_upgraded = true);
+    cluster.publish(|topology| topology.level = Level::V1);
     cluster.retarget(group, &[0, 1, 3]);
     cluster.settle();
     cluster.fill(group, 3..5);
@@ -205,7 +205,7 @@ fn retention_comes_from_the_topology() {
 fn random_moves_deletions_and_crashes_lose_nothing() {
     for seed in 0..4 {
         let mut cluster = Cluster::before_upgrade(5, Shape::SMALL, seed);
-        cluster.publish(|topology| topology.is_upgraded = true);
+        cluster.publish(|topology| topology.level = Level::V1);
         let mut logs = [(); 3].map(|()| (cluster.create(&[0, 1, 2]), 0..0));
         for _ in 0..150 {
             let (group, offsets) = &mut logs[cluster.below(3)];

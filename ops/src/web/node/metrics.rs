@@ -231,7 +231,7 @@ mod tests {
         let state = Observation {
             topology: Arc::new(Topology {
                 revision: 1,
-                is_upgraded: true,
+                level: ringwood_core::topology::Level::LATEST,
                 shard_count: 16,
                 nodes: (1..=1_000)
                     .map(|id| (NodeId(id), node(id).into()))

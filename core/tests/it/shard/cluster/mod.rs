@@ -16,7 +16,9 @@ use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{Config, Effect, Effects, Input, Outgoing, Shape, Shard, Voter};
-use ringwood_core::topology::{CATALOG, CATALOG_NAME, Log, ReplicaSummary, Report, Topology};
+use ringwood_core::topology::{
+    CATALOG, CATALOG_NAME, Level, Log, ReplicaSummary, Report, Topology,
+};
 
 use disk::Disk;
 
@@ -72,7 +74,7 @@ fn assemble(bytes: Bytes) -> Assembler<Bytes> {
 impl Cluster {
     pub(super) fn new(node_count: usize) -> Self {
         let mut cluster = Self::before_upgrade(node_count, Shape::SMALL, 1);
-        cluster.publish(|topology| topology.is_upgraded = true);
+        cluster.publish(|topology| topology.level = Level::V1);
         cluster
     }
 
