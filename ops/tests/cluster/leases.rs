@@ -7,13 +7,15 @@ mod cron;
 #[allow(dead_code, reason = "its main is not called")]
 mod fenced_owner;
 
-use std::io::BufReader;
+use std::io::{BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 use ringwood_net::client::AppendError;
 use ringwood_net::client::lease::{LeaseError, LeaseRefusal, Owner};
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fleet::Fleet;
 use crate::nodes::eventually;
@@ -109,6 +111,67 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
     fleet.signal("n1", Signal::STOP);
     assert_eq!(std::io::read_to_string(lines).unwrap(), "");
     assert_eq!(cut_off.0.wait().unwrap().code(), Some(137));
+}
+
+/// Prints the process ids of the watchdog, the command, a child, and an orphan in another session.
+const FAMILY: &str = "trap '' TERM; sleep 1000 & \
+    echo $PPID $$ $! $(setsid sleep 1000 >/dev/null & echo $!); read line";
+
+#[test]
+fn no_process_of_a_command_runs_beside_the_next_holder() {
+    let fleet = Fleet::start(1, "--logs a");
+    let start = |(number, fault)| {
+        let (first, mut lines) = candidate(&fleet, &format!("job{number} --ttl 3s"), FAMILY);
+        let pids = next_line(&mut lines);
+        let (watchdog, family) = pids.split_once(' ').unwrap();
+        let watchdog = Pid::from_raw(watchdog.parse().unwrap()).unwrap();
+        let check = format!("echo running: $(for p in {family}; do ls -d /proc/$p; done 2>&-)");
+        let next = candidate(&fleet, &format!("job{number}"), &check);
+        (fault, first, watchdog, next)
+    };
+    // The signals for `elect` and for its watchdog, and the exit code of `elect`.
+    let faults = [
+        (None, None, Some(0)),
+        (Some(Signal::STOP), None, Some(137)),
+        (Some(Signal::KILL), None, None),
+        (None, Some(Signal::KILL), Some(1)),
+    ];
+    let mut cases: Vec<_> = faults.into_iter().enumerate().map(start).collect();
+    for ((for_elect, for_watchdog, _), first, watchdog, _) in &mut cases {
+        match (*for_elect, *for_watchdog) {
+            (Some(signal), _) => kill_process(pid_of(&first.0), signal).unwrap(),
+            (_, Some(signal)) => kill_process(*watchdog, signal).unwrap(),
+            _ => writeln!(first.0.stdin.as_ref().unwrap()).unwrap(),
+        }
+    }
+    for (fault, mut first, _, (_next, mut lines)) in cases {
+        assert_eq!(next_line(&mut lines), "running:", "{fault:?}");
+        kill_process(pid_of(&first.0), Signal::CONT).unwrap();
+        assert_eq!(first.0.wait().unwrap().code(), fault.2, "{fault:?}");
+    }
+}
+
+#[test]
+fn elect_renews_while_stderr_is_blocked_and_reports_a_loss() {
+    let fleet = Fleet::start(1, "--logs a");
+    let (stderr, _unread) = UnixStream::pair().unwrap();
+    stderr.set_nonblocking(true).unwrap();
+    while (&stderr).write(&[0; 4096]).is_ok() {}
+    stderr.set_nonblocking(false).unwrap();
+    let mut blocked = fleet.command("elect blocked --ttl 3s -- sleep 4");
+    let mut blocked = Served(blocked.stderr(OwnedFd::from(stderr)).spawn().unwrap());
+    eventually("it ends", || blocked.0.try_wait().unwrap().is_some());
+    assert_eq!(blocked.0.wait().unwrap().code(), Some(0));
+
+    let script = "trap 'exit 0' TERM; echo $PPID; sleep 1000 & wait";
+    let [(mut polite, _), (mut unwatched, watchdog)] = ["a", "b"].map(|name| {
+        let (process, mut lines) = candidate(&fleet, &format!("{name} --ttl 4s"), script);
+        (process, next_line(&mut lines).parse().unwrap())
+    });
+    kill_process(Pid::from_raw(watchdog).unwrap(), Signal::STOP).unwrap();
+    fleet.signal("n1", Signal::STOP);
+    assert_eq!(polite.0.wait().unwrap().code(), Some(6));
+    assert_eq!(unwatched.0.wait().unwrap().code(), Some(137));
 }
 
 #[tokio::test]
