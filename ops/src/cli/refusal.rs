@@ -1,10 +1,11 @@
-//! Adds command-line advice to the startup errors of `ringwood-net`.
+//! Adds command-line advice to the startup errors and denials of `ringwood-net`.
 
 use std::fmt::Display;
 use std::io::ErrorKind;
 
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_net::StartError;
+use ringwood_net::client::Client;
 use ringwood_net::config::ConfigError;
 use ringwood_net::disk::DiskError;
 use ringwood_net::ring::{IoError, RingError};
@@ -20,8 +21,8 @@ pub(crate) fn of_start(error: StartError) -> Failure {
         StartError::Disk(error) => of_disk(error),
         StartError::Ring(error) => of_ring(error),
         StartError::Recovery(_) => refused(error).fix(
-            "do not edit the directory; run 'ringwood verify' on it, and see 'ringwood member \
-             --help' to replace the node",
+            "do not edit the directory; run 'ringwood verify' on it, and replace the node with \
+             'ringwood member replace'",
         ),
         StartError::PortInUse { .. } => {
             refused(&error).fix("use another port, or stop the process that listens on it")
@@ -84,8 +85,8 @@ pub(crate) fn of_config(error: &ConfigError) -> Failure {
 pub(crate) fn of_disk(error: &DiskError) -> Failure {
     match error {
         DiskError::Missing { .. } => refused(error).fix(
-            "put the original file back; if it is lost, see 'ringwood member --help' to \
-                 replace the node",
+            "put the original file back; if it is lost, replace the node with \
+             'ringwood member replace'",
         ),
         DiskError::Locked { .. } => {
             refused(error).fix("stop that process first, or use another directory")
@@ -122,6 +123,25 @@ fn is_wrong_file_type(errno: i32) -> bool {
     [Errno::NOTDIR, Errno::ISDIR]
         .map(Errno::raw_os_error)
         .contains(&errno)
+}
+
+/// Fails if no node answers and one denies the connection, as after a user is deleted or a
+/// certificate expires. To a request, such a node only looks unreachable.
+pub(crate) async fn require_admitted(client: &Client) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for report in client.status().await {
+        match report.result {
+            Ok(_) => return Ok(()),
+            Err(fault) if fault.is_denied() => {
+                result = Err(with_exit(
+                    Exit::Auth,
+                    format!("{}: {fault}", report.address),
+                ));
+            }
+            Err(_) => {}
+        }
+    }
+    result
 }
 
 /// Splits an error message at its first semicolon into cause and default fix.

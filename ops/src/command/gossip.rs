@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
+use ringwood_core::catalog::access::DENIED_PREFIX;
+use ringwood_core::client::LinkFault;
 use ringwood_core::id::ClusterId;
 use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Reader};
-use crate::cli::signals;
+use crate::cli::{refusal, signals};
 use crate::remote::connect;
 use crate::remote::gossip::{self, Member, View};
 
@@ -86,7 +88,11 @@ impl Sources {
             }
             self.addresses.rotate_left(1);
         }
-        Err(if has_old_node {
+        let denials = [DENIED_PREFIX, LinkFault::TLS_PREFIX];
+        let is_denial = |error: &&String| denials.iter().any(|it| error.contains(it));
+        Err(if let Some(denial) = errors.iter().find(is_denial) {
+            refusal::with_exit(Exit::Auth, denial)
+        } else if has_old_node {
             Failure::new(
                 Exit::Refused,
                 "the reachable nodes run a release without gossip",
@@ -115,7 +121,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let mut was_reachable = true;
     while watch && reader == Reader::Present {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let result = sources.view().await;
+        let result = match sources.view().await {
+            Err(failure) if failure.exit() == Exit::Auth => return Err(failure),
+            result => result,
+        };
         if std::mem::replace(&mut was_reachable, result.is_ok()) && result.is_err() {
             output::message("no node answers; retrying");
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringwood_net::client::CatalogError;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
 use serde_json::{Value, json};
 
@@ -99,7 +100,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                         json!({ "schema": SCHEMA, "name": name, "holder": null, "token": null })
                             .to_string()
                     }
-                    (Err(error), _) if failure(error.clone()).exit() == Exit::Refused => {
+                    (
+                        Err(
+                            error @ (LeaseError::Refused(_)
+                            | LeaseError::Catalog(CatalogError::Refused(_))),
+                        ),
+                        _,
+                    ) => {
                         return Err(failure(error));
                     }
                     (Err(error), _) => {

@@ -11,8 +11,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::output;
 use crate::cli::output::Reader;
-use crate::cli::signals;
 use crate::cli::time::parse_time;
+use crate::cli::{refusal, signals};
 use crate::records::Printer;
 use crate::remote::connect;
 
@@ -111,7 +111,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             // The read-ahead times out while stdout is full or the process is suspended. Only a
             // second failure says something about the cluster.
             Err(error) if error.is_retryable() && std::mem::take(&mut may_retry) => continue,
-            Err(error) => return Err(fault(error)),
+            Err(error) => {
+                if error == FetchError::Unreachable {
+                    refusal::require_admitted(&client).await?;
+                }
+                return Err(fault(error));
+            }
         };
         may_retry = true;
         if records.is_empty() && client.end_offset(&args.log).await.map_err(fault)? < until {

@@ -112,7 +112,7 @@ pub(crate) fn command(program: &str, args: &str) -> Command {
 
 /// Keeps the developer's own cluster out of the tests.
 pub(crate) fn clear_environment(command: &mut Command) {
-    for name in ["ENDPOINTS", "TLS_CERT", "TLS_KEY", "TLS_CA"] {
+    for name in ["ENDPOINTS", "CLUSTER", "TLS_CERT", "TLS_KEY", "TLS_CA"] {
         command.env_remove(format!("RINGWOOD_{name}"));
     }
 }

@@ -112,6 +112,9 @@ impl Client {
                 let watched = self
                     .watch_lease(name, offset, Until::HeldBy(lease.claim))
                     .await;
+                if let Err(error @ CatalogError::Refused(_)) = watched {
+                    return Err(error.into());
+                }
                 info = watched.ok().and_then(|(info, _)| info);
             }
         }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::output::{self, Output};
+use crate::cli::refusal;
 use crate::cli::signals::Stop;
 use crate::cli::units::{parse_size, show_size};
 use crate::command::append::options::Options;
@@ -152,6 +153,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         _ if tally.has_unknown() => {
             let why = if connect::is_any_reachable(&client).await {
                 "no leader confirmed the append"
+            } else if refusal::require_admitted(&client).await.is_err() {
+                "the nodes now deny the connection, as 'ringwood status' explains"
             } else {
                 "no node is reachable"
             };
@@ -165,6 +168,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Ending::Source(error) => Err(source_failure(&error, &tally.resume())),
         Ending::Refused(AppendError::NotCommitted(reason)) => {
             let reached = connect::is_any_reachable(&client).await;
+            if !reached && let Err(denial) = refusal::require_admitted(&client).await {
+                output::message(tally.resume());
+                return Err(denial);
+            }
             Err(tally.refused_failure(reason, waited, reached))
         }
         Ending::Refused(error) => Err(append_failure(&tally.refused_prefix(), error)),

@@ -1,6 +1,6 @@
 //! Grants, as the command line and the wire protocol enforce them.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
 use ringwood_core::frame::Lane;
@@ -11,9 +11,9 @@ use ringwood_core::frame::v2::DENIED;
 use ringwood_net::client::{AppendError, FetchError};
 use ringwood_net::config::Identity;
 
-use super::{Raw, secure_fleet};
-use crate::nodes::{command, succeed};
-use crate::{Dev, Signal, feed, next_line, stderr, tempdir};
+use super::{Raw, secure_fleet, serve};
+use crate::nodes::{command, eventually, succeed};
+use crate::{Dev, Served, Signal, feed, next_line, stderr, tempdir};
 
 #[test]
 fn dev_prints_exports_that_work_and_stays_secure() {
@@ -76,6 +76,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
         ("log delete app-1 --yes", "owner"),
         ("lease acquire app --holder h --ttl 1h", "appender owner"),
         ("elect app-leader -- true", "appender owner"),
+        ("lease observe other", ""),
         ("append other --count 1", ""),
         ("bench --log other --warmup 10ms --duration 100ms", ""),
         ("read other", ""),
@@ -213,4 +214,53 @@ fn each_role_may_do_only_what_its_grants_allow() {
         feed(&mut fleet.command("status"), b"").status.code(),
         Some(8)
     );
+}
+
+#[test]
+fn commands_that_wait_end_when_they_are_denied() {
+    let mut fleet = secure_fleet(1, "--logs a", "");
+    fleet.run("cert issue --user alice");
+    fleet.run("append a --count 1");
+    for (lease, cause) in [("job1", "not authorised"), ("job2", "does not use TLS")] {
+        fleet.run("user grant alice read,append --logs a --leases job");
+        fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
+        let spawn = |args: &str| {
+            let mut command = fleet.command(&format!("--tls-cert certs/alice.crt {args}"));
+            command.stdin(Stdio::piped()).stdout(Stdio::piped());
+            Served(command.stderr(Stdio::piped()).spawn().unwrap())
+        };
+        let mut waiting = vec![
+            spawn("append a --timeout 3s"),
+            spawn(&format!("elect {lease} --ttl 1h -- true")),
+        ];
+        writeln!(waiting[0].0.stdin.as_ref().unwrap(), "{lease}").unwrap();
+        eventually("both have connected", || {
+            fleet.run("read a").contains(lease)
+                && fleet.column("lease list", "leases", "waiting").pop() == Some(1.into())
+        });
+        for args in [
+            "tail a --from 0 --timeout 3s",
+            "gossip members --watch",
+            &format!("lease observe {lease}"),
+        ] {
+            let mut process = spawn(args);
+            let mut stdout = BufReader::new(process.0.stdout.take().unwrap());
+            next_line(&mut stdout);
+            process.0.stdout = Some(stdout.into_inner());
+            waiting.push(process);
+        }
+        match lease {
+            "job1" => drop(fleet.run("user delete alice --yes")),
+            _ => serve(&mut fleet, "n1", ""),
+        }
+        writeln!(waiting[0].0.stdin.take().unwrap(), "denied").unwrap();
+        for (position, process) in waiting.iter_mut().enumerate() {
+            eventually(&format!("command {position} ends"), || {
+                process.0.try_wait().unwrap().is_some()
+            });
+            let said = std::io::read_to_string(process.0.stderr.take().unwrap()).unwrap();
+            assert_eq!(process.0.wait().unwrap().code(), Some(8), "{said}");
+            assert!(said.contains(cause), "{said}");
+        }
+    }
 }
