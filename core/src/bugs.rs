@@ -141,6 +141,16 @@ bugs! {
     AppendSurvivesStepDown,
     /// Redis-Raft #52: recovery restores producers only up to the last checkpoint.
     ProducersNotReplayed,
+    /// A delayed catalog request is executed after a later one about the same log or lease.
+    SupersededRequestApplied,
+    /// A catalog request is executed although the results that would show a repeat are forgotten.
+    ExpiredRequestApplied,
+    /// One node refuses a change, and another accepts a delayed copy of it.
+    RefusalNotCommitted,
+    /// A node proposes a request after its caller has stopped waiting.
+    RequestDeadlineIgnored,
+    /// A request of a 0.1.1 client is treated as if it had been sent just now.
+    RequestStampedOnArrival,
     /// NATS GHSA-38x3-76xf-cq45: a connection without a handshake is treated as a client.
     HandshakeSkipped,
     /// NATS CVE-2026-27889: an out-of-range index from a peer crashes the process.

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::request::{Guard, Stale};
 use super::{Change, Plan, Refusal};
 use crate::lease;
+use crate::topology::Level;
 
 /// A request, and the type of its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,9 +17,13 @@ pub enum Request {
     Revision,
     /// [`Plan`]. Without a change, the plan only has the failures tolerated.
     Plan(Option<Change>),
-    /// [`Accepted`]. `id` is random, and the same in every retry.
+    /// [`Stamp`](super::request::Stamp), for the guard of the write that follows on this connection.
+    Stamp,
+    /// [`Accepted`]. `id` is random, and the same in every copy. Release 0.1.1 sends no guard.
     Apply {
         id: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        guard: Option<Guard>,
         change: Change,
         if_version: Option<u64>,
         /// The user for whom a node makes the change, such as a client of its Kafka listener.
@@ -31,7 +37,12 @@ pub enum Request {
     /// `()`, once every node has been told to balance its leaders.
     BalanceLeaders,
     /// [`lease::Answer`], and the offset that follows the entry.
-    Lease { id: u64, command: lease::Command },
+    Lease {
+        id: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        guard: Option<Guard>,
+        command: lease::Command,
+    },
     /// `Vec<LeaseInfo>`.
     Leases,
     /// `Option<LeaseInfo>` and an offset of at least `offset`, once `until` holds or after a short wait.
@@ -44,6 +55,26 @@ pub enum Request {
     Users,
     /// A request from another node, about the answering node only.
     Local(Local),
+}
+
+impl Request {
+    /// A lease request. Its id and guard are set when it is sent.
+    #[must_use]
+    pub fn lease(command: lease::Command) -> Self {
+        Self::Lease {
+            id: 0,
+            guard: None,
+            command,
+        }
+    }
+
+    /// The id and the guard, if this is a write.
+    pub fn as_write(&mut self) -> Option<(&mut u64, &mut Option<Guard>)> {
+        match self {
+            Self::Apply { id, guard, .. } | Self::Lease { id, guard, .. } => Some((id, guard)),
+            _ => None,
+        }
+    }
 }
 
 /// A request between nodes.
@@ -63,6 +94,8 @@ pub enum Local {
     AwaitRevision(u64),
     /// `()`, once the node has a catalog.
     EnableCatalog,
+    /// [`Level`]: the highest for which the node's directory is marked, after marking it for this one.
+    MarkLevel(Level),
     /// `()`.
     BalanceLeaders,
 }
@@ -91,6 +124,9 @@ impl Accepted {
     }
 }
 
+/// The reason in [`CallError::Unavailable`] if the node knows of no other.
+pub const NO_QUORUM: &str = "the catalog has no quorum";
+
 /// Why a node could not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -100,6 +136,8 @@ pub enum CallError {
     Unavailable(String),
     /// The entry was proposed, and may still commit.
     Unknown,
+    /// Only a write with a guard gets this.
+    Stale(Stale),
 }
 
 impl From<Refusal> for CallError {

@@ -51,8 +51,8 @@ pub enum Change {
     ReplaceDeadAfter(Option<Duration>),
     /// Stops a running operation. Logs that have moved stay where they are.
     Cancel(u64),
-    /// Gives a cluster that was created by release 0.1.0 its catalog. That release cannot open the
-    /// data directories afterwards.
+    /// Raises the cluster to this release's feature level, once every node runs it. Earlier releases
+    /// cannot open the data directories afterwards.
     Upgrade,
     /// Adds grants to a user, who is created if necessary.
     Grant {

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Refusal;
 use super::access::User;
+use super::request::{Stale, Subject};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
 use crate::shard::Retention;
-use crate::topology::Settled;
+use crate::topology::{Level, Settled};
 
 /// One record of the catalog log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,9 @@ pub enum Action {
     Found {
         founding: u32,
         addresses: BTreeMap<NodeId, String>,
+        /// `None` is [`Level::V1`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        level: Option<Level>,
     },
     /// A node runs with another address or rack than the catalog has.
     Announce {
@@ -54,6 +59,16 @@ pub enum Action {
     },
     /// A request about a lease or an election.
     Lease(lease::Command),
+    /// A client's `Edit`, `Lease` or `Refuse` at [`Level::V2`]. See [`request`](super::request).
+    Request {
+        seen: u64,
+        /// Sorted. Those of a lease command follow from the command.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        subjects: Vec<Subject>,
+        action: Box<Action>,
+    },
+    /// The planner has refused a change.
+    Refuse(Refusal),
 }
 
 /// A planned change.
@@ -104,6 +119,10 @@ pub enum Edit {
         name: String,
         user: Option<User>,
     },
+    /// Raises the feature level, once every node has marked its directory for it.
+    SetLevel {
+        level: Level,
+    },
 }
 
 /// Sorted node ids. Replica sets refer to them by position, so that all logs fit in one record.
@@ -136,9 +155,24 @@ pub enum Outcome {
     /// The operation that it started or changed.
     Operation(u64),
     Lease(lease::Answer),
+    /// The request was not executed.
+    Stale(Stale),
 }
 
 impl Action {
+    /// The feature level that it starts, if any.
+    pub(super) fn new_level(&self) -> Option<Level> {
+        match self {
+            Self::Found { level, .. } => *level,
+            Self::Edit {
+                edit: Edit::SetLevel { level },
+                ..
+            } => Some(*level),
+            Self::Request { action, .. } => action.new_level(),
+            _ => None,
+        }
+    }
+
     /// Whether applying it twice is harmless.
     pub(super) fn is_repeatable(&self) -> bool {
         !matches!(

@@ -11,6 +11,7 @@ use crate::frame::sum::crc32c;
 
 use super::{Action, Catalog, Entry, Outcome, Refusal};
 use crate::id::NodeId;
+use crate::topology::Level;
 
 /// Starts a part. Its snapshot's offset (u64), its number and the count of parts (u32 each) follow.
 const PART_TAG: u8 = b'S';
@@ -50,6 +51,8 @@ pub enum FollowError {
     ShutOut,
     /// The cluster was recovered from a state that lacks changes that this node has applied.
     RecoveredFromOlder,
+    /// An entry or a snapshot is invalid, or from a newer release. Skipping it could make nodes differ.
+    Unreadable,
 }
 
 impl fmt::Display for FollowError {
@@ -59,6 +62,7 @@ impl fmt::Display for FollowError {
             Self::Rewound => "the catalog has lost changes that this node has applied; stop this node and run 'ringwood recover' on it, with --keep for all other nodes",
             Self::ShutOut => "the cluster was recovered without this node, whose data is left as it is; to use the machine again, run 'ringwood init --join' on an empty directory",
             Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; restore the copies of the directories, and run 'ringwood recover' on this node instead",
+            Self::Unreadable => "the catalog has an entry that this release cannot read, so this node applies no later change; upgrade this node, or, if all nodes report this, see 'ringwood recover --help'",
         })
     }
 }
@@ -158,7 +162,7 @@ impl Follower {
         self.entry_bytes > SNAPSHOT_DISTANCE_MIN.max(2 * self.snapshot_bytes)
     }
 
-    /// Applies a record. One that is not valid is skipped, by every node alike.
+    /// Applies a record. After an error, the position is unchanged.
     pub fn apply(
         &mut self,
         me: NodeId,
@@ -167,7 +171,10 @@ impl Follower {
     ) -> Result<Applied, FollowError> {
         if self.scan.is_some() {
             return match self.collect(record) {
-                Some(snapshot) => self.install(me, snapshot).map(|_| Applied::Snapshot),
+                Some(bytes) => {
+                    let snapshot = Catalog::decode(&bytes).ok_or(FollowError::Unreadable)?;
+                    self.install(me, snapshot).map(|_| Applied::Snapshot)
+                }
                 None => Ok(Applied::Nothing),
             };
         }
@@ -181,6 +188,11 @@ impl Follower {
             return Ok(Applied::Nothing);
         }
         let entry = serde_json::from_slice::<Entry>(record).ok();
+        let entry = entry.filter(|it| it.action.new_level() <= Some(Level::LATEST));
+        let part = parse_part(record);
+        if entry.is_none() && part.is_none() {
+            return Err(FollowError::Unreadable);
+        }
         if let Some(Entry {
             action: Action::Found { founding, .. },
             ..
@@ -191,7 +203,7 @@ impl Follower {
             return Err(FollowError::OtherFounding);
         }
         (self.catalog.offset, self.catalog.last_checksum) = (offset + 1, Some(checksum));
-        match parse_part(record) {
+        match part {
             Some((_, _, count, _)) => {
                 (self.entry_bytes, self.snapshot_bytes) = (0, count as usize * PART_SIZE)
             }
@@ -202,7 +214,8 @@ impl Follower {
         }))
     }
 
-    fn collect(&mut self, record: &[u8]) -> Option<Catalog> {
+    /// Returns a snapshot once all of its parts have been seen.
+    fn collect(&mut self, record: &[u8]) -> Option<Vec<u8>> {
         let (first_offset, parts) = self.scan.as_mut()?;
         let (offset, number, count, data) =
             parse_part(record).filter(|(offset, ..)| offset >= first_offset)?;
@@ -210,7 +223,7 @@ impl Follower {
         let all: Option<Vec<&[u8]>> = (0..count)
             .map(|number| Some(&parts.get(&(offset, number))?[..]))
             .collect();
-        Catalog::decode(&all?.concat())
+        Some(all?.concat()).filter(|bytes| Catalog::is_intact(bytes))
     }
 
     /// Takes another node's state if it is newer, and returns whether it was.
@@ -220,6 +233,9 @@ impl Follower {
             own.instance != other.instance && own.instance.min(other.instance) > 0;
         if other.founding != own.founding || is_other_instance {
             return Err(FollowError::OtherFounding);
+        }
+        if other.topology.level > Level::LATEST {
+            return Err(FollowError::Unreadable);
         }
         if other.era() > own.era() && !other.members.contains_key(&me) {
             return Err(FollowError::ShutOut);

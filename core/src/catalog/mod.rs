@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod call;
+pub mod caller;
 mod change;
 mod dead;
 mod entry;
@@ -17,8 +18,10 @@ mod moves;
 mod place;
 mod plan;
 mod recover;
+pub mod request;
 #[cfg(test)]
 mod tests;
+pub mod unguarded;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,6 +38,7 @@ pub use self::follower::{Applied, FollowError, Follower};
 pub use self::health::Health;
 use self::moves::{Move, Running};
 pub use self::recover::Recovery;
+use self::request::Decisions;
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
@@ -45,7 +49,7 @@ use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Node, Topology, is_defa
 pub const NODE_COUNT_MAX: usize = 4096;
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
-/// Results kept, so that a retried request is answered and not repeated.
+/// Results kept at [`Level::V1`], so that a retried request is answered and not repeated.
 const RESULT_COUNT_MAX: usize = 256;
 /// The bits of a revision above these count the recoveries from a lost quorum.
 const ERA_SHIFT: u32 = 32;
@@ -84,6 +88,8 @@ pub struct Catalog {
     results: VecDeque<(u64, Outcome)>,
     #[serde(default, skip_serializing_if = "is_default")]
     policy: Arc<Policy>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    decisions: Decisions,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +145,7 @@ impl Catalog {
             leases: Leases::default(),
             results: VecDeque::new(),
             policy: Arc::default(),
+            decisions: Decisions::default(),
         }
     }
 
@@ -201,18 +208,15 @@ impl Catalog {
             .is_some_and(|member| member.has_set_address)
     }
 
-    /// The result of a recent request that succeeded.
-    #[must_use]
-    pub fn result_of(&self, id: u64) -> Option<&Outcome> {
-        self.results
-            .iter()
-            .find(|(known, _)| *known == id)
-            .map(|(_, outcome)| outcome)
-    }
-
     /// The first entry of the log. `addressed` has the addresses as the proposing node uses them.
     #[must_use]
     pub fn found(&self, addressed: &Topology) -> Action {
+        self.found_at(Level::LATEST, addressed)
+    }
+
+    /// Like [`found`](Self::found), for founders that support only `level`.
+    #[must_use]
+    pub fn found_at(&self, level: Level, addressed: &Topology) -> Action {
         let addresses = addressed
             .nodes
             .iter()
@@ -220,6 +224,7 @@ impl Catalog {
         Action::Found {
             founding: self.founding,
             addresses: addresses.collect(),
+            level: Some(level).filter(|it| *it > Level::V1),
         }
     }
 
@@ -248,18 +253,46 @@ impl Catalog {
         if era != self.era() || self.topology.has_catalog() == is_first {
             return Err(Refusal::outdated());
         }
-        let is_repeatable = action.is_repeatable();
-        if !is_repeatable && let Some(outcome) = self.result_of(id) {
+        let execute = |catalog: &mut Self, action| catalog.execute(id, time, by, action);
+        if let Action::Request {
+            seen,
+            subjects,
+            action,
+        } = action
+        {
+            return self.decide(id, seen, subjects, *action, execute);
+        }
+        if action.is_repeatable() {
+            return execute(self, action);
+        }
+        if let Some((_, outcome)) = self.results.iter().find(|(known, _)| *known == id) {
             return Ok(outcome.clone());
         }
+        let outcome = execute(self, action)?;
+        if self.results.len() == RESULT_COUNT_MAX {
+            self.results.pop_front();
+        }
+        self.results.push_back((id, outcome.clone()));
+        Ok(outcome)
+    }
+
+    fn execute(
+        &mut self,
+        id: u64,
+        time: UnixSeconds,
+        by: Option<String>,
+        action: Action,
+    ) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::Done;
         match action {
-            Action::Found { addresses, .. } => {
+            Action::Found {
+                addresses, level, ..
+            } => {
                 for (id, address) in addresses {
                     self.set_address(id, address);
                 }
                 self.instance = id.max(1);
-                self.topology.level = Level::V1;
+                self.raise_level(level.unwrap_or(Level::V1));
                 self.topology.revision += 1;
                 self.record(
                     time,
@@ -306,14 +339,17 @@ impl Catalog {
                 self.refresh_leading();
             }
             Action::Lease(command) => outcome = Outcome::Lease(self.leases.apply(command)),
-        }
-        if !is_repeatable {
-            if self.results.len() == RESULT_COUNT_MAX {
-                self.results.pop_front();
-            }
-            self.results.push_back((id, outcome.clone()));
+            Action::Refuse(refusal) => return Err(refusal),
+            Action::Request { .. } => return Err(Refusal::outdated()),
         }
         Ok(outcome)
+    }
+
+    fn raise_level(&mut self, level: Level) {
+        if self.topology.level < Level::V2 && level >= Level::V2 {
+            self.decisions = Decisions::starting(self.era());
+        }
+        self.topology.level = self.topology.level.max(level);
     }
 
     fn edit(&mut self, time: UnixSeconds, summary: String, edit: Edit) -> Result<Outcome, Refusal> {
@@ -392,6 +428,7 @@ impl Catalog {
                     None => users.remove(&name),
                 };
             }
+            Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.unregister(&nodes),
             Edit::SetAddress { node, address } => {
                 self.members

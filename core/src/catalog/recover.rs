@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::request::Decisions;
 use super::{Catalog, Check, ERA_SHIFT, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::{CATALOG, Level};
@@ -54,6 +55,9 @@ impl Catalog {
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
         self.topology.level = self.topology.level.max(Level::V1);
         self.is_detached = true;
+        if self.topology.level >= Level::V2 {
+            self.decisions = Decisions::starting(self.era());
+        }
         self.leases.skip_tokens(self.era());
         if let Some(running) = self.running.take() {
             self.end(time, running.id, OperationState::Cancelled);

@@ -476,8 +476,27 @@ fn random_commands_keep_every_log_fully_placed_and_mutated_records_never_panic()
             reader.apply(NodeId(1), offset, &record).unwrap();
             let at = below(record.len() as u64) as usize;
             record[at] = b'0' + below(10) as u8;
-            assert!(copy.apply(NodeId(1), offset, &record).is_ok() || offset == 0);
+            let moved = copy.apply(NodeId(1), offset, &record).is_ok();
+            assert_eq!(copy.catalog().offset(), offset + u64::from(moved));
         }
+    }
+}
+
+#[test]
+fn an_unreadable_entry_stops_the_follower_in_front_of_it() {
+    let mut cluster = Cluster::new(3, 1);
+    let before = cluster.state().clone();
+    let entry = |action: &str| format!(r#"{{"id":9,"era":0,"time":1,"action":{action}}}"#);
+    for record in [
+        "not an entry".to_owned(),
+        entry(r#"{"compact":{}}"#),
+        entry(r#"{"edit":{"version":2,"summary":"","edit":{"set_level":{"level":3}}}}"#),
+    ] {
+        let applied = cluster
+            .follower
+            .apply(NodeId(1), before.offset(), record.as_bytes());
+        assert_eq!(applied, Err(FollowError::Unreadable), "{record}");
+        assert_eq!(cluster.state(), &before);
     }
 }
 

@@ -20,6 +20,9 @@ pub struct Overview {
     pub revision: u64,
     /// False for a cluster of release 0.1.0 before `cluster upgrade`.
     pub has_catalog: bool,
+    /// The feature level, which `cluster upgrade` raises: 0 for release 0.1.0, 1 for 0.1.1, 2 for 0.1.2.
+    #[serde(default)]
+    pub level: u8,
     /// Why the catalog could not confirm that this is up to date.
     pub problem: Option<String>,
     /// Shards per node.
@@ -214,6 +217,7 @@ impl Catalog {
         });
         Overview {
             revision: self.topology.revision,
+            level: self.topology.level.0,
             has_catalog: self.is_enabled(),
             problem: None,
             shards: self.topology.shard_count,

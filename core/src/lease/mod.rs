@@ -31,6 +31,8 @@ pub const TEXT_SIZE_MAX: usize = 255;
 pub const CLAIM_COUNT_MAX: usize = 100_000;
 /// Claims in one renewal or expiry, which must fit in a record.
 pub const BATCH_COUNT_MAX: usize = 1024;
+/// The claim id of leases that are identified by the holder's name alone.
+pub const NAMED_CLAIM: u64 = 0;
 /// A recovery skips to the next multiple of 2^40, beyond any token that the lost nodes issued.
 const TOKEN_ERA_SHIFT: u32 = 40;
 

@@ -144,7 +144,8 @@ impl Shard {
     /// caller then redials, and does not report the refusal.
     #[doc(hidden)]
     pub fn try_downgrade(&mut self, peer: NodeId, lane: Lane, reason: RefusedReason) -> bool {
-        reason == RefusedReason::UnexpectedKind && self.peers.downgrade(peer, lane)
+        reason == RefusedReason::UnexpectedKind
+            && self.peers.downgrade(peer, lane, self.cx.topology.level)
     }
 
     /// Stops this shard from handing logs to other nodes for balance.

@@ -32,7 +32,6 @@ use serde::de::DeserializeOwned;
 
 use super::queue::Command;
 use super::{CatalogError, Client};
-use crate::clock;
 use crate::security::Principal;
 
 /// A node answers a query within this time, even if it has to wait for others that are down.
@@ -151,7 +150,8 @@ impl Client {
         if_version: Option<u64>,
     ) -> Result<Accepted, CatalogError> {
         let request = Request::Apply {
-            id: clock::random_u64(),
+            id: 0,
+            guard: None,
             change: change.clone(),
             if_version,
             on_behalf_of: self.on_behalf_of.as_deref().map(String::from),

@@ -1,26 +1,31 @@
-//! Sends a catalog request to some node. Every request may be repeated, so a slow node is not waited
-//! for: the next one is asked too, and the first answer counts.
+//! Sends catalog requests. [`Caller`] decides which nodes to ask, and this module does the I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Request};
+use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Check, Refusal};
 use ringwood_core::id::ClusterId;
+use ringwood_core::lease::Command;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
+use super::nanos;
 use super::queue::lock;
+use crate::clock;
 use crate::security::Tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Writes in progress. With many more, they would push each other out of the catalog's window of
+/// decisions, and have to start again.
+const WRITE_COUNT_MAX: usize = 512;
 
 /// Why a request to the catalog failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -29,7 +34,7 @@ pub enum CatalogError {
     /// A check failed. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The catalog has no quorum. Nothing was changed, and logs keep working.
+    /// The catalog cannot take requests, usually for lack of a quorum. Nothing was changed, and logs keep working.
     #[error("{0}")]
     Unavailable(String),
     /// No node answered. Nothing was changed.
@@ -38,6 +43,17 @@ pub enum CatalogError {
     /// The request was sent and not confirmed. It may have taken effect, or still may.
     #[error("the request was not confirmed in time, and may still take effect")]
     Unknown,
+}
+
+impl From<Failure> for CatalogError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(refusal) => Self::Refused(refusal),
+            Failure::Unavailable(reason) => Self::Unavailable(reason),
+            Failure::Unreachable(reason) => Self::Unreachable(reason),
+            Failure::Unknown => Self::Unknown,
+        }
+    }
 }
 
 type Slot = Arc<tokio::sync::Mutex<Option<Channel>>>;
@@ -55,6 +71,7 @@ struct Nodes {
 #[derive(Debug)]
 pub(super) struct Calls {
     nodes: Mutex<Nodes>,
+    writes: Semaphore,
     pub(super) timeout: Duration,
     pub(super) tls: Option<Tls>,
 }
@@ -64,6 +81,7 @@ impl Calls {
         // The cap prevents overflow in deadline arithmetic.
         Self {
             nodes: Mutex::default(),
+            writes: Semaphore::new(WRITE_COUNT_MAX),
             tls,
             timeout: timeout.min(Duration::from_secs(86_400)),
         }
@@ -78,106 +96,122 @@ impl Calls {
 
     /// Asks another node after each failure, and after each `hedge` without an answer. Gives up after
     /// `hedge` plus the request timeout.
-    pub(super) async fn call<T>(&self, request: Request, hedge: Duration) -> Result<T, CatalogError>
+    pub(super) async fn call<T>(
+        &self,
+        mut request: Request,
+        hedge: Duration,
+    ) -> Result<T, CatalogError>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let is_write = matches!(request, Request::Apply { .. } | Request::Lease { .. });
-        let (request, addresses) = (Arc::new(request), Arc::clone(&lock(&self.nodes).addresses));
-        let deadline = Instant::now() + self.timeout + hedge;
-        let (mut attempts, mut in_doubt) = (JoinSet::new(), Vec::new());
-        let (mut busy, mut old) = (BTreeSet::new(), BTreeSet::new());
-        let (mut denied, mut denial) = (BTreeSet::new(), None);
-        let (mut unavailable, mut fault) = (None, "timed out".to_owned());
-        for at in (0..addresses.len()).cycle() {
-            if Instant::now() + hedge < deadline && busy.insert(at) {
-                let flag = Arc::new(AtomicBool::new(false));
-                let attempt =
-                    self.attempt::<T>(&addresses[at], Arc::clone(&request), Arc::clone(&flag));
-                attempts.spawn(async move { (at, attempt.await) });
-                in_doubt.push(flag);
+        let addresses = Arc::clone(&lock(&self.nodes).addresses);
+        let caller = Caller::new(
+            clock::now(),
+            addresses.len(),
+            nanos(self.timeout),
+            nanos(hedge),
+        );
+        // Renewals must not queue, and one request has many.
+        let is_renewal = matches!(
+            request,
+            Request::Lease {
+                command: Command::RenewAll(_),
+                ..
             }
-            let next =
-                tokio::time::timeout_at(deadline.min(Instant::now() + hedge), attempts.join_next());
-            let (at, result) = match next.await {
-                Ok(Some(Ok(finished))) => finished,
-                Err(_) if Instant::now() < deadline => continue,
-                _ => break,
-            };
-            busy.remove(&at);
-            match result {
-                Ok(Ok(answer)) => {
-                    self.prefer(&addresses[at]);
-                    return Ok(answer);
-                }
-                Ok(Err(CallError::Refused(refusal))) => return Err(refusal.into()),
-                Ok(Err(CallError::Unavailable(reason))) => unavailable = Some(reason),
-                Ok(Err(CallError::Unknown)) => {}
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                    if !old.insert(at) {
-                        return Err(Refusal::not_upgraded().into());
-                    }
-                }
-                Err(error)
-                    if error.kind() == io::ErrorKind::PermissionDenied
-                        && error.raw_os_error().is_none() =>
-                {
-                    denial = Some(error.to_string());
-                    // Another node may have newer grants or another certificate.
-                    if denied.insert(at) && denied.len() == addresses.len() {
-                        break;
-                    }
-                }
-                Err(error) => fault = format!("{}: {error}", addresses[at]),
+        );
+        let _permit = match request.as_write() {
+            Some(_) if !is_renewal => {
+                let busy = |_| {
+                    CatalogError::Unavailable(
+                        "this client has too many requests in progress".into(),
+                    )
+                };
+                Some(
+                    timeout(self.timeout, self.writes.acquire())
+                        .await
+                        .map_err(busy)?,
+                )
             }
-            sleep_until(Instant::now() + RETRY_PAUSE).await;
+            _ => None,
+        };
+        let (caller, mut id) = (Mutex::new(caller), clock::random_u64());
+        // Attempts run in this task, so none can send anything once it has been dropped.
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            let now = clock::now();
+            let next = lock(&caller).poll(now);
+            match next {
+                Next::Ask(at) => {
+                    let attempt = self.attempt::<T>(&addresses[at], request.clone(), id, &caller);
+                    attempts.push(async move { (at, attempt.await) });
+                }
+                Next::Restart => (id, attempts) = (clock::random_u64(), FuturesUnordered::new()),
+                Next::Fail(failure) => return Err(failure.into()),
+                Next::Wait(until) => tokio::select! {
+                    biased;
+                    Some((at, (was_stamped, result))) = attempts.next() => match result {
+                        Ok(answer) => {
+                            self.prefer(&addresses[at]);
+                            return Ok(answer);
+                        }
+                        Err(fault) => lock(&caller).on_fault(clock::now(), at, was_stamped, fault),
+                    },
+                    () = sleep(Duration::from_nanos(until.since(now).0)) => {}
+                },
+            }
         }
-        attempts.shutdown().await;
-        if is_write && in_doubt.iter().any(|flag| flag.load(Ordering::Acquire)) {
-            return Err(CatalogError::Unknown);
-        }
-        if let Some(denial) = denial.filter(|_| unavailable.is_none()) {
-            let (reason, fix) = denial
-                .split_once("; ")
-                .unwrap_or((&denial, "check the certificate"));
-            return Err(Refusal::new(Check::Denied, reason, fix).into());
-        }
-        Err(unavailable.map_or(CatalogError::Unreachable(fault), CatalogError::Unavailable))
     }
 
-    /// `in_doubt` is set while the request may have an effect.
-    fn attempt<T: DeserializeOwned>(
+    /// Returns whether a write got as far as being sent, and the result.
+    async fn attempt<T: DeserializeOwned>(
         &self,
         address: &str,
-        request: Arc<Request>,
-        in_doubt: Arc<AtomicBool>,
-    ) -> impl Future<Output = io::Result<Result<T, CallError>>> + use<T> {
-        let mut nodes = lock(&self.nodes);
-        let (cluster, address) = (nodes.cluster, address.to_owned());
-        let key = (
-            address.clone(),
-            matches!(*request, Request::WatchLease { .. }),
-        );
-        let slot = Arc::clone(nodes.channels.entry(key).or_default());
-        let tls = self.tls.clone();
-        async move {
-            let connect = async {
-                let mut slot = slot.lock().await;
-                match slot.as_ref().filter(|channel| channel.is_open()) {
-                    Some(channel) => io::Result::Ok(channel.clone()),
-                    None => Ok(slot
-                        .insert(Channel::open(&address, cluster, tls).await?)
-                        .clone()),
+        mut request: Request,
+        write_id: u64,
+        caller: &Mutex<Caller>,
+    ) -> (bool, Result<T, Fault>) {
+        let mut was_stamped = false;
+        let ask = async {
+            let is_long_poll = matches!(request, Request::WatchLease { .. });
+            let channel = timeout(CONNECT_TIMEOUT, self.channel(address, is_long_poll)).await??;
+            if let Some((id, guard)) = request.as_write() {
+                let stamp = match channel.call(&Request::Stamp).await? {
+                    Ok(stamp) => Some(stamp),
+                    // Release 0.1.1 does not know the request.
+                    Err(CallError::Refused(it)) if it.check == Check::Invalid => None,
+                    Err(error) => return Ok(Err(error)),
+                };
+                (*id, *guard) = (write_id, lock(caller).on_stamp(clock::now(), stamp));
+                was_stamped = true;
+            }
+            channel.call(&request).await
+        };
+        let result = match ask.await {
+            Ok(result) => result.map_err(Fault::Reply),
+            Err(error) => Err(match error.kind() {
+                io::ErrorKind::Unsupported => Fault::NoCatalog,
+                io::ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
+                    Fault::Denied(error.to_string())
                 }
-            };
-            let channel = timeout(CONNECT_TIMEOUT, connect).await??;
-            in_doubt.store(true, Ordering::Release);
-            let result = channel.call(&request).await?;
-            in_doubt.store(
-                !matches!(result, Err(CallError::Unavailable(_))),
-                Ordering::Release,
-            );
-            Ok(result)
+                _ => Fault::Io(format!("{address}: {error}")),
+            }),
+        };
+        (was_stamped, result)
+    }
+
+    async fn channel(&self, address: &str, is_long_poll: bool) -> io::Result<Channel> {
+        let (cluster, slot) = {
+            let mut nodes = lock(&self.nodes);
+            let slot = nodes.channels.entry((address.to_owned(), is_long_poll));
+            let slot = Arc::clone(slot.or_default());
+            (nodes.cluster, slot)
+        };
+        let mut slot = slot.lock().await;
+        match slot.as_ref().filter(|channel| channel.is_open()) {
+            Some(channel) => Ok(channel.clone()),
+            None => Ok(slot
+                .insert(Channel::open(address, cluster, self.tls.clone()).await?)
+                .clone()),
         }
     }
 

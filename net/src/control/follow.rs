@@ -87,7 +87,10 @@ impl Control {
                 .apply(self.me(), record.offset, &record.bytes)?
             {
                 Applied::Nothing => {}
-                Applied::Snapshot => return Ok(false),
+                Applied::Snapshot => {
+                    self.abandon_waiters();
+                    return Ok(false);
+                }
                 Applied::Entry(id, result) => {
                     for waiter in self.waiters.borrow_mut().remove(&id).unwrap_or_default() {
                         let _ = waiter.send(result.clone());
@@ -96,6 +99,11 @@ impl Control {
             }
         }
         Ok(true)
+    }
+
+    /// A snapshot may include a waiter's entry, so the next result with its id need not be the first.
+    fn abandon_waiters(&self) {
+        self.waiters.take();
     }
 
     async fn on_follow_error(&self, error: FollowError) {
@@ -187,6 +195,7 @@ impl Control {
         let installed = self.follower.borrow_mut().install(self.me(), catalog);
         match installed {
             Ok(true) => {
+                self.abandon_waiters();
                 self.stuck.set(None);
                 self.moved.notify_waiters();
                 self.notify();

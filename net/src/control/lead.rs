@@ -3,9 +3,12 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use ringwood_core::catalog::call::Local;
+use ringwood_core::catalog::request::Guard;
 use ringwood_core::catalog::{Action, DeadNodes};
+use ringwood_core::id::Nanos;
 use ringwood_core::lease::Expiries;
-use ringwood_core::topology::CATALOG_NAME;
+use ringwood_core::topology::{CATALOG_NAME, Level};
 use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
@@ -16,6 +19,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 /// With many leases, the pause between two scans is this many times as long as a scan.
 const EXPIRY_PAUSE_FACTOR: u32 = 100;
 const DEAD_NODE_INTERVAL: Duration = Duration::from_millis(500);
+/// Enough to survey the nodes. After a longer pause, the dead ones may have returned.
+const REPLACE_TIMEOUT: Nanos = Nanos::from_millis(30_000);
 
 impl Control {
     pub(super) async fn lead(&self) {
@@ -47,11 +52,25 @@ impl Control {
                 Ok((_, revision)) => revision.is_some(),
                 Err(error) => error.kind() != ErrorKind::Unsupported,
             });
-            let action = self.catalog().found(&self.published());
+            let level = self.founding_level().await;
+            let action = self.catalog().found_at(level, &self.published());
             if !is_ready || self.propose(clock::random_u64(), action).await.is_err() {
                 sleep(4 * RETRY_PAUSE).await;
             }
         }
+    }
+
+    /// The highest level for which this node and all running founders were initialised.
+    async fn founding_level(&self) -> Level {
+        let answers = self
+            .ask_all(self.all_nodes(), Local::MarkLevel(Level::V0))
+            .await;
+        let levels = answers.into_values().filter_map(|answer| match answer {
+            Ok((_, level)) => Some(level),
+            Err(error) => (error.kind() == ErrorKind::InvalidInput).then_some(Level::V1),
+        });
+        let own = self.mark_level(Level::V0).await.unwrap_or(Level::V1);
+        levels.fold(own, Level::min)
     }
 
     async fn write_snapshots(&self) {
@@ -105,7 +124,15 @@ impl Control {
                 .security
                 .dialling()
                 .map_or(Principal::Anonymous, Tls::principal);
-            match self.change(&me, clock::random_u64(), &change, None).await {
+            let stamp = self.catalog().stamp(clock::now());
+            let guard = Guard {
+                seen: stamp.seen,
+                deadline: stamp.now.after(REPLACE_TIMEOUT),
+            };
+            match self
+                .change(&me, clock::random_u64(), guard, &change, None)
+                .await
+            {
                 Ok(accepted) => self
                     .setup
                     .notices

@@ -8,6 +8,7 @@
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `propose` | commits an entry and waits for its result |
+//! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
 //! | `requests`, `survey` | answers clients, and asks other nodes how they are |
 
@@ -18,6 +19,7 @@ mod propose;
 mod publish;
 mod requests;
 mod survey;
+mod writes;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -28,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
@@ -37,6 +40,7 @@ use tokio::time::Instant;
 
 use self::leadership::Leaderships;
 use crate::client::Client;
+use crate::clock;
 use crate::gossip::MemberState;
 use crate::node::config::{Addresses, Identity};
 use crate::node::notices::Notices;
@@ -109,6 +113,7 @@ struct Control {
     publish_error: RefCell<Option<String>>,
     /// Requests that wait for the result of their entry.
     waiters: RefCell<Waiters>,
+    stamps: RefCell<Stamps>,
     /// Held while a snapshot is fetched.
     pulling: tokio::sync::Mutex<()>,
     /// Held from planning a change until it commits, so that each plan sees the one before.
@@ -182,6 +187,7 @@ impl Control {
             stuck: Cell::default(),
             publish_error: RefCell::default(),
             waiters: RefCell::default(),
+            stamps: RefCell::default(),
             pulling: Default::default(),
             planning: Default::default(),
         }
@@ -274,6 +280,9 @@ impl Control {
     }
 
     fn notify(&self) {
+        self.stamps
+            .borrow_mut()
+            .record(self.catalog().stamp(clock::now()));
         let handovers = self.catalog().leases().handovers();
         self.handovers
             .send_if_modified(|known| std::mem::replace(known, handovers) != handovers);

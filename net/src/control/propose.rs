@@ -1,11 +1,12 @@
 //! Writes to the catalog log, and reads it linearizably.
 
-use ringwood_core::catalog::call::CallError;
+use ringwood_core::catalog::call::{CallError, NO_QUORUM};
 use ringwood_core::catalog::{Action, Outcome, Refusal};
+use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::topology::CATALOG_NAME;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{Control, TIMEOUT};
 use crate::client::{self, channel};
@@ -14,16 +15,17 @@ use crate::clock;
 impl Control {
     /// Commits an entry, and waits until this node has applied it.
     pub(super) async fn propose(&self, id: u64, action: Action) -> Result<Outcome, CallError> {
-        self.propose_as(None, id, action).await
+        Ok(self.commit(None, id, action).await??)
     }
 
-    /// Like [`propose`](Self::propose), with an author for the history.
-    pub(super) async fn propose_as(
+    /// Like [`propose`](Self::propose), with an author for the history. The inner result is that of
+    /// the first entry with this id.
+    pub(super) async fn commit(
         &self,
         by: Option<String>,
         id: u64,
         action: Action,
-    ) -> Result<Outcome, CallError> {
+    ) -> Result<Result<Outcome, Refusal>, CallError> {
         let mut entry = self.catalog().entry(id, clock::date(), action);
         entry.by = by;
         let record = entry.encode();
@@ -33,24 +35,31 @@ impl Control {
         let client = self.within(self.client()).await?;
         // After a recovery, entries may follow only a position that is on disk.
         self.within(self.until(|| self.is_attached())).await?;
-        let (waiter, mut applied) = oneshot::channel();
+        let (waiter, applied) = oneshot::channel();
         self.waiters
             .borrow_mut()
             .entry(id)
             .or_default()
             .push(waiter);
-        let outcome = tokio::select! {
-            Ok(result) = &mut applied => return Ok(result?),
-            outcome = client.append(CATALOG_NAME, record) => outcome,
+        let append = async {
+            match client.append(CATALOG_NAME, record).await {
+                client::Outcome::NotCommitted(NotCommittedReason::DiskFull) => {
+                    self.unavailable_because("the disk of the catalog's leader is full")
+                }
+                client::Outcome::NotCommitted(NotCommittedReason::Overloaded) => {
+                    self.unavailable_because("the catalog's leader is overloaded")
+                }
+                client::Outcome::NotCommitted(_) => self.unavailable(),
+                _ => {
+                    sleep(TIMEOUT).await;
+                    CallError::Unknown
+                }
+            }
         };
-        let error = match outcome {
-            client::Outcome::NotCommitted(_) => self.unavailable(),
-            _ => match timeout(TIMEOUT, &mut applied).await {
-                Ok(Ok(result)) => return Ok(result?),
-                _ => CallError::Unknown,
-            },
+        let error = tokio::select! {
+            result = applied => return result.map_err(|_| CallError::Unknown),
+            error = append => error,
         };
-        drop(applied);
         self.waiters
             .borrow_mut()
             .retain(|_, waiters| waiters.iter().any(|it| !it.is_closed()));
@@ -75,18 +84,22 @@ impl Control {
         if !self.catalog().is_enabled() {
             return Ok(());
         }
+        let mut is_behind = false;
         let wait = async {
             self.started().await?;
-            let end = self
-                .client()
-                .await
-                .end_offset(CATALOG_NAME)
-                .await
-                .map_err(|_| self.unavailable())?;
+            let end = self.client().await.end_offset(CATALOG_NAME).await;
+            let end = end.map_err(|_| self.unavailable())?;
+            is_behind = true;
             self.until(|| self.catalog().offset() >= end).await;
             Ok(())
         };
-        self.within(wait).await?
+        match timeout(TIMEOUT, wait).await {
+            Ok(result) => result,
+            Err(_) if is_behind => {
+                Err(self.unavailable_because("the node is catching up with the catalog"))
+            }
+            Err(_) => Err(self.unavailable()),
+        }
     }
 
     pub(super) async fn within<T>(&self, future: impl Future<Output = T>) -> Result<T, CallError> {
@@ -95,18 +108,22 @@ impl Control {
             .map_err(|_| self.unavailable())
     }
 
-    pub(super) fn unavailable(&self) -> CallError {
-        let own = self
-            .stuck
-            .get()
-            .map(|it| it.to_string())
-            .or_else(|| self.publish_error.borrow().clone());
-        CallError::Unavailable(match own {
-            Some(problem) => format!("{}: {problem}", self.setup.identity.node_name),
-            None if self.is_following.get() && !self.catalog().topology().has_catalog() => {
-                "the catalog has not started; upgrade every node, then run 'ringwood cluster upgrade'".into()
-            }
-            None => "the catalog has no quorum".into(),
+    /// Why this node cannot follow or store the catalog, if it cannot.
+    pub(super) fn own_problem(&self) -> Option<String> {
+        let stuck = self.stuck.get().map(|it| it.to_string());
+        let problem = stuck.or_else(|| self.publish_error.borrow().clone())?;
+        Some(format!("{}: {problem}", self.setup.identity.node_name))
+    }
+
+    fn unavailable_because(&self, reason: &str) -> CallError {
+        CallError::Unavailable(self.own_problem().unwrap_or_else(|| reason.into()))
+    }
+
+    fn unavailable(&self) -> CallError {
+        self.unavailable_because(if self.is_following.get() && !self.catalog().topology().has_catalog() {
+            "the catalog has not started; upgrade every node, then run 'ringwood cluster upgrade'"
+        } else {
+            NO_QUORUM
         })
     }
 }

@@ -39,7 +39,7 @@ impl Control {
             let store = move |dir: &Path, shards: &Shards| {
                 catalog_file::write(dir, &catalog).map_err(|it| it.to_string())?;
                 if is_first {
-                    config::raise_format(dir).map_err(|it| it.to_string())?;
+                    config::raise_format(dir, topology.level).map_err(|it| it.to_string())?;
                 }
                 shards
                     .set_topology(Arc::clone(&topology))

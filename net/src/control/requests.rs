@@ -5,26 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
-use ringwood_core::catalog::call::{Accepted, CallError, Local, Request};
-use ringwood_core::catalog::{
-    Action, Change, Check, Operation, OperationState, Outcome, Overview, Plan, Refusal,
-};
+use ringwood_core::catalog::call::{CallError, Local, Request};
+use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
 use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
-use ringwood_core::lease::{Answer, Command, LeaseInfo, Until};
-use ringwood_core::topology::CATALOG;
+use ringwood_core::lease::{LeaseInfo, Until};
+use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::survey::PARALLEL_COUNT_MAX;
 use super::{Control, TIMEOUT};
+use crate::clock;
 use crate::gossip::MemberState;
 use crate::node::shards::Caller;
 
 /// How long a request for an operation's progress waits for its end.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a change is planned again because another one came first.
-const REPLAN_COUNT_MAX: usize = 16;
 
 fn encode(answer: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&Ok::<_, ()>(answer)).expect("plain data")
@@ -33,7 +30,7 @@ fn encode(answer: &impl Serialize) -> Vec<u8> {
 impl Control {
     pub(super) async fn answer(self: Rc<Self>, caller: Caller, sender: Principal, call: Call) {
         let result = match serde_json::from_slice(&call.body) {
-            Ok(request) => self.dispatch(sender, request).await,
+            Ok(request) => self.dispatch_unguarded(caller, sender, request).await,
             Err(error) => {
                 let reason = format!(
                     "the node does not understand the request: {:.200}",
@@ -53,6 +50,37 @@ impl Control {
             };
             self.setup.shards.reply(caller, Message::CallReply(reply));
         }
+    }
+
+    /// Gives a guard to a write of a 0.1.1 client. Other requests pass unchanged.
+    async fn dispatch_unguarded(
+        self: &Rc<Self>,
+        caller: Caller,
+        sender: Principal,
+        mut request: Request,
+    ) -> Result<Vec<u8>, CallError> {
+        let is_join = matches!(
+            request,
+            Request::Apply {
+                change: Change::Register { .. },
+                ..
+            }
+        );
+        let Some((id, guard @ None)) = request.as_write() else {
+            return self.dispatch(sender, request).await;
+        };
+        if is_join && self.catalog().topology().level >= Level::V2 {
+            let reason = "the joining node runs an older release than the cluster";
+            return Err(
+                Refusal::new(Check::NotUpgraded, reason, "install 0.1.2 or later on it").into(),
+            );
+        }
+        let origin = caller.origin(*id);
+        *guard = Some(self.stamps.borrow().guard(clock::now(), origin));
+        self.dispatch(sender, request).await.map_err(|error| {
+            let stamp = self.catalog().stamp(clock::now());
+            self.stamps.borrow_mut().on_failure(stamp, origin, error)
+        })
     }
 
     async fn dispatch(
@@ -84,20 +112,24 @@ impl Control {
                 if change != Change::Upgrade {
                     self.catch_up().await?;
                 }
-                encode(&self.plan(&change).await?.0)
+                encode(&self.plan(&change).await?)
             }
+            Request::Stamp => encode(&self.catalog().stamp(clock::now())),
             Request::Apply {
                 id,
+                guard: Some(guard),
                 change,
                 if_version,
                 ..
             } => {
-                let accepted = match change {
-                    Change::Upgrade => self.upgrade().await?,
-                    change => self.change(&principal, id, &change, if_version).await?,
-                };
+                let accepted = self
+                    .change(&principal, id, guard, &change, if_version)
+                    .await?;
                 self.propagate().await;
                 encode(&accepted)
+            }
+            Request::Apply { guard: None, .. } | Request::Lease { guard: None, .. } => {
+                unreachable!("`dispatch_unguarded` adds a guard")
             }
             Request::Operation(id) => {
                 let operation = self.operation(id).await?;
@@ -114,7 +146,11 @@ impl Control {
                     .await;
                 encode(&())
             }
-            Request::Lease { id, command } => encode(&self.lease(id, command).await?),
+            Request::Lease {
+                id,
+                guard: Some(guard),
+                command,
+            } => encode(&self.lease(id, guard, &command).await?),
             Request::Leases => {
                 self.started().await?;
                 self.catch_up().await?;
@@ -166,74 +202,22 @@ impl Control {
                 self.within(self.until(|| self.published().logs.contains_key(&CATALOG)))
                     .await?;
             }
+            Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
         }
         Ok(encode(&()))
     }
 
     async fn overview(&self) -> Overview {
-        let is_current = self.catch_up().await.is_ok() && self.publish_error.borrow().is_none();
+        let failure = self.catch_up().await.err();
         let catalog = self.catalog();
         let mut overview =
             catalog.overview(&self.setup.addresses.apply(&catalog), &self.gossip_states());
-        if !is_current && let CallError::Unavailable(problem) = self.unavailable() {
-            overview.problem = Some(problem);
-        }
+        overview.problem = match failure {
+            Some(CallError::Unavailable(problem)) => Some(problem),
+            _ => self.own_problem(),
+        };
         overview
-    }
-
-    async fn plan(&self, change: &Change) -> Result<(Plan, Option<Action>), Refusal> {
-        let health = self.health(Some(change)).await;
-        self.catalog().plan(change, &health)
-    }
-
-    pub(super) async fn change(
-        &self,
-        author: &Principal,
-        id: u64,
-        change: &Change,
-        if_version: Option<u64>,
-    ) -> Result<Accepted, CallError> {
-        self.catch_up().await?;
-        let health = self.health(Some(change)).await;
-        let _planning = self.within(self.planning.lock()).await?;
-        let mut plan = Plan::default();
-        for _ in 0..REPLAN_COUNT_MAX {
-            if let Some(outcome) = self.catalog().result_of(id) {
-                let operation = if let Outcome::Operation(id) = outcome {
-                    Some(*id)
-                } else {
-                    None
-                };
-                return Ok(Accepted::new(plan, operation, self.revision()));
-            }
-            let action;
-            (plan, action) = self.catalog().plan(change, &health)?;
-            let Some(action) = action.filter(|_| if_version.is_none_or(|it| it == plan.version))
-            else {
-                break;
-            };
-            match self.propose_as(author.author(), id, action).await {
-                Ok(Outcome::Operation(id)) => {
-                    return Ok(Accepted::new(plan, Some(id), self.revision()));
-                }
-                Ok(_) => return Ok(Accepted::new(plan, None, self.revision())),
-                Err(CallError::Refused(refusal)) if refusal.check == Check::Outdated => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(Refusal::outdated().into())
-    }
-
-    async fn upgrade(&self) -> Result<Accepted, CallError> {
-        let (plan, _) = self.plan(&Change::Upgrade).await?;
-        self.ask_all::<()>(self.all_nodes(), Local::EnableCatalog)
-            .await;
-        self.catch_up()
-            .await
-            .and(self.started().await)
-            .map_err(|_| CallError::Unknown)?;
-        Ok(Accepted::new(plan, None, self.revision()))
     }
 
     /// Waits briefly until the live nodes use this node's revision, so that the caller's next command
@@ -289,22 +273,6 @@ impl Control {
             }
         }
         Ok(operation)
-    }
-
-    async fn lease(&self, id: u64, command: Command) -> Result<(Answer, u64), CallError> {
-        self.started().await?;
-        if matches!(command, Command::Expire(_)) {
-            return Err(Refusal::new(
-                Check::Invalid,
-                "only the cluster expires leases",
-                "release the lease instead",
-            )
-            .into());
-        }
-        match self.propose(id, Action::Lease(command)).await? {
-            Outcome::Lease(answer) => Ok((answer, self.catalog().offset())),
-            _ => Err(CallError::Unknown),
-        }
     }
 
     async fn watch_lease(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
-use ringwood_core::catalog::{Change, Health};
+use ringwood_core::catalog::{Change, Check, Health};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::ReplicaSummary;
 use serde::de::DeserializeOwned;
@@ -42,7 +42,14 @@ async fn ask<T: DeserializeOwned>(
             match attempt? {
                 (Ok(channel), address) if channel.node == node => {
                     let answer = channel.call(&Request::Local(request)).await?;
-                    return Ok((address, answer.map_err(|_| io::ErrorKind::TimedOut)?));
+                    let answer = answer.map_err(|error| match error {
+                        // An older release does not know the request.
+                        CallError::Refused(it) if it.check == Check::Invalid => {
+                            io::ErrorKind::InvalidInput
+                        }
+                        _ => io::ErrorKind::TimedOut,
+                    });
+                    return Ok((address, answer?));
                 }
                 (Ok(_), _) => {}
                 (Err(error), _) => failure = error,

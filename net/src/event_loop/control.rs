@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_core::catalog::access::Principal;
+use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
@@ -59,7 +60,19 @@ pub(crate) enum ShardEvent {
 pub(crate) struct Caller {
     pub(crate) shard: ShardId,
     connection: ConnectionId,
+    greeted_at: Nanos,
     size: usize,
+}
+
+impl Caller {
+    /// Where and after when the write with this id was sent.
+    pub(crate) fn origin(self, id: u64) -> Origin {
+        Origin {
+            id,
+            connection: (self.shard.0, self.connection.0),
+            greeted_at: self.greeted_at,
+        }
+    }
 }
 
 /// Sends a shard's events, and bounds its unanswered calls.
@@ -85,6 +98,7 @@ impl ControlLink {
     pub(crate) fn forward(
         &mut self,
         connection: ConnectionId,
+        greeted_at: Nanos,
         principal: Principal,
         call: Call,
     ) -> Result<(), &'static str> {
@@ -99,6 +113,7 @@ impl ControlLink {
                 Caller {
                     shard,
                     connection,
+                    greeted_at,
                     size,
                 },
                 principal,
@@ -193,6 +208,7 @@ mod tests {
                 .take_while(|&request| {
                     link.forward(
                         ConnectionId(id),
+                        Nanos(0),
                         Principal::Anonymous,
                         Call {
                             request,

@@ -201,10 +201,10 @@ impl IdentityFile {
         parts.extend(&self.logs);
         parts.extend(self.voters.iter().map(|voter| &voter.name));
         let parts: Vec<&str> = parts.into_iter().map(String::as_str).collect();
-        // The salt covers the format, so that a flipped bit cannot claim or hide a catalog.
+        // The salt covers the format, so that a flipped bit cannot claim or hide a feature level.
         format!(
             "{:016x}",
-            digest(&parts, 4 + u8::from(self.format >= shards::FORMAT_CATALOG))
+            digest(&parts, 2 + self.format.clamp(2, shards::FORMAT_MAX) as u8)
         )
     }
 
@@ -405,7 +405,7 @@ pub fn init_founder(
     create_empty(dir)?;
     let file = IdentityFile {
         format: if has_catalog {
-            shards::FORMAT_CATALOG
+            shards::FORMAT_MAX
         } else {
             format
         },

@@ -410,7 +410,7 @@ impl NodeBuilder {
         if catalog.is_enabled() {
             // Repairs a damaged copy, and completes a write or an upgrade that a crash interrupted.
             catalog_file::write(&self.dir, &catalog)?;
-            config::raise_format(&self.dir)?;
+            config::raise_format(&self.dir, topology.level)?;
         }
         let listener = match self.listener {
             Some(listener) => listener,

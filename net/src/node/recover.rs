@@ -91,6 +91,6 @@ impl PlannedRecovery {
     pub fn commit(self) -> Result<(), ConfigError> {
         config::restore(&self.dir)?;
         catalog_file::write(&self.dir, &self.catalog)?;
-        config::raise_format(&self.dir)
+        config::raise_format(&self.dir, self.catalog.topology().level).map(drop)
     }
 }

@@ -51,6 +51,8 @@ pub(crate) struct Connection {
     is_slow: bool,
     /// Its hello offered wire version 2.
     reads_v2: bool,
+    /// When its hello arrived.
+    greeted_at: Nanos,
     account: Account,
 }
 
@@ -118,6 +120,7 @@ impl Connections {
             timeouts: Timeouts::new(now),
             is_slow: false,
             reads_v2: false,
+            greeted_at: Nanos(0),
             account: Account::default(),
         };
         self.list.insert(id, connection);
@@ -388,6 +391,7 @@ impl Connection {
                     }
                     if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
                         self.reads_v2 = hello.version_max >= v2::VERSION;
+                        self.greeted_at = now;
                     }
                     self.account.has_completed_large |= frame.payload().size() > SMALL_SIZE;
                     router.step(
@@ -407,7 +411,9 @@ impl Connection {
                     let Credential::Accepted(principal) = &self.remote.credential else {
                         unreachable!("the guard refuses all other connections")
                     };
-                    if let Err(detail) = control.forward(id, principal.clone(), call) {
+                    if let Err(detail) =
+                        control.forward(id, self.greeted_at, principal.clone(), call)
+                    {
                         let input = Input::ConnectionRefused {
                             connection: id,
                             reason: RefusedReason::Overloaded,

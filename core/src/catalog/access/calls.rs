@@ -52,6 +52,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
     match request {
         // The answers of the last four are filtered.
         Request::Revision
+        | Request::Stamp
         | Request::Plan(None)
         | Request::SafeToStop(_)
         | Request::Overview
@@ -70,6 +71,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Compare { .. }
             | Local::AwaitRevision(_)
             | Local::EnableCatalog
+            | Local::MarkLevel(_)
             | Local::BalanceLeaders,
         ) => vec![Need::Node],
     }

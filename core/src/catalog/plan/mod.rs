@@ -12,7 +12,7 @@ use super::place::Placer;
 use super::{Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, Tolerance};
 use crate::id::{GroupId, NodeId};
 use crate::limits::SHARD_COUNT_MAX;
-use crate::topology::CATALOG;
+use crate::topology::{CATALOG, Level};
 
 /// A plan lists the copies to each node, up to this many.
 const LISTED_NODE_COUNT_MAX: usize = 12;
@@ -24,8 +24,8 @@ struct Planner<'a> {
 }
 
 impl Catalog {
-    /// Checks and plans a change. [`Change::Upgrade`] has no action, because the catalog's first
-    /// leader proposes it.
+    /// Checks and plans a change. [`Change::Upgrade`] has no action if the cluster is at the latest
+    /// level, or if the catalog has yet to start.
     pub fn plan(
         &self,
         change: &Change,
@@ -64,7 +64,10 @@ impl Catalog {
             Change::Revoke { user, grants } => planner.revoke(user, grants),
             Change::SetPassword { user, verifiers } => planner.set_password(user, verifiers),
             Change::DeleteUser(user) => planner.delete_user(user),
-            Change::Upgrade => return planner.upgrade().map(|plan| (plan, None)),
+            Change::Upgrade => match planner.upgrade()? {
+                Some(edit) => Ok(edit),
+                None => return Ok((planner.plan, None)),
+            },
         }?;
         let action = Action::Edit {
             version: self.version,
@@ -333,28 +336,33 @@ impl Planner<'_> {
         Ok(Edit::Cancel { operation: id })
     }
 
-    fn upgrade(mut self) -> Result<Plan, Refusal> {
+    /// `health.down` includes the nodes that run an older release.
+    fn upgrade(&mut self) -> Result<Option<Edit>, Refusal> {
+        let (topology, level) = (&self.catalog.topology, Level::LATEST);
         self.plan.summary = "upgrade the cluster".into();
-        if self.catalog.topology.has_catalog() {
-            return Ok(self.plan);
+        if topology.level >= level {
+            return Ok(None);
         }
         if !self.health.down.is_empty() {
-            let reason = format!(
-                "{} is down, or runs a release without a catalog",
-                self.catalog.names(&self.health.down)
-            );
+            let names = self.catalog.names(&self.health.down);
             return Err(Refusal::new(
                 Check::NotUpgraded,
-                reason,
+                format!("{names} is down, or runs an older release"),
                 "run the new release on every node first",
             ));
         }
-        self.step("mark every data directory as format 3");
-        self.step("start the catalog");
+        self.step("mark every data directory as format 4");
+        if !topology.has_catalog() {
+            self.step("start the catalog");
+        }
+        self.step(format!(
+            "raise the feature level from {} to {}",
+            topology.level.0, level.0
+        ));
         self.plan
             .warnings
-            .push("release 0.1.0 cannot open the data directories afterwards".into());
-        Ok(self.plan)
+            .push("releases 0.1.0 and 0.1.1 cannot open the data directories afterwards".into());
+        Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
     }
 }
 

@@ -20,7 +20,8 @@ impl Peers<'_> {
     pub(crate) fn greeting(&mut self, peer: NodeId, lane: Lane) -> Bytes {
         let (life, starts) = self.peers.identities.starts();
         let (heard_through, heard_life) = self.peers.reports.report_for(peer);
-        let (version_min, version_max) = self.peers.handshake.versions(lane);
+        let (version_min, version_max) =
+            self.peers.handshake.versions(lane, self.cx.topology.level);
         let hello = Hello {
             life,
             starts,
@@ -59,10 +60,13 @@ impl Peers<'_> {
         let hello = Hello::owned(hello).expect("the body is validated");
         let version = match self.peers.handshake.take_held(connection) {
             Some(_) => Err((RefusedReason::HelloMisplaced, "duplicate Hello".to_owned())),
-            None => self.peers.handshake.negotiate(&hello),
+            None => self
+                .peers
+                .handshake
+                .negotiate(&hello, self.cx.topology.level),
         };
         match version {
-            Ok(v2::VERSION) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
+            Ok(v2::VERSION..) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
             Ok(version) => self.open_session(connection, hello, None, version, is_gone),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }

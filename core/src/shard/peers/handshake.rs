@@ -23,6 +23,7 @@ use crate::placement::Placement;
 use crate::raft::Membership;
 use crate::shard::common::Context;
 use crate::shard::{Config, WIRE_VERSION};
+use crate::topology::Level;
 
 /// A mismatch is reported for this long. A refused peer that still runs redials much sooner.
 const MISMATCH_TTL: Nanos = Nanos::from_millis(2_000);
@@ -86,27 +87,29 @@ impl Handshake {
     }
 
     /// The oldest and newest wire version for a lane. Version 1 peers have only one shard.
-    pub(super) fn versions(&self, lane: Lane) -> (u8, u8) {
-        if lane != Lane::Client && self.own.shard_count != 1 {
-            (v2::VERSION, self.version_max)
-        } else {
-            (WIRE_VERSION, self.version_max)
+    pub(super) fn versions(&self, lane: Lane, level: Level) -> (u8, u8) {
+        match lane {
+            Lane::Client => (WIRE_VERSION, self.version_max.min(v2::VERSION)),
+            _ if level >= Level::V2 => (v2::VERSION_3, self.version_max),
+            _ if self.own.shard_count != 1 => (v2::VERSION, self.version_max),
+            _ => (WIRE_VERSION, self.version_max),
         }
     }
 
     /// The newest wire version that both ends speak.
-    pub(super) fn negotiate(&self, hello: &Hello) -> Result<u8, Rejection> {
-        let (min, max) = self.versions(if hello.node == 0 {
+    pub(super) fn negotiate(&self, hello: &Hello, level: Level) -> Result<u8, Rejection> {
+        let lane = if hello.node == 0 {
             Lane::Client
         } else {
             Lane::Control
-        });
+        };
+        let (min, max) = self.versions(lane, level);
         let version = max.min(hello.version_max);
         if version >= min.max(hello.version_min) {
             return Ok(version);
         }
         let detail = format!(
-            "this node speaks wire version {min} to {max}, the caller {} to {}",
+            "this node speaks wire version {min} to {max}, the caller {} to {}; upgrade the older one",
             hello.version_min, hello.version_max
         );
         Err((RefusedReason::UnsupportedVersion, detail))
@@ -131,8 +134,8 @@ impl Handshake {
     }
 
     /// Uses version 1 for the link's next connection. Returns false if this node cannot.
-    pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane) -> bool {
-        let is_possible = self.versions(lane) == (WIRE_VERSION, v2::VERSION);
+    pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane, level: Level) -> bool {
+        let is_possible = matches!(self.versions(lane, level), (WIRE_VERSION, v2::VERSION..));
         if is_possible {
             self.downgraded.insert((peer, lane));
         }

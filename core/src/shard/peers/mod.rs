@@ -111,8 +111,13 @@ impl PeersState {
         self.handshake.read_lease_of(peer)
     }
 
-    pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane) -> bool {
-        self.handshake.downgrade(peer, lane)
+    pub(super) fn downgrade(
+        &mut self,
+        peer: NodeId,
+        lane: Lane,
+        level: crate::topology::Level,
+    ) -> bool {
+        self.handshake.downgrade(peer, lane, level)
     }
 
     /// Whether a peer may yet report that this node has lost writes.

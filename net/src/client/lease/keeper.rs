@@ -99,13 +99,7 @@ async fn renew(shared: Arc<Shared>, batch: BTreeMap<u64, Kept>) {
             .map(|(id, kept)| (kept.name.clone(), *id))
             .collect(),
     );
-    let (request, sent_at) = (
-        Request::Lease {
-            id: clock::random_u64(),
-            command,
-        },
-        clock::now(),
-    );
+    let (request, sent_at) = (Request::lease(command), clock::now());
     let answer = shared
         .calls
         .call::<(Answer, u64)>(request, hedge(ttl))

@@ -20,7 +20,7 @@ mod keeper;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Request;
-use ringwood_core::lease::{Answer, Command, Tenure, Until};
+use ringwood_core::lease::{Answer, Command, NAMED_CLAIM, Tenure, Until};
 #[doc(inline)]
 pub use ringwood_core::lease::{LeaseInfo, LeaseRefusal, Owner};
 use thiserror::Error;
@@ -34,8 +34,6 @@ use crate::clock;
 const HEDGE_MAX: Duration = Duration::from_secs(3);
 /// Tokio's timers stop during a suspend, so the boot-time clock is read at least this often.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The claim id of leases that are identified by the holder's name alone.
-const NAMED_CLAIM: u64 = 0;
 
 /// Why a request about a lease failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -187,13 +185,7 @@ impl Client {
         match self
             .shared()
             .calls
-            .call(
-                Request::Lease {
-                    id: clock::random_u64(),
-                    command,
-                },
-                hedge,
-            )
+            .call(Request::lease(command), hedge)
             .await?
         {
             (Answer::Lease(info), offset) => Ok((info, offset)),

@@ -6,7 +6,7 @@ use ringwood_core::catalog::call::{Local, Request};
 use ringwood_core::catalog::{Catalog, Change};
 use ringwood_core::id::NodeId;
 
-use super::shards::FORMAT_CATALOG;
+use super::shards::format_for;
 use super::{ConfigError, IdentityFile, VoterAddress, create_empty, write_new};
 use crate::client::{CatalogError, Client};
 use crate::clock;
@@ -54,7 +54,7 @@ pub async fn join(
     let catalog: Catalog = client.query(Request::Local(Local::Snapshot)).await?;
     let cluster = client.cluster();
     let file = IdentityFile {
-        format: FORMAT_CATALOG,
+        format: format_for(catalog.topology().level),
         cluster: cluster.name,
         cluster_id: format!("{:032x}", cluster.id.0),
         node: node.name.clone(),

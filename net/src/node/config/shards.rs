@@ -7,12 +7,18 @@
 
 use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::placement::Placement;
+use ringwood_core::topology::Level;
 
 /// The newest format that this release reads.
-pub(super) const FORMAT_MAX: u32 = FORMAT_CATALOG;
+pub(super) const FORMAT_MAX: u32 = format_for(Level::LATEST);
 
 /// The directory has a catalog. `logs` is as in format 1 or 2, or empty if the node joined later.
 pub(super) const FORMAT_CATALOG: u32 = 3;
+
+/// The format of a directory whose catalog may reach this feature level. Format 4 is laid out as 3.
+pub(super) const fn format_for(level: Level) -> u32 {
+    FORMAT_CATALOG + level.0.saturating_sub(Level::V1.0) as u32
+}
 
 /// The subdirectory of a shard; `None` for shard 0.
 #[must_use]
@@ -35,7 +41,7 @@ pub(super) fn encode(names: &[String], placement: &Placement) -> (u32, Vec<Strin
 /// The log names and their placement; `None` if `entries` is not valid in that format.
 pub(super) fn decode(format: u32, entries: Vec<String>) -> Option<(Vec<String>, Placement)> {
     if format == 1
-        || format == FORMAT_CATALOG && !entries.first().is_some_and(|it| it.contains('='))
+        || format >= FORMAT_CATALOG && !entries.first().is_some_and(|it| it.contains('='))
     {
         return Some((entries, Placement::SINGLE));
     }

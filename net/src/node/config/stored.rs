@@ -9,11 +9,11 @@ use ringwood_core::catalog::Catalog;
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{LogName, Voter};
-use ringwood_core::topology::Topology;
+use ringwood_core::topology::{Level, Topology};
 
 use super::catalog_file::{self, CATALOG_FILES};
 use super::restore::{recover_text, replace_durably};
-use super::shards::FORMAT_CATALOG;
+use super::shards::{FORMAT_CATALOG, format_for};
 use super::{ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, IdentityFile};
 
 /// The contents of the identity file. A node that joined later has itself as the only voter, and no logs.
@@ -141,24 +141,25 @@ pub fn read_topology(dir: &Path) -> Result<Topology, ConfigError> {
     Ok(founding.addresses().apply(&founding.catalog(dir)?))
 }
 
-/// Marks both identity files as format 3, so that release 0.1.0 refuses the directory. The catalog
-/// must be stored first.
-pub(crate) fn raise_format(dir: &Path) -> Result<(), ConfigError> {
+/// Marks both identity files with the format of a feature level, so that older releases refuse the
+/// directory. The catalog must be stored first. Returns the highest level that the format allows.
+pub(crate) fn raise_format(dir: &Path, level: Level) -> Result<Level, ConfigError> {
+    let (format, mut marked) = (format_for(level), Level::LATEST);
     for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
         let io = |error| ConfigError::Io {
             path: dir.join(name),
             error,
         };
         let text = fs::read_to_string(dir.join(name)).map_err(io)?;
-        if Identity::check(&dir.join(name), text.clone().into_bytes())?.format < FORMAT_CATALOG {
+        let found = Identity::check(&dir.join(name), text.clone().into_bytes())?.format;
+        while format_for(marked) > found.max(format) {
+            marked.0 -= 1;
+        }
+        if found < format {
             let file: IdentityFile = toml::from_str(&text).expect("it was just checked");
-            let text = IdentityFile {
-                format: FORMAT_CATALOG,
-                ..file
-            }
-            .into_text();
+            let text = IdentityFile { format, ..file }.into_text();
             replace_durably(dir, name, text.as_bytes()).map_err(io)?;
         }
     }
-    Ok(())
+    Ok(marked)
 }

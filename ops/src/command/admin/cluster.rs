@@ -1,7 +1,8 @@
-//! `cluster`: settings of the whole cluster, and the upgrade from release 0.1.0.
+//! `cluster`: settings of the whole cluster, and the upgrade from an earlier release.
 
 use std::time::Duration;
 
+use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
 use serde_json::json;
 
@@ -40,7 +41,7 @@ enum Subcommand {
         #[command(flatten)]
         flags: Flags,
     },
-    /// Give a cluster from release 0.1.0 its catalog, once every node runs this release
+    /// Enable this release's features, once every node runs it
     Upgrade(Flags),
 }
 
@@ -53,17 +54,20 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let delay = it.replace_dead_after.map_or("off".into(), |it| {
                 humantime::format_duration(it).to_string()
             });
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "shards": it.shards, "replace_dead_after": delay });
-            let catalog = if it.has_catalog {
-                "yes"
+            // A node of release 0.1.1 does not report its level.
+            let level = it.level.max(it.has_catalog.into());
+            let upgrade = if level < Level::LATEST.0 {
+                "; see 'ringwood cluster upgrade'"
             } else {
-                "no; see 'ringwood cluster upgrade'"
+                ""
             };
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay });
+            let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nshards: {}\nreplace-dead-after: {delay}\n",
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\n",
                     it.shards
                 ),
             )

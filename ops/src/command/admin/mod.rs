@@ -11,6 +11,7 @@ pub(crate) mod user;
 
 use std::io::{IsTerminal, Write};
 
+use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_net::client::admin::{
     Change, Check, Operation, OperationState, Overview, Plan, Tolerance,
 };
@@ -49,8 +50,9 @@ pub(crate) fn failure(error: CatalogError) -> Failure {
     match error {
         CatalogError::Refused(it) if it.check == Check::Denied => Failure::new(Exit::Auth, it.reason).fix(it.fix),
         CatalogError::Refused(refusal) => Failure::new(Exit::Refused, refusal.reason).fix(refusal.fix),
-        CatalogError::Unavailable(_) => Failure::new(Exit::NoLeader, error)
+        CatalogError::Unavailable(reason) if reason == NO_QUORUM => Failure::new(Exit::NoLeader, reason)
             .fix("start a majority of the catalog's nodes, which 'ringwood member list' shows; nothing was changed"),
+        CatalogError::Unavailable(reason) => Failure::new(Exit::NoLeader, reason).fix("check 'ringwood status'; nothing was changed"),
         CatalogError::Unreachable(_) => Failure::new(Exit::Unreachable, error).fix("check --endpoints, or use a longer --timeout"),
         _ => Failure::new(Exit::Unknown, error).fix("check 'ringwood status', and whether the change is listed, before trying again"),
     }
@@ -205,7 +207,7 @@ impl Flags {
                 Failure::new(Exit::Refused, it.reason).fix("run the new release on every node first")
             }
             // A removal while most nodes are down fails the same check, whichever quorum shows it first.
-            CatalogError::Unavailable(reason) if matches!(change, Change::RemoveMembers(_) | Change::ReplaceMember { .. }) => {
+            CatalogError::Unavailable(reason) if reason == NO_QUORUM && matches!(change, Change::RemoveMembers(_) | Change::ReplaceMember { .. }) => {
                 Failure::new(Exit::Refused, format!("there is no live majority: {reason}"))
                     .fix("start the nodes that are down; if they are lost for good, see 'ringwood recover --help'")
             }

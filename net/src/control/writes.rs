@@ -1,0 +1,152 @@
+//! Executes changes, lease commands and upgrades. `ringwood_core::catalog::request` has the rules.
+
+use std::collections::BTreeSet;
+
+use ringwood_core::catalog::access::Principal;
+use ringwood_core::catalog::call::{Accepted, CallError, Local};
+use ringwood_core::catalog::request::{Guard, Intent, Prepared, verdict};
+use ringwood_core::catalog::{Change, Health, Outcome, Plan, Refusal};
+use ringwood_core::id::NodeId;
+use ringwood_core::lease::{Answer, Command};
+use ringwood_core::topology::{CATALOG, Level};
+use tokio::time::timeout;
+
+use super::{Control, TIMEOUT};
+use crate::clock;
+use crate::node::config;
+
+/// How often a change is planned again because another one came first.
+const REPLAN_COUNT_MAX: usize = 16;
+
+impl Control {
+    async fn write(
+        &self,
+        by: Option<String>,
+        id: u64,
+        guard: Guard,
+        intent: Intent<'_>,
+    ) -> Result<(Plan, Outcome), CallError> {
+        // Nothing may wait between the check of the deadline and the proposal.
+        self.started().await?;
+        self.within(self.client()).await?;
+        for attempt in 0..REPLAN_COUNT_MAX {
+            let prepared = self.catalog().prepare(clock::now(), id, guard, intent);
+            let result = match prepared {
+                Ok(Prepared::Decided(outcome)) => Ok((Plan::default(), outcome)),
+                Ok(Prepared::Propose(plan, action)) => {
+                    match self.commit(by.clone(), id, action).await.map(verdict) {
+                        Ok(None) => continue,
+                        Ok(Some(result)) => result.map(|outcome| (plan, outcome)),
+                        Err(error) => Err(error),
+                    }
+                }
+                Err(error) => Err(error),
+            };
+            // The earlier result may have been that of another copy, while this one is still on its way.
+            let is_in_doubt = attempt > 0 && matches!(result, Err(CallError::Unavailable(_)));
+            return if is_in_doubt {
+                Err(CallError::Unknown)
+            } else {
+                result
+            };
+        }
+        Err(CallError::Unknown)
+    }
+
+    pub(super) async fn change(
+        &self,
+        author: &Principal,
+        id: u64,
+        guard: Guard,
+        change: &Change,
+        if_version: Option<u64>,
+    ) -> Result<Accepted, CallError> {
+        if *change == Change::Upgrade {
+            return self.upgrade(author, id, guard).await;
+        }
+        self.catch_up().await?;
+        let health = self.health(Some(change)).await;
+        let busy = |_| CallError::Unavailable("the node is busy with other changes".into());
+        let _planning = timeout(TIMEOUT, self.planning.lock()).await.map_err(busy)?;
+        let intent = Intent::Change(change, &health, if_version);
+        let (plan, outcome) = self.write(author.author(), id, guard, intent).await?;
+        let operation = match outcome {
+            Outcome::Operation(id) => Some(id),
+            _ => None,
+        };
+        Ok(Accepted::new(plan, operation, self.revision()))
+    }
+
+    pub(super) async fn lease(
+        &self,
+        id: u64,
+        guard: Guard,
+        command: &Command,
+    ) -> Result<(Answer, u64), CallError> {
+        match self.write(None, id, guard, Intent::Lease(command)).await? {
+            (_, Outcome::Lease(answer)) => Ok((answer, self.catalog().offset())),
+            _ => Err(CallError::Unknown),
+        }
+    }
+
+    pub(super) async fn plan(&self, change: &Change) -> Result<Plan, Refusal> {
+        let mut health = self.health(Some(change)).await;
+        if *change == Change::Upgrade && self.catalog().topology().level < Level::LATEST {
+            health.down.extend(self.mark_all(Level::V0).await);
+        }
+        Ok(self.catalog().plan(change, &health)?.0)
+    }
+
+    /// Starts the catalog if there is none, marks every directory, and commits the level. Each step may
+    /// be repeated.
+    async fn upgrade(
+        &self,
+        author: &Principal,
+        id: u64,
+        guard: Guard,
+    ) -> Result<Accepted, CallError> {
+        let plan = self.plan(&Change::Upgrade).await?;
+        guard.check_deadline(clock::now())?;
+        if !self.catalog().topology().has_catalog() {
+            self.ask_all::<()>(self.all_nodes(), Local::EnableCatalog)
+                .await;
+        }
+        let started = self.catch_up().await.and(self.started().await);
+        started.map_err(|_| CallError::Unknown)?;
+        // The entry is planned for this state, so it is refused if another node registers meanwhile.
+        let catalog = self.catalog().clone();
+        let mut health = Health::default();
+        if catalog.topology().level < Level::LATEST {
+            health.down = self.mark_all(Level::LATEST).await;
+        }
+        if let (_, Some(action)) = catalog.plan(&Change::Upgrade, &health)?
+            && let Err(refusal) = self.commit(author.author(), id, action).await?
+            && self.catalog().topology().level < Level::LATEST
+        {
+            return Err(refusal.into());
+        }
+        Ok(Accepted::new(plan, None, self.revision()))
+    }
+
+    /// Returns the nodes that have not marked their directories for the level, or do not know the request.
+    async fn mark_all(&self, level: Level) -> BTreeSet<NodeId> {
+        let mut answers = self
+            .ask_all::<Level>(self.all_nodes(), Local::MarkLevel(level))
+            .await;
+        answers.retain(|_, answer| !answer.as_ref().is_ok_and(|(_, marked)| *marked >= level));
+        answers.into_keys().collect()
+    }
+
+    /// See [`Local::MarkLevel`].
+    pub(super) async fn mark_level(&self, level: Level) -> Result<Level, CallError> {
+        if !self.published().logs.contains_key(&CATALOG) {
+            return Ok(Level::V0);
+        }
+        // Two requests must not write the files at once.
+        let _planning = self.planning.lock().await;
+        let level = level.min(Level::LATEST);
+        let marked = self
+            .on_disk(move |dir, _| config::raise_format(dir, level).map_err(|it| it.to_string()));
+        marked.await.map_err(CallError::Unavailable)
+    }
+}
