@@ -12,6 +12,7 @@
 //! | `faults`, `cuts`, `damage`, `relay` | what goes wrong with processes and clocks, networks, disks; with a disk between two cuts |
 //! | `world`, `turn`, `wire`, `desks` | the heap of events; what loops, connections and clients do |
 //! | `operator` | changes of logs and members, through the catalog |
+//! | `requests` | the catalog's request path, in a cluster of its own |
 //! | `misroute`, `sharded` | wrong addresses; several shards per node |
 //! | `node`, `link`, `clock`, `disk`, `network` | the machines, and what is between them |
 //! | `client`, `producer`, `reader`, `caller` | who uses the cluster |
@@ -51,6 +52,7 @@ mod patience;
 mod producer;
 mod reader;
 mod relay;
+mod requests;
 mod runs;
 pub mod scenario;
 mod schedule;
@@ -166,6 +168,7 @@ fn play(world: &mut World<'_>) -> Report {
     let fault_span = world.swarm.fault_span;
     let mut heal_max = Nanos(0);
     if world.swarm.has_changes() {
+        requests::run(world.swarm.seed);
         world.add_operator();
     }
     world.begin();

@@ -29,6 +29,7 @@ mod raw_clients;
 mod rebuild;
 mod recovery;
 mod released_api;
+mod requests;
 mod retention;
 mod security;
 mod service;
