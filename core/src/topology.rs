@@ -124,6 +124,9 @@ pub struct Log {
     /// The quorum is lost for good: the one node in `voters` takes over without the others.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_forced: bool,
+    /// The number of replicas that it should have. It is stored from [`Level::V2`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub wanted: Option<u8>,
 }
 
 /// A committed configuration block with exactly the voters of an epoch, and no learners.

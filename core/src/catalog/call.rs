@@ -83,6 +83,10 @@ impl Request {
 pub enum Local {
     /// `Vec<ReplicaSummary>`.
     Replicas,
+    /// `Option<Disk>`. Release 0.1.1 refuses this request and the next.
+    Disk,
+    /// `Vec<Obstacle>`.
+    Obstacles,
     /// `Vec<Election>`: the elections that the node has won recently.
     Elections,
     /// [`Catalog`](super::Catalog).

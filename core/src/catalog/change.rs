@@ -98,7 +98,8 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// The number of replicas, 1 to 7. The default is 3, or every member of a smaller cluster.
+    /// The number of replicas, 1 to 7. The default is 3. In a smaller cluster, such a log starts on
+    /// every member, and grows when members are added.
     pub fn replicas(self, count: usize) -> Self {
         Self {
             replicas: Some(count),

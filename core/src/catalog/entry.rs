@@ -79,6 +79,9 @@ pub enum Edit {
         nodes: Roster,
         logs: Vec<NewLog>,
         retention: Option<Retention>,
+        /// The wanted number of replicas, from level 2 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        wanted: Option<u8>,
     },
     DeleteLogs {
         groups: Vec<GroupId>,
@@ -86,6 +89,9 @@ pub enum Edit {
     AlterLogs {
         retention: Vec<(Retention, Vec<GroupId>)>,
         moves: Option<Moves>,
+        /// The wanted numbers of replicas, from level 2 on.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        wanted: Vec<(GroupId, u8)>,
     },
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {

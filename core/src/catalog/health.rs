@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::listed;
-use super::{Catalog, Check, Refusal};
+use super::{Catalog, Check, Disk, Obstacle, Refusal};
 use crate::id::{GroupId, NodeId};
 use crate::topology::ReplicaSummary;
 
@@ -18,6 +18,12 @@ pub struct Health {
     pub unfit: BTreeSet<(GroupId, NodeId)>,
     /// The size of each log's largest replica.
     pub sizes: BTreeMap<GroupId, u64>,
+    /// The node that leads each log.
+    pub leaders: BTreeMap<GroupId, NodeId>,
+    /// Free space. A node without an entry is assumed to have enough.
+    pub disks: BTreeMap<NodeId, Disk>,
+    /// What running nodes report. It explains waits, and does not affect plans.
+    pub obstacles: BTreeMap<NodeId, Vec<Obstacle>>,
 }
 
 impl Health {
@@ -26,10 +32,17 @@ impl Health {
         for replica in replicas {
             let size = self.sizes.entry(replica.group).or_default();
             *size = replica.size.max(*size);
+            if replica.is_leader {
+                self.leaders.insert(replica.group, node);
+            }
             if !replica.is_healthy {
                 self.unfit.insert((replica.group, node));
             }
         }
+    }
+
+    pub(super) fn size_of(&self, group: GroupId) -> u64 {
+        self.sizes.get(&group).copied().unwrap_or(0)
     }
 
     pub(super) fn is_live(&self, group: GroupId, node: NodeId) -> bool {

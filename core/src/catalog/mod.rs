@@ -10,7 +10,9 @@ pub mod access;
 pub mod call;
 pub mod caller;
 mod change;
+mod count;
 mod dead;
+mod disk;
 mod entry;
 mod follower;
 mod health;
@@ -23,6 +25,7 @@ pub mod request;
 mod tests;
 pub mod unguarded;
 mod view;
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use self::access::Policy;
 pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
 pub use self::dead::DeadNodes;
+pub use self::disk::Disk;
 pub use self::entry::{Action, Edit, Entry, Outcome};
 use self::entry::{NewLog, Roster};
 pub use self::follower::{Applied, FollowError, Follower};
@@ -40,6 +44,7 @@ use self::moves::{Move, Running};
 pub use self::recover::Recovery;
 use self::request::Decisions;
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
+pub use self::wait::{Obstacle, Wait};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
@@ -106,15 +111,6 @@ struct Member {
     applied: u64,
 }
 
-/// The number of catalog replicas. Four would tolerate no more failures than three.
-fn catalog_size(node_count: usize) -> usize {
-    if node_count == 4 {
-        3
-    } else {
-        node_count.min(5)
-    }
-}
-
 impl Catalog {
     /// The state of a cluster as initialised. It has no log of its own until [`enable`](Self::enable).
     #[must_use]
@@ -153,7 +149,8 @@ impl Catalog {
     pub fn enable(&mut self) {
         let mut voters: Vec<NodeId> = self.members.keys().copied().collect();
         voters.sort_by_key(|id| self.topology.name_of(*id));
-        voters.truncate(catalog_size(voters.len()));
+        // Every release must choose the same, so two founders both vote.
+        voters.truncate(count::catalog_size(voters.len()).max(2));
         let log = || Arc::new(Log::new(CATALOG_NAME, ShardId(0), voters));
         self.topology.logs.entry(CATALOG).or_insert_with(log);
     }
@@ -358,12 +355,16 @@ impl Catalog {
                 nodes,
                 logs,
                 retention,
+                wanted,
             } => {
                 for mut log in self.check_new_logs(&nodes, &logs)? {
                     log.retention = retention;
                     self.topology
                         .logs
                         .insert(self.topology.next_group, Arc::new(log));
+                    if let Some(count) = wanted {
+                        self.set_wanted_count(self.topology.next_group, count);
+                    }
                     self.topology.next_group.0 += 1;
                 }
                 return Ok(Outcome::Done);
@@ -375,11 +376,18 @@ impl Catalog {
                 }
                 return Ok(Outcome::Done);
             }
-            Edit::AlterLogs { retention, moves } => {
+            Edit::AlterLogs {
+                retention,
+                moves,
+                wanted,
+            } => {
                 let outcome = match moves {
                     Some(moves) => self.start(time, summary, moves)?,
                     None => Outcome::Done,
                 };
+                for (group, count) in wanted {
+                    self.set_wanted_count(group, count);
+                }
                 for (limits, groups) in retention {
                     for group in groups.into_iter().filter(|group| *group != CATALOG) {
                         if let Some(log) = self.topology.logs.get_mut(&group) {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::Moves;
 use super::{Catalog, Operation, OperationState, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::Settled;
+use crate::topology::{CATALOG, Level, Settled};
 
 /// Moves in progress. Each batch costs every node a few writes of the catalog file.
 const ACTIVE_COUNT_MAX: usize = 256;
@@ -122,6 +122,7 @@ impl Catalog {
         let pending = pending
             .filter(|_| self.running.is_none())
             .ok_or_else(Refusal::outdated)?;
+        self.store_wanted_counts();
         for (_, member) in self
             .members
             .iter_mut()
@@ -240,7 +241,11 @@ impl Catalog {
         if running.active.len() > ACTIVE_COUNT_MAX / 2 {
             return;
         }
-        while let Some((.., size)) = running.pending.front() {
+        while let Some((group, _, size)) = running.pending.front() {
+            // Cancelling needs the catalog, so it must not depend on a node that cannot finish a copy.
+            if *group == CATALOG && !running.active.is_empty() && self.topology.level >= Level::V2 {
+                break;
+            }
             let fits = total(running.active.values().chain([size])) <= ACTIVE_SIZE_MAX;
             if running.active.len()
                 >= if fits {

@@ -1,12 +1,13 @@
 //! Chooses nodes and shards for replicas.
 //!
-//! In order of priority, a replica goes to a healthy node, to a rack that the log does not use yet,
-//! and to the node with the fewest replicas. Ties are broken by id, so logs tend to share the same
-//! sets of nodes. That keeps links few, and makes it unlikely that two failures hit one log.
+//! In order of priority, a replica goes to a node that has room for it, is healthy, is not nearly
+//! full, is in a rack that the log does not use yet, and has the fewest replicas. Ties are broken by
+//! id, so logs tend to share the same sets of nodes. That keeps links few, and makes it unlikely that
+//! two failures hit one log.
 
 use std::collections::BTreeMap;
 
-use super::{Catalog, Health};
+use super::{Catalog, Disk, Health};
 use crate::id::{GroupId, NodeId, ShardId};
 use crate::topology::CATALOG;
 
@@ -17,6 +18,22 @@ struct Candidate<'a> {
     rack: &'a str,
     load: usize,
     shard_loads: Vec<usize>,
+    is_down: bool,
+    disk: Option<Disk>,
+    /// The bytes that the draft copies to it. Replicas that leave it free their space only later.
+    incoming: u64,
+}
+
+impl Candidate<'_> {
+    fn has_room_for(&self, bytes: u64) -> bool {
+        self.disk
+            .is_none_or(|disk| disk.has_room_for(self.incoming + bytes))
+    }
+
+    fn is_nearly_full_with(&self, bytes: u64) -> bool {
+        self.disk
+            .is_some_and(|disk| disk.after(self.incoming + bytes).is_nearly_full())
+    }
 }
 
 /// A draft of every log's voters.
@@ -57,6 +74,9 @@ impl<'a> Placer<'a> {
                         rack: &member.rack,
                         load: 0,
                         shard_loads,
+                        is_down: health.down.contains(id),
+                        disk: health.disks.get(id).copied(),
+                        incoming: 0,
                     },
                 );
             }
@@ -88,6 +108,17 @@ impl<'a> Placer<'a> {
             .voters
             .insert(group, voters.clone())
             .unwrap_or_default();
+        let (origin, size) = (self.catalog.origin_of(group), self.health.size_of(group));
+        for (nodes, is_added) in [(&before, false), (&voters, true)] {
+            for node in nodes.iter().filter(|node| !origin.contains(node)) {
+                self.candidates
+                    .entry(*node)
+                    .and_modify(|it| match is_added {
+                        true => it.incoming += size,
+                        false => it.incoming -= size,
+                    });
+            }
+        }
         if group != CATALOG {
             let shard = self.catalog.topology.logs[&group].shard;
             self.count(&before, shard, -1);
@@ -109,7 +140,7 @@ impl<'a> Placer<'a> {
     pub(super) fn create(&mut self, count: usize) -> (ShardId, Vec<NodeId>) {
         let mut voters = Vec::new();
         while voters.len() < count {
-            voters.push(self.best(&voters).expect("there are enough nodes"));
+            voters.push(self.best(&voters, |_| 0).expect("there are enough nodes"));
         }
         let load = |shard: &u16| -> usize {
             voters
@@ -143,6 +174,7 @@ impl<'a> Placer<'a> {
                     !self.health.is_live(group, *node),
                     it.penalty,
                     self.sharing(it.rack, &voters),
+                    (group == CATALOG).then(|| self.catalog.members[node].since),
                     it.load,
                 )
             });
@@ -151,7 +183,7 @@ impl<'a> Placer<'a> {
         while voters.len() < count {
             let next = preferred
                 .filter(|node| !voters.contains(node))
-                .or_else(|| self.best(&voters));
+                .or_else(|| self.best(&voters, self.copy_size(group)));
             let Some(next) = next.filter(|node| !self.health.down.contains(node)) else {
                 break;
             };
@@ -160,11 +192,35 @@ impl<'a> Placer<'a> {
         voters
     }
 
+    /// As [`resized`](Self::resized), without the nodes that have no room for the log.
+    pub(super) fn resized_within_room(
+        &self,
+        group: GroupId,
+        count: usize,
+        preferred: Option<NodeId>,
+    ) -> Vec<NodeId> {
+        let mut voters = self.resized(group, count, preferred);
+        voters.retain(|node| self.has_room(group, *node));
+        voters
+    }
+
+    fn has_room(&self, group: GroupId, node: NodeId) -> bool {
+        let has_room = |it: &Candidate<'_>| it.has_room_for(self.copy_size(group)(node));
+        self.voters[&group].contains(&node) || self.candidates.get(&node).is_some_and(has_room)
+    }
+
+    /// The bytes that a replica of the log on a node would add to the draft.
+    fn copy_size(&self, group: GroupId) -> impl Fn(NodeId) -> u64 {
+        let (origin, drafted) = (self.catalog.origin_of(group), &self.voters[&group]);
+        let size = self.health.size_of(group);
+        move |node| size * u64::from(!origin.contains(&node) && !drafted.contains(&node))
+    }
+
     /// Moves replicas until no single move spreads a log over more racks, or evens out two nodes.
-    /// Logs with a failed replica stay.
+    /// Logs with a failed replica stay, and so does a log's only copy.
     pub(super) fn balance(&mut self) {
         let is_intact = |(group, voters): &(&GroupId, &Vec<NodeId>)| {
-            voters.iter().all(|it| self.health.is_live(**group, *it))
+            voters.len() > 1 && voters.iter().all(|it| self.health.is_live(**group, *it))
         };
         let groups: Vec<GroupId> = self
             .voters
@@ -197,14 +253,17 @@ impl<'a> Placer<'a> {
         let swaps = voters.iter().filter_map(|old| {
             let mut others = voters.clone();
             others.retain(|node| node != old);
-            let new = self.best(&others)?;
+            let new = self.best(&others, self.copy_size(group))?;
             let (from, to) = (self.candidates.get(old)?, &self.candidates[&new]);
             let spread = self
                 .sharing(from.rack, &others)
                 .checked_sub(self.sharing(to.rack, &others))?;
             let evens = group != CATALOG && from.load >= to.load + gap;
+            let fills =
+                to.is_nearly_full_with(self.copy_size(group)(new)) && !from.is_nearly_full_with(0);
+            let is_suitable = to.penalty == 0 && self.has_room(group, new) && !fills;
             others.push(new);
-            (to.penalty == 0 && (spread > 0 || evens)).then_some((spread, from.load, others))
+            (is_suitable && (spread > 0 || evens)).then_some((spread, from.load, others))
         });
         swaps
             .max()
@@ -212,7 +271,7 @@ impl<'a> Placer<'a> {
             .is_some()
     }
 
-    fn best(&self, voters: &[NodeId]) -> Option<NodeId> {
+    fn best(&self, voters: &[NodeId], size_on: impl Fn(NodeId) -> u64) -> Option<NodeId> {
         let racks: Vec<&str> = voters
             .iter()
             .map(|node| self.catalog.rack_of(*node))
@@ -222,14 +281,18 @@ impl<'a> Placer<'a> {
             .candidates
             .iter()
             .filter(|(id, _)| !voters.contains(id));
-        let key = |it: &Candidate<'_>| {
+        let key = |it: &Candidate<'_>, size: u64| {
             (
+                it.is_down,
+                !it.has_room_for(size),
                 it.penalty,
+                it.is_nearly_full_with(size),
                 racks.iter().filter(|rack| **rack == it.rack).count(),
                 it.load,
             )
         };
-        free.min_by_key(|(_, it)| key(it)).map(|(id, _)| *id)
+        free.min_by_key(|(id, it)| key(it, size_on(**id)))
+            .map(|(id, _)| *id)
     }
 
     /// How many of the nodes are in a rack. Nodes without a rack share none.

@@ -50,6 +50,7 @@ impl Catalog {
             kept.push(self.find_node(name)?);
         }
         self.enable();
+        self.store_wanted_counts();
         self.recovered_from = self.topology.revision;
         self.topology.revision = (self.era() + 1) << ERA_SHIFT;
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);

@@ -1,3 +1,5 @@
+mod placement;
+
 use std::time::Duration;
 
 use rand_xoshiro::SplitMix64;

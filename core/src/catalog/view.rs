@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
+use super::{Catalog, Disk, Wait};
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::shard::Retention;
@@ -60,6 +60,9 @@ pub struct MemberView {
     pub replicas: usize,
     /// Whether it keeps a replica of the catalog.
     pub holds_catalog: bool,
+    /// Its free space, if it has reported that recently.
+    #[serde(default)]
+    pub disk: Option<Disk>,
 }
 
 /// A node's part in the cluster.
@@ -95,6 +98,9 @@ pub struct LogView {
     pub learners: Vec<NodeId>,
     /// `None` if each node applies its own settings.
     pub retention: Option<Retention>,
+    /// The number of replicas that it should have. `None` from a node of release 0.1.1.
+    #[serde(default)]
+    pub wanted_replicas: Option<usize>,
 }
 
 /// A change to the members, the settings or the replicas.
@@ -122,6 +128,9 @@ pub struct Operation {
     /// Nodes that the moves in progress need, and that do not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<String>,
+    /// Everything that the moves in progress wait for. An [`Overview`] omits it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<Wait>,
     /// The user who made the change, or `node:NAME`. `None` for a plaintext client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -168,6 +177,7 @@ impl Operation {
             bytes_done: 0,
             bytes_total: 0,
             waiting_for: Vec::new(),
+            waits: Vec::new(),
             by: None,
             is_routine: false,
         }
@@ -203,17 +213,20 @@ impl Catalog {
                 .logs
                 .get(&CATALOG)
                 .is_some_and(|log| log.holders.contains(id)),
+            disk: None,
         });
         let mut members: Vec<MemberView> = members.collect();
         members
             .sort_by_cached_key(|it| (it.name.len(), it.name.clone(), self.members[&it.id].since));
-        let logs = self.user_logs().map(|(group, log)| LogView {
+        let logs = self.user_logs().zip(self.wanted_counts());
+        let logs = logs.map(|((group, log), (_, wanted))| LogView {
             name: log.name.clone(),
             group,
             shard: log.shard.0,
             voters: self.origin_of(group).to_vec(),
             learners: self.learners_of(group).collect(),
             retention: log.retention,
+            wanted_replicas: Some(wanted),
         });
         Overview {
             revision: self.topology.revision,
@@ -241,7 +254,7 @@ impl Catalog {
         copies
     }
 
-    fn learners_of(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
+    pub(super) fn learners_of(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
         self.target_of(group)
             .iter()
             .copied()

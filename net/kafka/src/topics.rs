@@ -166,7 +166,11 @@ impl Broker {
         for topic in topics {
             let grown = async {
                 let first = first_partition(overview.as_ref().map_err(Clone::clone)?, &topic.name)?;
-                let mut options = LogOptions::default().replicas(first.voters.len());
+                let mut options = LogOptions::default();
+                // Otherwise the new partitions would not grow with the cluster, as the first will.
+                if first.wanted_replicas <= Some(first.voters.len()) {
+                    options = options.replicas(first.voters.len());
+                }
                 if let Some(limits) = first.retention {
                     options = options
                         .retain_size(limits.bytes)

@@ -24,8 +24,8 @@ pub use ringwood_core::catalog::call::Accepted;
 use ringwood_core::catalog::call::Request;
 #[doc(inline)]
 pub use ringwood_core::catalog::{
-    Change, Check, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
-    Overview, Plan, Refusal, Tolerance,
+    Change, Check, Disk, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
+    Overview, Plan, Refusal, Tolerance, Wait,
 };
 use ringwood_core::id::GroupId;
 use serde::de::DeserializeOwned;

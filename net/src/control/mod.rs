@@ -10,8 +10,9 @@
 //! | `propose` | commits an entry and waits for its result |
 //! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
-//! | `requests`, `survey` | answers clients, and asks other nodes how they are |
+//! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
+mod disks;
 mod follow;
 mod lead;
 pub(crate) mod leadership;
@@ -114,6 +115,7 @@ struct Control {
     /// Requests that wait for the result of their entry.
     waiters: RefCell<Waiters>,
     stamps: RefCell<Stamps>,
+    disks: disks::Disks,
     /// Held while a snapshot is fetched.
     pulling: tokio::sync::Mutex<()>,
     /// Held from planning a change until it commits, so that each plan sees the one before.
@@ -188,6 +190,7 @@ impl Control {
             publish_error: RefCell::default(),
             waiters: RefCell::default(),
             stamps: RefCell::default(),
+            disks: Default::default(),
             pulling: Default::default(),
             planning: Default::default(),
         }

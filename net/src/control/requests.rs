@@ -176,6 +176,8 @@ impl Control {
                 replicas.sort_unstable_by_key(|replica| replica.group);
                 return Ok(encode(&replicas));
             }
+            Local::Disk => return Ok(encode(&self.own_disk())),
+            Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Snapshot => {
                 self.started().await?;
@@ -209,14 +211,17 @@ impl Control {
     }
 
     async fn overview(&self) -> Overview {
-        let failure = self.catch_up().await.err();
+        let (caught_up, disks) = tokio::join!(self.catch_up(), self.recent_disks());
         let catalog = self.catalog();
         let mut overview =
             catalog.overview(&self.setup.addresses.apply(&catalog), &self.gossip_states());
-        overview.problem = match failure {
+        overview.problem = match caught_up.err() {
             Some(CallError::Unavailable(problem)) => Some(problem),
             _ => self.own_problem(),
         };
+        for member in &mut overview.members {
+            member.disk = disks.get(&member.id).copied();
+        }
         overview
     }
 
@@ -256,22 +261,7 @@ impl Control {
             self.propagate().await;
             return Ok(operation);
         }
-        let copies = self.catalog().copies();
-        for (node, answer) in self.replicas(copies.keys().copied().collect()).await {
-            match answer {
-                Ok((_, replicas)) => {
-                    let copied: u64 = replicas
-                        .iter()
-                        .filter(|it| copies[&node].contains(&it.group))
-                        .map(|it| it.size)
-                        .sum();
-                    operation.bytes_done = operation.bytes_total.min(operation.bytes_done + copied);
-                }
-                Err(_) => operation
-                    .waiting_for
-                    .push(self.catalog().topology().name_of(node).to_owned()),
-            }
-        }
+        self.add_progress(&mut operation).await;
         Ok(operation)
     }
 

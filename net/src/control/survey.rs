@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
-use ringwood_core::catalog::{Change, Check, Health};
+use ringwood_core::catalog::{Change, Check, Disk, Health, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::ReplicaSummary;
 use serde::de::DeserializeOwned;
@@ -69,6 +69,23 @@ impl Control {
     where
         T: DeserializeOwned + Send + 'static,
     {
+        let mut answers = BTreeMap::new();
+        let keep = |node, answer| drop(answers.insert(node, answer));
+        self.ask_each(nodes, request, keep).await;
+        answers
+    }
+
+    /// Passes on each answer as it arrives. The future does not borrow `self`.
+    pub(super) fn ask_each<T, F>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: Local,
+        mut on_answer: F,
+    ) -> impl Future<Output = ()> + use<T, F>
+    where
+        T: DeserializeOwned + Send + 'static,
+        F: FnMut(NodeId, io::Result<(String, T)>),
+    {
         let gossiped: BTreeMap<_, _> = self
             .setup
             .shards
@@ -76,7 +93,7 @@ impl Control {
             .iter()
             .map(|it| (it.id, it.address))
             .collect();
-        let (mut asking, mut answers) = (JoinSet::new(), BTreeMap::new());
+        let mut unsent = Vec::new();
         for node in nodes {
             let mut addresses = Vec::from_iter(self.setup.addresses.of(&self.catalog(), node));
             addresses.extend(gossiped.get(&node).map(ToString::to_string));
@@ -91,13 +108,18 @@ impl Control {
                 addresses,
                 request.clone(),
             );
-            asking.spawn(async move { (node, answer.await) });
-            if asking.len() == PARALLEL_COUNT_MAX {
-                answers.extend(asking.join_next().await.and_then(Result::ok));
+            unsent.push(async move { (node, answer.await) });
+        }
+        async move {
+            let mut unsent = unsent.into_iter();
+            let mut asking: JoinSet<_> = unsent.by_ref().take(PARALLEL_COUNT_MAX).collect();
+            while let Some(Ok((node, answer))) = asking.join_next().await {
+                on_answer(node, answer);
+                if let Some(next) = unsent.next() {
+                    asking.spawn(next);
+                }
             }
         }
-        answers.extend(asking.join_all().await);
-        answers
     }
 
     pub(super) async fn replicas(&self, nodes: Vec<NodeId>) -> Answers<Vec<ReplicaSummary>> {
@@ -105,10 +127,53 @@ impl Control {
     }
 
     pub(super) async fn elections(&self, nodes: Vec<NodeId>) -> Elections {
-        let answers = self.ask_all(nodes, Local::Elections).await.into_iter();
-        answers
-            .filter_map(|(node, answer)| Some((node, answer.ok()?.1)))
-            .collect()
+        successes(self.ask_all(nodes, Local::Elections).await).collect()
+    }
+
+    /// Adds the copies in progress to a running operation, and what it waits for.
+    pub(super) async fn add_progress(&self, operation: &mut Operation) {
+        let (copies, nodes) = (self.catalog().copies(), self.catalog().moving_holders());
+        let (answers, obstacles) = tokio::join!(
+            self.replicas(Vec::from_iter(nodes.clone())),
+            self.ask_all(Vec::from_iter(nodes.clone()), Local::Obstacles)
+        );
+        let catalog = self.catalog();
+        for (node, groups) in copies {
+            match answers.get(&node) {
+                Some(Ok((_, replicas))) => {
+                    let copies = replicas.iter().filter(|it| groups.contains(&it.group));
+                    let done = operation.bytes_done + copies.map(|it| it.size).sum::<u64>();
+                    operation.bytes_done = operation.bytes_total.min(done);
+                }
+                _ => (operation.waiting_for).push(catalog.topology().name_of(node).to_owned()),
+            }
+        }
+        // Moves that began meanwhile may involve nodes that were not asked.
+        if catalog.moving_holders().is_subset(&nodes) {
+            operation.waits = catalog.waits(&Health {
+                obstacles: successes(obstacles).collect(),
+                ..health_of(&answers)
+            });
+        }
+    }
+
+    /// The free space, if a plan for this change uses it.
+    async fn disks_for(&self, change: Option<&Change>) -> BTreeMap<NodeId, Disk> {
+        match change {
+            Some(Change::CreateLogs(..)) => self.recent_disks().await,
+            Some(
+                Change::AlterLogs(..)
+                | Change::AddMembers(_)
+                | Change::RemoveMembers(_)
+                | Change::ReplaceMember { .. }
+                | Change::ReplaceDead(_)
+                | Change::BalanceReplicas
+                | Change::SetShards(_),
+            ) => successes::<Option<Disk>>(self.ask_all(self.all_nodes(), Local::Disk).await)
+                .filter_map(|(node, disk)| Some((node, disk?)))
+                .collect(),
+            _ => BTreeMap::new(),
+        }
     }
 
     /// What a plan for this change needs to know.
@@ -141,7 +206,7 @@ impl Control {
             }
             _ => {}
         }
-        let mut answers = self.replicas(nodes).await;
+        let (mut answers, disks) = tokio::join!(self.replicas(nodes), self.disks_for(change));
         if let Some(Change::SetAddress { node, address }) = change {
             let found = self.catalog().find_node(node);
             if let Ok(node) = found {
@@ -160,6 +225,7 @@ impl Control {
         }
         Health {
             suspect,
+            disks,
             ..health_of(&answers)
         }
     }
@@ -209,6 +275,11 @@ impl Control {
             answers.extend(self.replicas(up).await);
         }
     }
+}
+
+fn successes<T>(answers: Answers<T>) -> impl Iterator<Item = (NodeId, T)> {
+    let answers = answers.into_iter();
+    answers.filter_map(|(node, answer)| Some((node, answer.ok()?.1)))
 }
 
 fn health_of(answers: &Answers<Vec<ReplicaSummary>>) -> Health {

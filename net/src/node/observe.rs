@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
@@ -74,12 +75,11 @@ impl Node {
 impl Observer {
     /// Asks every shard, and waits as long as that takes. `None` if the node has stopped.
     pub async fn observe(&self) -> Option<NodeObservation> {
-        let shards = self.shards.collect(Command::Observe).await;
+        let shards = self.shards.observations().await;
         let running = self.shards.0.upgrade().filter(|_| !shards.is_empty())?;
         let plan = &running.plan;
         let mut assembler = Assembler::new(TagPolicy::Exact(ClusterTag::of(plan.config.cluster)));
         assembler.push(plan.board.members_frame());
-        let disk = rustix::fs::statvfs(plan.root.path()).ok();
         Some(NodeObservation {
             cluster: plan.config.cluster_name.clone(),
             shards,
@@ -87,7 +87,7 @@ impl Observer {
                 Ok(Some(Received::V2(Message::Members(members)))) => members,
                 _ => Members::default(),
             },
-            disk: disk.map(|it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize)),
+            disk: disk_space(plan.root.path()),
         })
     }
 
@@ -114,7 +114,18 @@ impl Observer {
     }
 }
 
+/// The available and total bytes of a directory's file system, unless it does not report them.
+pub(crate) fn disk_space(dir: &Path) -> Option<(u64, u64)> {
+    let it = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+    Some((it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
+}
+
 impl Shards {
+    /// The state of every shard.
+    pub(crate) async fn observations(&self) -> Vec<ShardObservation> {
+        self.collect(Command::Observe).await
+    }
+
     /// The elections that this node has won recently.
     pub(crate) async fn elections(&self) -> Vec<Election> {
         self.collect(Command::Elections).await.concat()

@@ -21,7 +21,7 @@ use crate::offline::log::Log;
 ///   1. Stop all surviving nodes, and copy their directories.
 ///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
 ///   3. Run this command on that directory only, with the other survivors in --keep.
-///   4. Start the nodes, add new members, and restore the replicas with 'log alter --replicas'.
+///   4. Start the nodes, and run 'member add' for new ones, which restores the replicas.
 ///
 /// All other nodes are shut out: they stop as soon as they reach the recovered cluster.
 #[derive(Debug, clap::Args)]

@@ -6,14 +6,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::MemberState;
+use serde::Serialize;
 
 use super::admin::op::progress;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Reader, Wide};
-use crate::cli::signals;
 use crate::cli::units::{show_duration, show_size};
-use crate::remote::survey::{Log, Node, Replica, Retention, Stalls, Survey};
+use crate::cli::{refusal, signals};
+use crate::remote::survey::{Capacity, Log, Node, Replica, Retention, Stalls, Survey};
 use crate::remote::{connect, gossip};
 
 /// How long a lagging replica or a missing link is watched before it is reported.
@@ -63,19 +64,30 @@ pub(crate) struct Args {
     watch: bool,
 }
 
+#[derive(Debug, Serialize)]
+struct Document {
+    #[serde(flatten)]
+    survey: Survey,
+    #[serde(flatten)]
+    capacity: Capacity,
+}
+
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     // Each node takes a connection.
     ringwood_net::node::raise_descriptor_limit();
     let client = connect::open(global).await?;
     loop {
-        let survey = collect(&client).await;
+        let document = collect(&client).await;
+        if document.survey.reachable_count() == 0 {
+            refusal::require_admitted(&client).await?;
+        }
         let reader = match (global.output, args.watch) {
-            (Output::Json, false) => output::print_json(&survey)?,
+            (Output::Json, false) => output::print_json(&document)?,
             (Output::Json, true) => {
-                output::print(&(serde_json::to_string(&survey).expect("plain data") + "\n"))?
+                output::print(&(serde_json::to_string(&document).expect("plain data") + "\n"))?
             }
-            (Output::Table, false) => output::print(&page(&survey))?,
+            (Output::Table, false) => output::print(&page(&document))?,
             (Output::Table, true) => {
                 let clear = if std::io::stdout().is_terminal() {
                     "\x1b[H\x1b[2J"
@@ -83,18 +95,18 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     ""
                 };
                 let now = humantime::format_rfc3339_seconds(SystemTime::now());
-                output::print(&format!("{clear}{now}\n{}\n", page(&survey)))?
+                output::print(&format!("{clear}{now}\n{}\n", page(&document)))?
             }
         };
         // A closed pipe does not change the exit code.
         if !args.watch || reader == Reader::Gone {
-            return Ok(survey.exit());
+            return Ok(document.survey.exit());
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
-async fn collect(client: &Client) -> Survey {
+async fn collect(client: &Client) -> Document {
     let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview())
         .await
         .ok()
@@ -108,7 +120,8 @@ async fn collect(client: &Client) -> Survey {
     }
     stalls.report(&mut survey);
     add_gossip(&mut survey, client).await;
-    survey
+    let capacity = overview.as_ref().map(Capacity::of).unwrap_or_default();
+    Document { survey, capacity }
 }
 
 /// Asks the reachable nodes at once; in a large cluster, a sample of them.
@@ -135,7 +148,7 @@ async fn add_gossip(survey: &mut Survey, client: &Client) {
     survey.add_gossip(&replies);
 }
 
-fn page(survey: &Survey) -> String {
+fn page(Document { survey, capacity }: &Document) -> String {
     let mut page = format!(
         "{}: {} of {} nodes reachable, {} of {} logs led, cluster {}\n",
         if survey.healthy {
@@ -159,6 +172,12 @@ fn page(survey: &Survey) -> String {
     page += &omitted(
         survey.reasons.len().saturating_sub(ROW_COUNT_SHORT),
         "problems",
+    );
+    let warnings = capacity.warnings.iter().take(ROW_COUNT_SHORT);
+    page.extend(warnings.map(|warning| format!("  warning: {warning}\n")));
+    page += &omitted(
+        capacity.warnings.len().saturating_sub(ROW_COUNT_SHORT),
+        "warnings",
     );
     page.extend(
         survey
@@ -477,7 +496,10 @@ mod tests {
                 Ok(Default::default())
             },
         }));
-        let page = page(&survey(&answers));
+        let page = page(&Document {
+            survey: survey(&answers),
+            capacity: Capacity::default(),
+        });
         assert!(
             page.lines().count() < 50 && page.lines().all(|line| line.len() < 120),
             "{page}"

@@ -2,6 +2,7 @@
 //!
 //! Does no I/O, and works with any subset of replies, since status matters most in an outage.
 
+mod capacity;
 mod catalog;
 mod gossip;
 mod settings;
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 use crate::cli::exit::Exit;
 use crate::cli::output::Wide;
+pub(crate) use capacity::Capacity;
 pub(crate) use settings::Retention;
 pub(crate) use stalls::Stalls;
 

@@ -12,10 +12,11 @@ mod cycles;
 mod diverged;
 mod failing;
 #[path = "../../../net/tests/it/file_system.rs"]
-#[allow(dead_code, reason = "nothing is filled or frozen here")]
+#[allow(dead_code, reason = "nothing is frozen here")]
 mod file_system;
 mod fleet;
 mod gossip;
+mod growth;
 mod host;
 mod kafka;
 mod leases;

@@ -4,6 +4,7 @@ use std::io::BufReader;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::fleet::Fleet;
@@ -173,6 +174,17 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     );
     fleet.fails(5, "member remove n2 --yes", "still running");
     fleet.fails(6, "op watch --timeout 2s", "still running");
+    let wait = |fleet: &Fleet, args: &str| fleet.column(args, "operations", "waits")[0][0].clone();
+    eventually("the reason is given", || {
+        wait(&fleet, "op watch --timeout 1s")["cause"] == "not_applying"
+    });
+    assert_eq!(fleet.members("catalog"), [true, true, true, false]);
+    fleet.signal("n4", Signal::STOP);
+    assert_eq!(
+        wait(&fleet, "op list"),
+        json!({ "cause": "node_down", "node": "n4", "text": "n4, which is unreachable" })
+    );
+    fleet.signal("n4", Signal::CONT);
     fleet.change("op cancel");
     eventually("the moves are undone", || {
         fleet.members("replicas") == [1, 1, 1, 0]

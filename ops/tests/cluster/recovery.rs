@@ -33,6 +33,7 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     fleet.feed("append b", "three\n");
     fleet.await_health();
     assert!(token(&fleet) > old_token);
+    assert!(fleet.run("status").contains("a, b have 1 of 3 replicas"));
 
     for name in ["n2", "n3"] {
         fleet.fails(5, &format!("serve {name}"), "recovered without this node");
@@ -44,7 +45,7 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     fleet.join("n4", "");
     fleet.join("n5", "");
     fleet.change("member add n4 n5");
-    fleet.change("log alter a b --replicas 3");
+    assert_eq!(fleet.members("replicas"), [2; 3]);
 
     // Two survivors are a majority, so this loses nothing.
     fleet.await_health();

@@ -67,6 +67,8 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::Local(Local::Snapshot) => vec![Need::Admin],
         Request::Local(
             Local::Replicas
+            | Local::Disk
+            | Local::Obstacles
             | Local::Elections
             | Local::Compare { .. }
             | Local::AwaitRevision(_)

@@ -337,6 +337,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     ];
     let locals = [
         (json!("replicas"), "node"),
+        (json!("disk"), "node"),
+        (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
         (

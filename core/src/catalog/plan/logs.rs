@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Planner, unchanged};
 use crate::catalog::change::{counted, listed};
+use crate::catalog::count::REPLICA_COUNT_DEFAULT;
 use crate::catalog::entry::NewLog;
 use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, LogOptions, Refusal};
 use crate::id::GroupId;
 use crate::limits::VOTER_COUNT_MAX;
 use crate::shard::Retention;
-
-const REPLICA_COUNT_DEFAULT: usize = 3;
+use crate::topology::Level;
 
 impl Planner<'_> {
     pub(super) fn create_logs(
@@ -55,7 +55,17 @@ impl Planner<'_> {
             counted(count, "replica"),
             self.catalog.names(&used)
         ));
+        for node in used {
+            self.warn_if_nearly_full(node, 0);
+        }
+        let wanted = options.replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
+        if count < wanted {
+            self.step(format!(
+                "grow to {wanted} replicas when the cluster has {wanted} members"
+            ));
+        }
         Ok(Edit::CreateLogs {
+            wanted: self.storable(wanted),
             nodes,
             logs,
             retention: options.retention(Retention::default()),
@@ -89,19 +99,28 @@ impl Planner<'_> {
             return Ok(Edit::AlterLogs {
                 retention,
                 moves: None,
+                wanted: Vec::new(),
             });
         };
         self.require_idle()?;
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
         self.check_replica_count(count, &placer)?;
+        let mut wanted = Vec::new();
         for group in groups {
             self.resize(&mut placer, group, count, None)?;
+            wanted.extend(self.storable(count).map(|count| (group, count)));
         }
         self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
         Ok(Edit::AlterLogs {
             retention,
             moves: Some(self.moves(&placer, Vec::new(), Vec::new())?),
+            wanted,
         })
+    }
+
+    /// A wanted number of replicas, if every node would store it.
+    fn storable(&self, count: usize) -> Option<u8> {
+        (self.catalog.topology.level >= Level::V2).then_some(count as u8)
     }
 
     pub(super) fn delete_logs(&mut self, names: &[String]) -> Result<Edit, Refusal> {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use super::Planner;
 use crate::catalog::change::check_name;
+use crate::catalog::count::{catalog_size, odd_floor};
 use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
-use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal, catalog_size};
+use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal};
 use crate::id::{GroupId, NodeId};
 use crate::topology::CATALOG;
 
@@ -84,18 +85,53 @@ impl Planner<'_> {
     fn spread(&mut self, adding: Vec<NodeId>) -> Result<Edit, Refusal> {
         let mut placer = Placer::new(self.catalog, self.health, &adding, &[]);
         self.resize_catalog(&mut placer, None)?;
+        self.grow_logs(&mut placer);
         placer.balance();
-        let weak = self
-            .catalog
-            .user_logs()
-            .filter(|(_, log)| log.voters.len() < 3);
-        let weak = self.log_names(weak.map(|(group, _)| group));
-        if !weak.is_empty() && placer.node_count() >= 3 {
-            self.plan.warnings.push(format!(
-                "{weak} will still have fewer than 3 replicas; see 'ringwood log alter --replicas'"
+        self.moves(&placer, adding, Vec::new()).map(Edit::Move)
+    }
+
+    /// Takes each log to its wanted count, or else to the highest odd count that is possible.
+    fn grow_logs(&mut self, placer: &mut Placer<'_>) {
+        let (mut grown, mut short, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
+        for (group, wanted) in self.catalog.wanted_counts() {
+            let current = placer.voters[&group].len();
+            if current >= wanted {
+                continue;
+            }
+            let count = match placer.resized_within_room(group, wanted, None).len() {
+                possible if possible < wanted => odd_floor(possible),
+                _ => wanted,
+            };
+            let origin = self.catalog.origin_of(group);
+            if count > current && self.health.tolerance(group, origin).is_some() {
+                placer.set(group, placer.resized(group, count, None));
+                grown.push(group);
+            }
+            if wanted > placer.node_count() {
+                short.push(group);
+            } else if placer.voters[&group].len() < wanted {
+                blocked.push(group);
+            }
+        }
+        if !grown.is_empty() {
+            self.step(format!(
+                "raise the number of replicas of {}",
+                self.log_names(grown)
             ));
         }
-        self.moves(&placer, adding, Vec::new()).map(Edit::Move)
+        let reasons = [
+            (short, "until more nodes are added"),
+            (
+                blocked,
+                "because nodes are down or lack disk space; run 'ringwood member balance' once that is fixed",
+            ),
+        ];
+        for (groups, reason) in reasons.into_iter().filter(|(it, _)| !it.is_empty()) {
+            let logs = self.log_names(groups);
+            self.plan.warnings.push(format!(
+                "{logs} will have fewer replicas than wanted, {reason}"
+            ));
+        }
     }
 
     pub(super) fn remove(&mut self, names: &[String]) -> Result<Edit, Refusal> {
@@ -182,7 +218,7 @@ impl Planner<'_> {
         let mut placer = Placer::new(self.catalog, self.health, &[], &dead);
         for group in self.logs_on(&dead) {
             let count = self.catalog.target_of(group).len();
-            let voters = placer.resized(group, count, None);
+            let voters = placer.resized_within_room(group, count, None);
             let has_majority = |voters: &[NodeId]| self.health.tolerance(group, voters).is_some();
             if voters.len() == count
                 && has_majority(&voters)
@@ -200,7 +236,7 @@ impl Planner<'_> {
             return Err(Refusal::new(
                 Check::TooFewNodes,
                 "no replica can be rebuilt",
-                "add a node",
+                "add a node, or disk space",
             ));
         }
         Ok(Edit::Move(Moves {
@@ -290,20 +326,16 @@ impl Planner<'_> {
         Ok(Edit::Drain { node, is_drained })
     }
 
-    /// The catalog grows only onto nodes that are up.
+    /// The catalog keeps an odd number of voters, and grows only onto nodes that are up and have room.
     fn resize_catalog(
         &self,
         placer: &mut Placer<'_>,
         preferred: Option<NodeId>,
     ) -> Result<(), Refusal> {
         let wanted = catalog_size(placer.node_count());
-        let possible = catalog_size(placer.resized(CATALOG, wanted, preferred).len());
-        self.resize(
-            placer,
-            CATALOG,
-            possible.max(wanted.min(3).min(self.catalog.target_of(CATALOG).len())),
-            preferred,
-        )
+        let possible = placer.resized_within_room(CATALOG, wanted, preferred).len();
+        let least = wanted.min(3).min(self.catalog.target_of(CATALOG).len());
+        self.resize(placer, CATALOG, odd_floor(possible.max(least)), preferred)
     }
 
     fn check_newcomer(&self, node: NodeId, replaced: Option<NodeId>) -> Result<(), Refusal> {

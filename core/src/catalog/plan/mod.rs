@@ -7,15 +7,19 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::{counted, listed};
+use super::disk::{SPARE_SIZE, shown};
 use super::entry::{Moves, Roster};
 use super::place::Placer;
 use super::{Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, Tolerance};
 use crate::id::{GroupId, NodeId};
-use crate::limits::SHARD_COUNT_MAX;
+use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
 use crate::topology::{CATALOG, Level};
 
 /// A plan lists the copies to each node, up to this many.
 const LISTED_NODE_COUNT_MAX: usize = 12;
+
+/// The journal that each shard creates.
+const JOURNAL_SIZE: u64 = JOURNAL_FILE_COUNT as u64 * JOURNAL_FILE_SIZE;
 
 struct Planner<'a> {
     catalog: &'a Catalog,
@@ -183,7 +187,8 @@ impl Planner<'_> {
         let mut copies: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         let mut donors = BTreeSet::new();
         let (mut before, mut after) = (usize::MAX, usize::MAX);
-        for (&group, to) in &placer.voters {
+        let logs = placer.voters.range(GroupId(1)..);
+        for (&group, to) in logs.chain(placer.voters.get_key_value(&CATALOG)) {
             let (log, from) = (&catalog.topology.logs[&group], catalog.origin_of(group));
             if to == catalog.target_of(group)
                 && !moves.leaving.iter().any(|it| log.holders.contains(it))
@@ -203,13 +208,19 @@ impl Planner<'_> {
             let mut bytes = 0;
             for node in to.iter().filter(|node| !from.contains(node)) {
                 copies.entry(*node).or_default().push(group);
-                bytes += health.sizes.get(&group).unwrap_or(&0);
+                bytes += health.size_of(group);
             }
             donors.extend(from.iter().filter(|node| !to.contains(node)));
             self.plan.bytes += bytes;
             moves
                 .targets
                 .push((group, moves.nodes.positions(to), bytes));
+        }
+        for (node, groups) in &copies {
+            let bytes = groups.iter().map(|group| health.size_of(*group)).sum();
+            let fix =
+                "add space there, use a node with a larger disk, or trim or delete logs first";
+            self.require_room(*node, bytes, &described(groups), fix)?;
         }
         if copies.len() > LISTED_NODE_COUNT_MAX {
             let count = copies.values().map(Vec::len).sum();
@@ -256,6 +267,45 @@ impl Planner<'_> {
         Ok(moves)
     }
 
+    /// Refuses to write `bytes` to a node that has no room for them, and warns if they leave little.
+    fn require_room(
+        &mut self,
+        node: NodeId,
+        bytes: u64,
+        what: &str,
+        fix: &str,
+    ) -> Result<(), Refusal> {
+        if let Some(disk) = self
+            .health
+            .disks
+            .get(&node)
+            .filter(|it| !it.has_room_for(bytes))
+        {
+            let reason = format!(
+                "{} has {} of free disk space, but needs {} for {what}, and {} to spare",
+                self.catalog.names([&node]),
+                shown(disk.available),
+                shown(bytes),
+                shown(SPARE_SIZE)
+            );
+            return Err(Refusal::new(Check::Limit, reason, fix));
+        }
+        self.warn_if_nearly_full(node, bytes);
+        Ok(())
+    }
+
+    fn warn_if_nearly_full(&mut self, node: NodeId, bytes: u64) {
+        let disk = self.health.disks.get(&node).map(|disk| disk.after(bytes));
+        if let Some(disk) = disk.filter(|disk| disk.is_nearly_full()) {
+            self.plan.warnings.push(format!(
+                "the disk of {} will have only {} of {} free",
+                self.catalog.names([&node]),
+                shown(disk.available),
+                shown(disk.size)
+            ));
+        }
+    }
+
     fn require_majority(
         &self,
         group: GroupId,
@@ -283,6 +333,10 @@ impl Planner<'_> {
         }
         self.plan.summary = format!("set the shard count to {shard_count}");
         let added = counted((shard_count - current).into(), "more shard");
+        let bytes = u64::from(shard_count - current) * JOURNAL_SIZE;
+        for node in self.catalog.members.keys().filter(|_| bytes > 0) {
+            self.require_room(*node, bytes, &added, "add space there, or use fewer shards")?;
+        }
         self.step(format!(
             "start {added} on every node, each with a thread and a 256 MiB journal"
         ));
@@ -370,7 +424,7 @@ impl Planner<'_> {
 fn described(groups: &[GroupId]) -> String {
     match groups {
         [CATALOG] => "the catalog".into(),
-        [CATALOG, logs @ ..] => format!("{} and the catalog", counted(logs.len(), "log")),
+        [logs @ .., CATALOG] => format!("{} and the catalog", counted(logs.len(), "log")),
         logs => counted(logs.len(), "log"),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringwood_core::id::NodeId;
 use ringwood_net::client::Client;
-use ringwood_net::client::admin::{Change, LogOptions, Overview};
+use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
@@ -52,7 +52,7 @@ pub(crate) struct Settings {
     /// The logs
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
     names: Vec<String>,
-    /// Number of replicas, 1 to 7 [default for a new log: 3, or all members if fewer]
+    /// Number of replicas, 1 to 7 [default for a new log: 3, as soon as there are 3 members]
     #[arg(long, value_name = "N")]
     replicas: Option<usize>,
     /// Delete records after this age (90min, 7d, 1month), or 'off'
@@ -138,6 +138,14 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
     }
 }
 
+/// Such as "3", or "1 of 3" if the log has fewer than it should.
+fn replica_count(log: &LogView) -> String {
+    match (log.voters.len(), log.wanted_replicas) {
+        (count, Some(wanted)) if count < wanted => format!("{count} of {wanted}"),
+        (count, _) => count.to_string(),
+    }
+}
+
 fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
     let members: BTreeMap<NodeId, &str> = overview
         .members
@@ -153,7 +161,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
         names
     };
     let (mut table, mut logs) = (
-        output::table(&["LOG", "SHARD", "RETENTION", "NODES"]),
+        output::table(&["LOG", "SHARD", "RETENTION", "REPLICAS", "NODES"]),
         Vec::new(),
     );
     for log in &overview.logs {
@@ -165,9 +173,10 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
             log.name.clone(),
             log.shard.to_string(),
             retention.map_or("-".into(), Retention::text),
+            replica_count(log),
             nodes,
         ]);
-        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "replicas": voters, "learners": learners }));
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
     }
     print(
         global,
@@ -177,7 +186,9 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
-    let survey = connect::survey_with(client, Some(&overview(client).await?)).await;
+    let overview = overview(client).await?;
+    let survey = connect::survey_with(client, Some(&overview)).await;
+    let placed = overview.logs.iter().find(|log| log.name == name);
     let Some(log) = survey.logs.iter().find(|log| log.name == name) else {
         return Err(Failure::new(
             Exit::Refused,
@@ -196,9 +207,10 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         ]);
     }
     let text = format!(
-        "log: {name}\nshard: {}\nretention: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        "log: {name}\nshard: {}\nretention: {}\nreplicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
+        placed.map_or("-".into(), replica_count),
         log.leader.as_deref().unwrap_or("none"),
         number(log.term),
         number(log.first_offset),
@@ -207,5 +219,6 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     );
     let mut document = json!(log);
     document["schema"] = "ringwood.log/v1".into();
+    document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
     print(global, &document, &text)
 }

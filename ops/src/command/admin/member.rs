@@ -33,7 +33,7 @@ enum Subcommand {
         #[arg(long)]
         all: bool,
     },
-    /// Make joining nodes members, and move a fair share of the replicas to them
+    /// Make joining nodes members, add missing replicas, and move a fair share to them
     Add {
         /// Nodes that were created with 'init --join' and are running
         #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
@@ -60,7 +60,7 @@ enum Subcommand {
         #[command(flatten)]
         flags: Flags,
     },
-    /// Spread the replicas evenly over the members and racks
+    /// Add missing replicas, and spread all evenly over the members and racks
     Balance(Flags),
     /// Change the address at which nodes and clients reach a node
     SetAddress {

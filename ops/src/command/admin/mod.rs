@@ -230,7 +230,7 @@ impl Flags {
             output::message(format!(
                 "started operation {id}; it continues if this command ends"
             ));
-            if op::follow(client, id, global).await?.state == OperationState::Cancelled {
+            if op::follow(client, id, global, |_| {}).await?.state == OperationState::Cancelled {
                 return Err(Failure::new(
                     Exit::Refused,
                     format!("operation {id} was cancelled"),

@@ -19,6 +19,8 @@ use crate::remote::connect;
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 /// In the progress bar, switching a log's voters counts like copying this many bytes.
 const LOG_WEIGHT: u64 = 1 << 20;
+/// A line of progress has this many of the waits. JSON has more.
+const WAIT_COUNT_SHOWN: usize = 3;
 /// The end of the year 9999, after which RFC 3339 has no dates.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
@@ -60,9 +62,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             .ok_or_else(|| Failure::new(Exit::Refused, "no operation has moved replicas yet"))
     };
     match args.subcommand {
-        Subcommand::List => print_list(global, &operations),
+        Subcommand::List => {
+            for it in &mut operations {
+                if it.state == OperationState::Running
+                    && let Ok(detailed) = client.operation(it.id).await
+                {
+                    *it = detailed;
+                }
+            }
+            print_list(global, &operations)
+        }
         Subcommand::Watch { id } => {
-            let ended = follow(&client, or_latest(id)?, global).await?;
+            let print_last = |it: &Operation| drop(print_list(global, std::slice::from_ref(it)));
+            let ended = follow(&client, or_latest(id)?, global, print_last).await?;
             print_list(global, std::slice::from_ref(&ended))?;
             Ok(if ended.state == OperationState::Done {
                 Exit::Ok
@@ -79,30 +91,35 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Shows progress on stderr until the operation ends. Outages do not end the wait.
+/// After `--timeout`, `on_timeout` gets the operation if the latest request returned it.
 pub(super) async fn follow(
     client: &Client,
     id: u64,
     global: &Global,
+    on_timeout: impl FnOnce(&Operation),
 ) -> Result<Operation, Failure> {
     let style =
         ProgressStyle::with_template("{bar:30} {msg} (ETA {eta})").expect("a valid template");
     let bar = ProgressBar::new(1).with_style(style);
     let (started, mut printed) = (Instant::now(), (Instant::now(), String::new()));
     loop {
-        let line = match client.operation(id).await {
+        let (line, running) = match client.operation(id).await {
             Ok(operation) if operation.state != OperationState::Running => return Ok(operation),
             Ok(operation) => {
                 bar.set_length(operation.bytes_total + operation.logs_total as u64 * LOG_WEIGHT);
                 bar.set_position(operation.bytes_done + operation.logs_done as u64 * LOG_WEIGHT);
-                progress(&operation)
+                (progress(&operation), Some(operation))
             }
             Err(error @ CatalogError::Refused(_)) => return Err(failure(error)),
-            Err(error) => format!("waiting: {error}"),
+            Err(error) => (format!("waiting: {error}"), None),
         };
         if global
             .timeout
             .is_some_and(|limit| started.elapsed() >= limit)
         {
+            if let Some(operation) = &running {
+                on_timeout(operation);
+            }
             return Err(Failure::new(
                 Exit::Unknown,
                 format!("operation {id} is still running: {line}"),
@@ -125,7 +142,11 @@ pub(crate) fn progress(it: &Operation) -> String {
         show_size(it.bytes_done),
         show_size(it.bytes_total)
     );
-    if !it.waiting_for.is_empty() {
+    for wait in it.waits.iter().take(WAIT_COUNT_SHOWN) {
+        text += &format!("; waiting for {}", wait.text);
+    }
+    // A node of release 0.1.1 reports only this.
+    if it.waits.is_empty() && !it.waiting_for.is_empty() {
         text += &format!(
             "; waiting for {}, which is unreachable",
             it.waiting_for.join(", ")
@@ -167,6 +188,7 @@ pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Ex
             "logs_total": it.logs_total,
             "bytes_done": Wide(it.bytes_done),
             "bytes_total": Wide(it.bytes_total),
+            "waits": it.waits,
         }));
     }
     print(

@@ -20,7 +20,7 @@ import { Refused, badge, byId, enable, html, onClick, request, setText, setUpThe
  *   previous: string | null, cause: string, silence_ms: number }} Election
  * @typedef {{ at_ms: number, records_per_second: number, p50_us: number | null, p99_us: number | null }} Sample
  * @typedef {{ cluster: string, healthy: boolean, reasons: string[], reason_count: number, reachable: number,
- *   led: number }} Summary
+ *   led: number, warnings: string[] }} Summary
  * @typedef {{ served_by: string, now_ms: number, age_ms: number, interval_ms: number, summary: Summary,
  *   nodes: Table<NodeRow>, logs: Table<LogRow>, is_admin: boolean, operations: Operation[], samples: Sample[],
  *   elections: Election[] }} Cluster
@@ -232,8 +232,10 @@ function show(cluster) {
     hidden > 0
       ? [...summary.reasons, `and ${count(hidden)} more; 'ringwood status -o json' lists all`]
       : summary.reasons;
-  if (summary.healthy) showVerdict("good", "Healthy", ["Every log has a leader, and every replica is following."]);
-  else showVerdict("bad", "Unhealthy", reasons);
+  const warnings = summary.warnings.map((it) => `Warning: ${it}`);
+  if (summary.healthy)
+    showVerdict("good", "Healthy", ["Every log has a leader, and every replica is following.", ...warnings]);
+  else showVerdict("bad", "Unhealthy", [...reasons, ...warnings]);
   setText("reachable", `${count(summary.reachable)} / ${count(cluster.nodes.total)}`);
   setText("led", `${count(summary.led)} / ${count(cluster.logs.total)}`);
   showCharts(cluster.samples);

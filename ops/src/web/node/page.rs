@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::elections::ElectionRow;
 use super::watch::{Sample, unix_ms};
 use crate::cli::output::Wide;
-use crate::remote::survey::Survey;
+use crate::remote::survey::{Capacity, Survey};
 
 const NODES_PER_PAGE: usize = 10;
 const LOGS_PER_PAGE: usize = 16;
@@ -82,6 +82,7 @@ impl Snapshot {
                 "healthy": survey.healthy,
                 "reasons": Vec::from_iter(survey.reasons.iter().take(REASON_COUNT_MAX)),
                 "reason_count": survey.reasons.len(),
+                "warnings": Vec::from_iter(Capacity::of(&overview).warnings.iter().take(REASON_COUNT_MAX)),
                 "reachable": survey.reachable_count(),
                 "led": survey.led_count(),
             }),
