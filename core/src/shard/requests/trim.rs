@@ -9,6 +9,7 @@ use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
 use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
+use crate::shard::{Retention, Shortage};
 use crate::topology::CATALOG;
 
 /// How often retention is checked.
@@ -160,6 +161,10 @@ impl Requests<'_> {
             };
             let kept = group.segments.kept_from(&retention, self.cx.date);
             let mut kept = kept.unwrap_or_default();
+            if let (Some(bytes), Some(Shortage::Space)) = (retention.bytes, self.storage.shortage())
+            {
+                kept = kept.max(kept_with_journal(group, bytes).unwrap_or_default());
+            }
             if let Some(seconds) = retention.seconds {
                 let end = group.end_offset();
                 let is_roll_due = needs_roll(group, seconds, self.cx.date);
@@ -175,6 +180,23 @@ impl Requests<'_> {
             }
         }
     }
+}
+
+/// The start that keeps the newest `bytes`, counting records that are only in the journal. A full
+/// disk starts no new segment, so whole segments alone might never expire.
+fn kept_with_journal(group: &Group, bytes: u64) -> Option<Offset> {
+    let tail = group.tail();
+    // Later blocks are trims, which must not push out more records.
+    let last = tail.index_of_offset(Offset(group.end_offset().0.checked_sub(1)?))?;
+    let mut bases = (group.segmented.0..last.0).rev().map(Index);
+    if let Some(base) = bases.find(|base| tail.size_between(*base, last) >= bytes) {
+        return Some(tail.base_at(base)?.next_offset);
+    }
+    let rest = Retention {
+        bytes: Some(bytes.saturating_sub(tail.size_between(group.segmented, last))),
+        seconds: None,
+    };
+    group.segments.kept_from(&rest, UnixSeconds(0))
 }
 
 /// Whether retention by age needs a new segment. Its header durably dates all earlier records, and
