@@ -151,12 +151,20 @@ impl Tail {
     /// Makes one request, and pauses after a retryable error.
     async fn fetch(&mut self) -> Result<(), FetchError> {
         match self.advance().await {
+            Err(FetchError::Unreachable) if self.is_denied().await => Err(FetchError::Denied),
             Err(error) if error.is_retryable() => {
                 tokio::time::sleep(RETRY).await;
                 Ok(())
             }
             result => result,
         }
+    }
+
+    /// Whether no node answers and one denies the connection, which a fetch takes for unreachable.
+    async fn is_denied(&mut self) -> bool {
+        let reports = self.client.status().await;
+        let faults: Option<Vec<_>> = reports.into_iter().map(|it| it.result.err()).collect();
+        faults.is_some_and(|all| all.iter().any(|it| it.is_denied()))
     }
 
     async fn advance(&mut self) -> Result<(), FetchError> {
