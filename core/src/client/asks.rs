@@ -3,6 +3,9 @@
 //! Keeps each until it is answered for good or its time is over. They may be asked any number of
 //! times, so a lost answer costs a repetition and nothing else. Knows no node and no connection
 //! but by number; looks into no block.
+//!
+//! A copy of a request can arrive long after the caller has its answer. A trim beyond the log's end would
+//! then delete records that were appended since, so it is sent only once the log is known to reach it.
 
 use std::fmt;
 
@@ -34,6 +37,9 @@ const REPAIR_PAUSE: Nanos = Nanos::from_millis(100);
 
 /// Wait before a transfer that has begun is asked after, and after an answer "busy" without a time.
 const ASK_AGAIN: Nanos = Nanos::from_millis(10);
+
+/// A trim to this offset is refused whenever it arrives, and the refusal names the committed end.
+const TRIM_PROBE: Offset = Offset(u64::MAX);
 
 /// What to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +161,8 @@ struct Ask {
     loss: Option<Loss>,
     /// A transfer that a leader has begun for us.
     begun: bool,
+    /// A trim whose offset the log has reached.
+    is_within_log: bool,
 }
 
 /// What is known of blocks that a node could not read. They are decided: that node found them below
@@ -231,6 +239,7 @@ impl Asks {
             current: None,
             loss: None,
             begun: false,
+            is_within_log: false,
         });
     }
 
@@ -345,7 +354,11 @@ impl Asks {
                 Question::Trim { before } => {
                     let body = TrimRequest {
                         request,
-                        before: before.0,
+                        before: if ask.is_within_log {
+                            before.0
+                        } else {
+                            TRIM_PROBE.0
+                        },
                         group,
                     };
                     post.send(connection, &body, effects);
@@ -502,7 +515,18 @@ impl Asks {
         };
         let ask = &mut self.list[place];
         ask.current = None;
+        let end_offset = Offset(reply.end_offset.to_native());
+        let is_reached = matches!(ask.question, Question::Trim { before } if before <= end_offset);
         let result = match outcome {
+            TrimOutcome::BeyondEnd if is_reached && !ask.is_within_log => {
+                ask.is_within_log = true;
+                return Some(AskAdvice::Serves);
+            }
+            // Only a deposed leader has a shorter log. Another copy of the trim may have been applied.
+            TrimOutcome::BeyondEnd if ask.is_within_log => {
+                ask.not_before = now.after(ASK_AGAIN);
+                return Some(AskAdvice::None);
+            }
             TrimOutcome::NotLeader => return Some(AskAdvice::Denies),
             TrimOutcome::Busy => {
                 ask.not_before = now.after(ASK_AGAIN);
@@ -510,9 +534,7 @@ impl Asks {
             }
             TrimOutcome::Done => Ok(Offset(reply.first_offset.to_native())),
             TrimOutcome::UnknownLog => Err(AskError::UnknownLog),
-            TrimOutcome::BeyondEnd => Err(AskError::BeyondEnd {
-                end_offset: Offset(reply.end_offset.to_native()),
-            }),
+            TrimOutcome::BeyondEnd => Err(AskError::BeyondEnd { end_offset }),
         };
         self.list.swap_remove(place);
         effects.push(Effect::Trimmed { token, result });

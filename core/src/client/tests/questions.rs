@@ -177,7 +177,14 @@ fn a_trim_is_asked_again_until_a_leader_has_an_answer_for_good() {
         token: 1,
         before: Offset(64),
     };
+    let answer_probe = |rig: &mut Rig| match rig.take_sent() {
+        (connection, Sent::Trim(trim)) if trim.before == u64::MAX => {
+            rig.reply(connection, &reply(trim.request, TrimOutcome::BeyondEnd, A));
+        }
+        other => panic!("not a probe: {other:?}"),
+    };
     rig.input(ask);
+    answer_probe(&mut rig);
     let (_, request) = take(&mut rig);
     rig.reply(a, &reply(request, TrimOutcome::Busy, A));
     assert!(rig.trimmed.is_empty());
@@ -193,14 +200,17 @@ fn a_trim_is_asked_again_until_a_leader_has_an_answer_for_good() {
     assert_eq!(to, b);
     rig.reply(b, &reply(request, TrimOutcome::Done, B));
     assert_eq!(rig.trimmed, [Ok(Offset(70))]);
-    let (mut rig, a) = Rig::led();
+    let (mut rig, _) = Rig::led();
     rig.input(Input::Trim {
         group: GROUP,
         token: 1,
-        before: Offset(64),
+        before: Offset(91),
     });
-    let (_, request) = take(&mut rig);
-    rig.reply(a, &reply(request, TrimOutcome::BeyondEnd, A));
+    answer_probe(&mut rig);
+    assert!(
+        rig.sent.is_empty(),
+        "a refused trim never leaves the client"
+    );
     let end_offset = Offset(90);
     assert_eq!(rig.trimmed, [Err(AskError::BeyondEnd { end_offset })]);
 }
