@@ -37,7 +37,7 @@ pub enum Effect {
         /// Which.
         connection: ConnectionId,
     },
-    /// What `Client::cluster` tells has changed.
+    /// What `Client::cluster` tells has changed, or which addresses lead to it.
     Welcomed,
     /// Records have their outcome.
     Appended {

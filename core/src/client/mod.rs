@@ -106,7 +106,11 @@ impl Client {
     pub fn new(config: Config) -> Self {
         assert!(config.identity.epoch <= config.identity.epoch_max);
         let mut jitter = Jitter::new(config.seed);
-        let session = Session::new(config.addresses.clone(), Jitter::new(jitter.next()));
+        let session = Session::new(
+            config.addresses.clone(),
+            config.request_timeout,
+            Jitter::new(jitter.next()),
+        );
         Self {
             config,
             now: Nanos(0),
@@ -132,6 +136,26 @@ impl Client {
         self.post.uses_leases = true;
     }
 
+    /// Accepts only a cluster of this name. Call it before the first step.
+    #[doc(hidden)]
+    pub fn require_cluster(&mut self, name: String) {
+        self.session.require_name(name);
+    }
+
+    /// Whether a node was rejected because its cluster has another name than the required one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_met_other_name(&self) -> bool {
+        self.session.has_met_other_name()
+    }
+
+    /// The clusters that the addresses lead to, if there are several and none has a majority.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn conflict(&self) -> Option<&str> {
+        self.session.conflict()
+    }
+
     /// Offers wire version 2, and so connects to each log's own shard. The caller must pass
     /// version 2 messages to [`step_v2`](Self::step_v2).
     #[doc(hidden)]
@@ -142,11 +166,12 @@ impl Client {
     /// Handles a version 2 message.
     #[doc(hidden)]
     pub fn step_v2(&mut self, connection: ConnectionId, message: v2::Message) {
+        let Some(message) = self.session.hold_follower(connection, message) else {
+            return;
+        };
         match message {
             v2::Message::Settings(settings) => {
-                if self.session.has(connection) {
-                    self.post.on_v2(connection);
-                }
+                self.post.on_v2(connection);
                 self.session.on_settings(connection, settings);
             }
             v2::Message::Changed(changed) => self
@@ -184,7 +209,7 @@ impl Client {
         self.session.settings()
     }
 
-    /// The cluster; `None` until a node has welcomed this client.
+    /// The cluster; `None` until the client has chosen it from the nodes' welcomes.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.session.cluster()
@@ -246,6 +271,9 @@ impl Client {
         self.session.refresh(now, effects);
         while let Some(late) = self.session.take_late(now) {
             self.close(now, late, LinkFault::Silent, effects);
+        }
+        if self.session.cluster().is_none() {
+            self.release_welcomes(now, effects);
         }
         while let Some(silent) = self.post.silent(now, SILENCE_MAX) {
             self.close(now, silent, LinkFault::Silent, effects);
@@ -482,7 +510,10 @@ impl Client {
         match message {
             Wire::Welcome(welcome) => {
                 let welcome = Welcome::owned(welcome).map_err(LinkFault::Garbled)?;
-                return self.on_welcome(now, connection, welcome, effects);
+                return match self.session.cluster() {
+                    Some(_) => self.on_welcome(now, connection, welcome, effects),
+                    None => self.session.hold(now, connection, welcome),
+                };
             }
             Wire::Refused(refused) => {
                 let refused = Refused::owned(refused).map_err(LinkFault::Garbled)?;
@@ -536,6 +567,19 @@ impl Client {
         sense.ok_or(LinkFault::Senseless(frame.kind()))
     }
 
+    /// Acts on the held welcomes, once the cluster can be chosen.
+    fn release_welcomes(&mut self, now: Nanos, effects: &mut Effects) {
+        while let Some((connection, offer)) = self.session.release(now) {
+            match self.on_welcome(now, connection, offer.welcome, effects) {
+                Ok(()) => {
+                    let followers = offer.followers.into_iter().flatten();
+                    followers.for_each(|message| self.step_v2(connection, message));
+                }
+                Err(fault) => self.close(now, connection, fault, effects),
+            }
+        }
+    }
+
     fn on_welcome(
         &mut self,
         now: Nanos,
@@ -543,12 +587,17 @@ impl Client {
         welcome: Welcome,
         effects: &mut Effects,
     ) -> Result<(), LinkFault> {
-        if self.session.on_welcome(now, connection, welcome)? {
+        let is_new = self.session.on_welcome(now, connection, welcome);
+        while let Some((outdated, fault)) = self.session.take_outdated() {
+            self.close(now, outdated, fault, effects);
+        }
+        if self.session.take_addresses_changed() || is_new == Ok(true) {
             if let Some(cluster) = self.session.cluster() {
                 self.post.on_cluster(ClusterTag::of(cluster.id));
             }
             effects.push(Effect::Welcomed);
         }
+        is_new?;
         for log in self.logs.values_mut() {
             log.on_opened(now);
         }

@@ -5,14 +5,15 @@
 //! advertises); any that leads to it will do. A client that speaks wire version 2 has one
 //! connection for each shard that it uses.
 
+mod choice;
 mod greeting;
 mod metadata;
 
 use std::collections::BTreeMap;
 
 pub(super) use greeting::read_refused;
-use greeting::read_welcome;
 pub use greeting::{Cluster, LinkFault, LogInfo, NodeInfo};
+use greeting::{read_welcome, wrong_cluster};
 
 use super::effects::{Effect, Effects};
 use super::post::Post;
@@ -65,6 +66,12 @@ struct Place {
     state: State,
     /// What the node sent ahead of its welcome on the current connection.
     settings: Option<Settings>,
+    /// Its welcome, until the cluster is chosen.
+    offer: Option<Box<choice::Offer>>,
+    /// The catalog revision of the last welcome that was accepted.
+    revision: u64,
+    /// The node there has this cluster's id, but another history.
+    has_other_history: bool,
     /// Why the last connection ended, or did not come about.
     fault: Option<LinkFault>,
     /// Since when dials fail.
@@ -79,6 +86,9 @@ impl Place {
             state: State::Closed { retry_at: Nanos(0) },
             shard,
             settings: None,
+            offer: None,
+            revision: 0,
+            has_other_history: false,
             fault: None,
             failing_since: None,
         }
@@ -101,6 +111,10 @@ impl Place {
         }
     }
 
+    fn is_greeted(&self) -> bool {
+        matches!(self.state, State::Opening { greeted: true, .. })
+    }
+
     fn open(&self) -> Option<ConnectionId> {
         match self.state {
             State::Open { connection, .. } => Some(connection),
@@ -119,6 +133,7 @@ pub(super) struct Session {
     /// The latest settings of each node that speaks wire version 2.
     settings: BTreeMap<NodeId, Settings>,
     freshness: metadata::Freshness,
+    choice: choice::Choice,
     next_connection: u64,
     jitter: Jitter,
 }
@@ -127,7 +142,7 @@ impl Session {
     /// # Panics
     ///
     /// If there is no address, or more than `ADDRESS_COUNT_MAX`.
-    pub(super) fn new(addresses: Vec<String>, jitter: Jitter) -> Self {
+    pub(super) fn new(addresses: Vec<String>, timeout: Nanos, jitter: Jitter) -> Self {
         assert!(!addresses.is_empty(), "a client needs an address");
         assert!(addresses.len() <= ADDRESS_COUNT_MAX);
         let mut places: Vec<Place> = Vec::with_capacity(addresses.len());
@@ -143,6 +158,7 @@ impl Session {
             placement: Placement::SINGLE,
             settings: BTreeMap::new(),
             freshness: metadata::Freshness::default(),
+            choice: choice::Choice::new(timeout),
             next_connection: 1,
             jitter,
         }
@@ -407,7 +423,7 @@ impl Session {
         place.state = State::Closed {
             retry_at: now.after(wait(now.since(since), &mut self.jitter)),
         };
-        place.settings = None;
+        (place.settings, place.offer) = (None, None);
         place.fault = Some(fault);
         true
     }
@@ -452,7 +468,7 @@ impl Session {
         let settings = self.places[at].settings.take();
         // A version 2 node repeats both frames in answer to a request for metadata.
         let is_repeated = settings.is_some() && self.places[at].open().is_some();
-        if !is_repeated && !matches!(self.places[at].state, State::Opening { greeted: true, .. }) {
+        if !is_repeated && !self.places[at].is_greeted() {
             return Err(LinkFault::Unexpected(Kind::Welcome));
         }
         let node = NodeId(welcome.node);
@@ -469,8 +485,9 @@ impl Session {
                 found: cluster.id,
             });
         }
-        self.check_history(&cluster, revision)?;
+        self.check_history(at, &cluster, revision)?;
         self.identify(at, node, &cluster)?;
+        self.places[at].revision = revision;
         let is_newer = revision > self.revision();
         if let Some(settings) = settings {
             if self.cluster.is_none() || is_newer {
@@ -550,19 +567,22 @@ impl Session {
                 connection,
                 deadline,
                 ..
-            } => (deadline <= now).then_some(connection),
+            } => (deadline <= now && place.offer.is_none()).then_some(connection),
             State::Closed { .. } | State::Open { .. } => None,
         })
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
         let timers = self.places.iter().filter_map(|place| match place.state {
-            State::Opening { deadline, .. } => Some(deadline),
+            State::Opening { deadline, .. } => place.offer.is_none().then_some(deadline),
             // While no node is known all addresses are dialled again and again.
             State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
             State::Open { .. } => None,
         });
-        timers.chain(self.refresh_at()).min()
+        timers
+            .chain(self.refresh_at())
+            .chain(self.choice.deadline)
+            .min()
     }
 
     /// All connections, open or not.

@@ -24,6 +24,7 @@ const EPOCH_BITS: u32 = 16;
 #[must_use]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
+    cluster: Option<String>,
     append_timeout: Duration,
     request_timeout: Duration,
     queue_bytes: usize,
@@ -38,6 +39,7 @@ impl Default for ClientBuilder {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
+            cluster: None,
             append_timeout: Duration::from_secs(30),
             request_timeout: Duration::from_secs(5),
             queue_bytes: 8 << 20,
@@ -59,6 +61,16 @@ impl ClientBuilder {
     {
         let trimmed = endpoints.into_iter().map(|e| e.into().trim().to_owned());
         self.endpoints.extend(trimmed.filter(|e| !e.is_empty()));
+        self
+    }
+
+    /// Uses only nodes of the cluster with this name.
+    ///
+    /// Without it, the client uses the cluster that its endpoints lead to. If they lead to several, it
+    /// needs a majority of the endpoints for one. Only the name protects a client that reaches no
+    /// other node than a stranger.
+    pub fn cluster(mut self, name: impl Into<String>) -> Self {
+        self.cluster = Some(name.into());
         self
     }
 
@@ -145,7 +157,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Connects to a node and discovers the cluster. Spawns a task on the current runtime.
+    /// Connects to the endpoints and discovers the cluster. After the first answer, it waits at most half
+    /// a second for the others, unless the answers disagree. Spawns a task on the current runtime.
     ///
     /// # Errors
     /// See [`ConnectError`]. Returns as soon as each endpoint has failed once.
@@ -176,6 +189,9 @@ impl ClientBuilder {
             request_timeout: nanos(self.request_timeout),
             seed: clock::random_u64(),
         });
+        if let Some(name) = self.cluster {
+            core.require_cluster(name);
+        }
         if self.uses_leases {
             core.use_lease_reads();
         }
@@ -196,8 +212,7 @@ impl ClientBuilder {
         let client = Client::new(Arc::clone(&shared));
         tokio::spawn(Driver::new(core, shared, ready));
         match tokio::time::timeout(self.request_timeout, reached).await {
-            Ok(Ok(Ok(()))) => Ok(client),
-            Ok(Ok(Err(faults))) => Err(ConnectError::Unreachable { faults }),
+            Ok(Ok(result)) => result.map(|()| client),
             // The task has ended with its runtime, or takes too long.
             Ok(Err(_)) | Err(_) => Err(ConnectError::TimedOut),
         }

@@ -20,7 +20,7 @@ use ringwood_core::id::{ConnectionId, Nanos, Offset};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::error::Failed;
+use super::error::{ConnectError, Failed};
 use super::link::{Link, Read};
 use super::pending::Fate;
 use super::queue::{Command, LogQueue, Shared};
@@ -28,9 +28,6 @@ use crate::clock;
 
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
-
-/// Why `connect` failed: each address's fault.
-pub(super) type Faults = Vec<(String, LinkFault)>;
 
 /// Who waits for the outcome behind a token.
 enum Waiter {
@@ -77,8 +74,8 @@ pub(super) struct Driver {
     sleep: Pin<Box<Sleep>>,
     /// For when `sleep` is set.
     asleep_until: Option<Nanos>,
-    /// Whoever waits for the first welcome.
-    ready: Option<oneshot::Sender<Result<(), Faults>>>,
+    /// Whoever waits for the cluster to be chosen.
+    ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     /// To end once nobody waits.
     closing: bool,
     ended: Vec<oneshot::Sender<()>>,
@@ -88,7 +85,7 @@ impl Driver {
     pub(super) fn new(
         mut core: Core,
         shared: Arc<Shared>,
-        ready: oneshot::Sender<Result<(), Faults>>,
+        ready: oneshot::Sender<Result<(), ConnectError>>,
     ) -> Self {
         core.enable_v2();
         Self {
@@ -351,14 +348,19 @@ impl Driver {
         }
     }
 
-    /// Gives up before the first welcome, once every address has failed.
+    /// Fails `connect` once every address has failed, or no cluster can be chosen.
     fn judge_reach(&mut self) {
-        if self.ready.is_some()
-            && self.core.is_unreachable()
-            && let Some(ready) = self.ready.take()
-        {
-            let _ = ready.send(Err(self.core.faults()));
-        }
+        let core = &self.core;
+        let has_failed = |_: &mut _| core.conflict().is_some() || core.is_unreachable();
+        let Some(ready) = self.ready.take_if(has_failed) else {
+            return;
+        };
+        let faults = core.faults();
+        let _ = ready.send(Err(match core.conflict().map(str::to_owned) {
+            Some(clusters) => ConnectError::SeveralClusters { clusters },
+            None if core.has_met_other_name() => ConnectError::WrongCluster { faults },
+            None => ConnectError::Unreachable { faults },
+        }));
     }
 
     // ---- time

@@ -38,6 +38,20 @@ pub enum ConnectError {
     /// The append timeout or the request timeout is zero.
     #[error("a timeout must be greater than zero")]
     ZeroTimeout,
+    /// Nodes answered, but none belongs to the cluster that the caller named.
+    #[error("wrong cluster: {}", list_faults(.faults))]
+    #[non_exhaustive]
+    WrongCluster {
+        /// Address and fault of each endpoint.
+        faults: Vec<(String, LinkFault)>,
+    },
+    /// The endpoints lead to several clusters, and none has a majority of them.
+    #[error("the endpoints belong to different clusters: {clusters}")]
+    #[non_exhaustive]
+    SeveralClusters {
+        /// The name, id and endpoints of each.
+        clusters: String,
+    },
 }
 
 fn list_faults(faults: &[(String, LinkFault)]) -> String {

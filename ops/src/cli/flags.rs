@@ -90,6 +90,10 @@ pub(crate) struct Global {
     #[arg(default_value = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")]
     pub(crate) endpoints: Vec<String>,
 
+    /// From `--cluster`, which `with_cluster` adds.
+    #[arg(skip)]
+    pub(crate) cluster: Option<String>,
+
     /// Request timeout [default: 5s; append: 30s]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) timeout: Option<Duration>,
@@ -146,6 +150,40 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
 /// Verbs without `--endpoints` that still use the TLS flags.
 const WITH_TLS: [&str; 3] = ["init", "serve", "verify"];
 
+/// The id of `--cluster NAME`.
+const CLUSTER: &str = "cluster_name";
+
+/// Adds `--cluster NAME` to a command and its client verbs. It cannot be a global flag, because some verbs
+/// have their own `--cluster`; `user grant` takes the name before the verb instead.
+fn with_cluster(command: Command, verb: &str) -> Command {
+    if inapplicable(verb).contains(&"endpoints") || ["unpin", "generate"].contains(&verb) {
+        return command;
+    }
+    let command = command.mut_subcommands(|next| {
+        let verb = format!("{verb} {}", next.get_name());
+        with_cluster(next, verb.trim_start())
+    });
+    if command
+        .get_arguments()
+        .any(|it| it.get_long() == Some("cluster"))
+    {
+        return command;
+    }
+    let arg = Arg::new(CLUSTER).long("cluster").value_name("NAME");
+    command.arg(
+        arg.value_parser(parse_name)
+            .help("Use only nodes of the cluster with this name [env: RINGWOOD_CLUSTER]")
+            .help_heading("Cluster")
+            .display_order(0),
+    )
+}
+
+/// The last `--cluster NAME` on the command line.
+fn cluster_of(matches: &ArgMatches) -> Option<String> {
+    let later = matches.subcommand().and_then(|(_, next)| cluster_of(next));
+    later.or_else(|| matches.try_get_one::<String>(CLUSTER).ok()?.cloned())
+}
+
 /// The ids of the global flags that do not apply to a verb.
 fn inapplicable(verb: &str) -> Vec<&'static str> {
     let listed = INAPPLICABLE.iter().find(|(name, _)| *name == verb);
@@ -169,6 +207,12 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
     if !rejected.contains(&tls::IDS[0]) {
         cli.global.tls.complete_from_environment();
     }
+    cli.global.cluster = cluster_of(&matches);
+    if !rejected.contains(&"endpoints") && cli.global.cluster.is_none() {
+        let name = std::env::var_os("RINGWOOD_CLUSTER").unwrap_or_default();
+        let name = name.to_string_lossy().trim().to_owned();
+        cli.global.cluster = Some(name).filter(|name| !name.is_empty());
+    }
     cli.global.endpoints.retain(|endpoint| !endpoint.is_empty());
     if cli.global.endpoints.is_empty() {
         let text = "--endpoints or RINGWOOD_ENDPOINTS is empty; give at least one HOST:PORT";
@@ -180,7 +224,7 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
 /// The derived command with inapplicable flags hidden. A subcommand's own argument overrides the
 /// global one of the same name.
 pub(crate) fn command() -> Command {
-    let root = Cli::command();
+    let root = with_cluster(Cli::command(), "");
     let globals: Vec<Arg> = root
         .get_arguments()
         .filter(|arg| arg.is_global_set())
@@ -210,6 +254,7 @@ fn reject_inapplicable(
     command: &mut Command,
     matches: &ArgMatches,
 ) -> Result<Vec<&'static str>, clap::Error> {
+    let has_cluster = cluster_of(matches).is_some();
     let (mut path, mut matches) = (Vec::new(), matches);
     while let Some((next, of_next)) = matches.subcommand() {
         path.push(next);
@@ -217,6 +262,10 @@ fn reject_inapplicable(
     }
     let verb = path.join(" ");
     let inapplicable = inapplicable(&verb);
+    if has_cluster && inapplicable.contains(&"endpoints") {
+        let text = format!("'--cluster' before '{verb}' has no effect");
+        return Err(command.error(ErrorKind::ArgumentConflict, text));
+    }
     for id in &inapplicable {
         // An environment variable may be meant for other verbs, so it is not rejected.
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
@@ -295,6 +344,25 @@ mod tests {
     }
 
     #[test]
+    fn the_cluster_is_named_anywhere_unless_the_verb_has_its_own_flag() {
+        for line in [
+            "r --cluster c status",
+            "r --cluster other log create a --cluster c",
+            "r log --cluster c trim a --before 1",
+            "r --cluster c user grant carol admin --cluster",
+        ] {
+            let cluster = parsed(line).expect(line).global.cluster;
+            assert_eq!(cluster.as_deref(), Some("c"), "{line}");
+        }
+        for line in [
+            "r init d --cluster c --node a --voters a=h:1",
+            "r recover d --cluster c",
+        ] {
+            assert_eq!(parsed(line).expect(line).global.cluster, None, "{line}");
+        }
+    }
+
+    #[test]
     fn lists_may_have_spaces_and_stray_commas() {
         let typed = |line: &str| parse_from(line.split('|').map(Into::into));
         for (loose, plain) in [
@@ -332,6 +400,7 @@ mod tests {
         for line in [
             "ringwood --endpoints h:1 dev",
             "ringwood dev -o json",
+            "ringwood --cluster c serve d",
             "ringwood bench report --endpoints h:1",
         ] {
             let error = parsed(line).expect_err(line);

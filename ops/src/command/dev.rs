@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ringwood_core::limits::VOTER_COUNT_MAX;
+use ringwood_net::client::Client;
 use ringwood_net::client::admin::Change;
 use ringwood_net::cluster::{check_shard_count, default_logs, stored_shard_count};
 use ringwood_net::node::core_count;
@@ -302,14 +303,19 @@ pub(super) async fn wait_for_leaders(endpoints: Vec<String>, brokers: &[String])
     wait_for_leaders_with(endpoints, brokers, None).await;
 }
 
-async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: Option<Tls>) {
+/// Says from time to time what is being waited for.
+fn progress() -> impl FnMut(&str) {
     let mut next_message_at = Instant::now() + PROGRESS_INTERVAL;
-    let mut say = |why: &str| {
+    move |why| {
         if Instant::now() > next_message_at {
             output::message(format!("waiting for leaders: {why}"));
             next_message_at = Instant::now() + PROGRESS_INTERVAL;
         }
-    };
+    }
+}
+
+async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: Option<Tls>) {
+    let mut say = progress();
     let client = loop {
         match connect::open_at_with(&endpoints, tls.clone()).await {
             Ok(client) => break client,
@@ -332,8 +338,14 @@ async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: 
         say("the Kafka listeners have not registered");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    await_leaders(&client).await;
+}
+
+/// Like `wait_for_leaders`, for the cluster that a client has chosen.
+pub(super) async fn await_leaders(client: &Client) {
+    let mut say = progress();
     loop {
-        let survey = connect::survey(&client).await;
+        let survey = connect::survey(client).await;
         if survey.led_count() == survey.logs.len() {
             return;
         }

@@ -143,6 +143,7 @@ fn found(args: Args) -> Result<Exit, Failure> {
 async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(&Global {
         endpoints: args.join,
+        cluster: args.cluster,
         ..global.clone()
     })
     .await;
@@ -165,13 +166,6 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         .fix("use the new node's own certificate"));
     }
     let cluster = client.cluster().name;
-    if let Some(expected) = args.cluster.filter(|name| *name != cluster) {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("those nodes belong to cluster {cluster}, not {expected}"),
-        )
-        .fix("check --join and --cluster"));
-    }
     let members = client.overview().await.map_err(admin::failure)?.members;
     let node = VoterAddress {
         name: args.node,

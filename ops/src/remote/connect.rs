@@ -13,7 +13,7 @@ use crate::cli::flags::Global;
 use crate::cli::refusal;
 use crate::remote::survey::{Answer, Cluster, Survey};
 
-/// Connects to `--endpoints`, waiting for one node to reply.
+/// Connects to the cluster at `--endpoints`.
 pub(crate) async fn open(global: &Global) -> Result<Client, Failure> {
     builder(global)?.connect().await.map_err(connect_failure)
 }
@@ -35,6 +35,7 @@ fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
         .endpoints(global.endpoints.iter().cloned())
         .append_timeout(global.append_timeout())
         .request_timeout(global.timeout());
+    let builder = global.cluster.iter().fold(builder, ClientBuilder::cluster);
     Ok(global
         .tls
         .load()?
@@ -88,7 +89,7 @@ pub(crate) fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
 }
 
 fn connect_failure(error: ConnectError) -> Failure {
-    if let ConnectError::Unreachable { faults } = &error
+    if let ConnectError::Unreachable { faults } | ConnectError::WrongCluster { faults, .. } = &error
         && let Some(failure) = denial(faults.iter().map(|(address, fault)| (address, fault)))
     {
         return failure;
@@ -98,6 +99,11 @@ fn connect_failure(error: ConnectError) -> Failure {
             Failure::new(Exit::Usage, error)
                 .fix("give a few endpoints; the other nodes are discovered")
         }
+        ConnectError::WrongCluster { .. } => Failure::new(Exit::Refused, error)
+            .fix("check the addresses, and --cluster or RINGWOOD_CLUSTER"),
+        ConnectError::SeveralClusters { .. } => Failure::new(Exit::Refused, error).fix(
+            "remove the wrong addresses, or name the cluster with --cluster or RINGWOOD_CLUSTER",
+        ),
         ConnectError::Unreachable { ref faults }
             if faults
                 .iter()

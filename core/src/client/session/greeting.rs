@@ -32,9 +32,9 @@ pub enum LinkFault {
         /// The node's sentence.
         detail: String,
     },
-    /// The node belongs to another cluster than the first one reached.
+    /// The node belongs to another cluster than the one that the client has chosen.
     OtherCluster {
-        /// The first one reached.
+        /// The chosen one.
         expected: ClusterId,
         /// This one's.
         found: ClusterId,
@@ -101,6 +101,16 @@ pub struct Cluster {
     pub logs: Vec<LogInfo>,
 }
 
+impl Cluster {
+    /// Whether some group is another log there. Groups are never reused, so no history has both.
+    pub(super) fn has_other_logs(&self, other: &Self) -> bool {
+        self.logs.iter().any(|known| {
+            let found = other.logs.binary_search_by_key(&known.group, |it| it.group);
+            found.is_ok_and(|at| other.logs[at] != *known)
+        })
+    }
+}
+
 /// A node and how it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
@@ -126,6 +136,14 @@ pub(in crate::client) fn read_refused(refused: &Refused) -> LinkFault {
     LinkFault::Refused {
         reason: RefusedReason::from_code(refused.reason),
         detail: String::from_utf8_lossy(&refused.detail).into_owned(),
+    }
+}
+
+/// The fault of a node that the client itself rejects.
+pub(super) fn wrong_cluster(detail: impl Into<String>) -> LinkFault {
+    LinkFault::Refused {
+        reason: Some(RefusedReason::WrongCluster),
+        detail: detail.into(),
     }
 }
 

@@ -1,15 +1,16 @@
 //! Keeps a client's list of nodes and logs up to date while the cluster changes.
 
-use super::{Cluster, LinkFault, Place, Session, State};
+use super::{Cluster, LinkFault, Place, Session, State, wrong_cluster};
 use crate::catalog::era_of;
 use crate::client::effects::{Effect, Effects};
-use crate::frame::code::RefusedReason;
 use crate::frame::header::ClusterTag;
 use crate::frame::v2::{Message, MetadataRequest};
 use crate::id::{ConnectionId, Nanos};
 
 /// The pause between two requests for metadata, and between two dials of an idle client.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
+
+const SHUT_OUT: &str = "the cluster was recovered without it";
 
 /// How recent the client's metadata is.
 #[derive(Debug, Default)]
@@ -20,6 +21,7 @@ pub(super) struct Freshness {
     /// The position of the address to try next.
     cursor: usize,
     retry_at: Nanos,
+    have_addresses_changed: bool,
 }
 
 impl Session {
@@ -79,35 +81,51 @@ impl Session {
 
     /// Refuses a node whose history differs. Requests name logs by group, so they would reach the
     /// wrong logs there.
-    pub(super) fn check_history(&self, told: &Cluster, revision: u64) -> Result<(), LinkFault> {
-        let differs = self
-            .cluster
-            .iter()
-            .flat_map(|known| &known.logs)
-            .any(|known| {
-                told.logs
-                    .binary_search_by_key(&known.group, |log| log.group)
-                    .is_ok_and(|at| told.logs[at] != *known)
-            });
-        let detail = if era_of(revision) < era_of(self.revision()) {
-            "the cluster was recovered without it"
-        } else if differs {
-            "its log list differs from that of the first node that answered"
+    pub(super) fn check_history(
+        &mut self,
+        at: usize,
+        told: &Cluster,
+        revision: u64,
+    ) -> Result<(), LinkFault> {
+        let result = if era_of(revision) < era_of(self.revision()) {
+            Err(wrong_cluster(SHUT_OUT))
+        } else if self.cluster().is_some_and(|it| it.has_other_logs(told)) {
+            Err(wrong_cluster(
+                "its log list differs from that of the other nodes",
+            ))
         } else {
-            return Ok(());
+            Ok(())
         };
-        Err(LinkFault::Refused {
-            reason: Some(RefusedReason::WrongCluster),
-            detail: detail.to_owned(),
-        })
+        self.set_other_history(at, result.is_err());
+        result
     }
 
-    /// The addresses of the nodes; connected ones first.
+    fn set_other_history(&mut self, at: usize, is_other: bool) {
+        let was_other = std::mem::replace(&mut self.places[at].has_other_history, is_other);
+        self.freshness.have_addresses_changed |= was_other != is_other;
+    }
+
+    /// A connection that was accepted before the client learned of a recovery.
+    pub(in crate::client) fn take_outdated(&mut self) -> Option<(ConnectionId, LinkFault)> {
+        let era = era_of(self.revision());
+        let is_outdated = |place: &Place| place.open().is_some() && era_of(place.revision) < era;
+        let at = self.places.iter().position(is_outdated)?;
+        self.set_other_history(at, true);
+        Some((self.places[at].open()?, wrong_cluster(SHUT_OUT)))
+    }
+
+    /// Whether an address has left or rejoined [`addresses`](Self::addresses) since the last call.
+    pub(in crate::client) fn take_addresses_changed(&mut self) -> bool {
+        std::mem::take(&mut self.freshness.have_addresses_changed)
+    }
+
+    /// The addresses of the nodes; connected ones first. Catalog requests check only the cluster's id,
+    /// so nodes with another history are left out.
     pub(in crate::client) fn addresses(&self) -> Vec<String> {
         let mut places: Vec<&Place> = self
             .places
             .iter()
-            .filter(|place| place.shard.0 == 0)
+            .filter(|place| place.shard.0 == 0 && !place.has_other_history)
             .collect();
         places.sort_by_key(|place| (place.open().is_none(), place.fault.is_some()));
         places

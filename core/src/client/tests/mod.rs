@@ -4,6 +4,7 @@
 //! the promises that `produce` relies on. Here is what both need: a clock, a wire, decoded frames.
 
 mod appends;
+mod choice;
 mod failures;
 mod model;
 mod questions;

@@ -285,7 +285,7 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
     let client = connect::open(global).await?;
     if let Some(count) = args.logs {
         args.log = (0..count).map(|number| format!("log-{number}")).collect();
-        create_missing(&client, &args.log, global).await?;
+        create_missing(&client, &args.log).await?;
     }
     connect::require_logs(&client, args.log.iter().map(String::as_str))?;
     let mut clients = vec![client.clone()];
@@ -318,7 +318,7 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
 }
 
 /// Creates the logs that do not exist, and waits for their leaders.
-async fn create_missing(client: &Client, logs: &[String], global: &Global) -> Result<(), Failure> {
+async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure> {
     let missing: Vec<_> = logs
         .iter()
         .filter(|log| client.log_id(log).is_none())
@@ -329,7 +329,7 @@ async fn create_missing(client: &Client, logs: &[String], global: &Global) -> Re
     output::message(format!("creating {} logs", missing.len()));
     let created = client.create_logs(missing, LogOptions::default()).await;
     created.map_err(super::admin::failure)?;
-    super::dev::wait_for_leaders(global.endpoints.clone(), &[]).await;
+    super::dev::await_leaders(client).await;
     Ok(())
 }
 

@@ -1,0 +1,184 @@
+//! Chooses the cluster at a client's start, because an endpoint may lead to another cluster or to an
+//! outdated node.
+//!
+//! Welcomes are held until every endpoint has answered or failed, or a short grace has passed. If they
+//! come from several clusters, one needs a majority of all endpoints. Its highest revision is used first.
+
+use super::{Cluster, LinkFault, Place, Session, read_welcome, wrong_cluster};
+use crate::frame::Kind;
+use crate::frame::greeting::Welcome;
+use crate::frame::v2::Message;
+use crate::id::{ConnectionId, Nanos};
+
+/// How long after the first welcome the other endpoints are waited for.
+const GRACE: Nanos = Nanos::from_millis(500);
+/// The same once a majority has answered. The rest can then only bring a newer catalog.
+const GRACE_WITH_MAJORITY: Nanos = Nanos::from_millis(100);
+
+/// A welcome that is held.
+#[derive(Debug)]
+pub(in crate::client) struct Offer {
+    pub(in crate::client) welcome: Welcome,
+    /// The latest `Addresses` and `Changed` that followed it.
+    pub(in crate::client) followers: [Option<Message>; 2],
+    cluster: Cluster,
+    revision: u64,
+    received_at: Nanos,
+}
+
+#[derive(Debug)]
+pub(super) struct Choice {
+    /// The name that the caller requires.
+    name: Option<String>,
+    has_met_other_name: bool,
+    grace_max: Nanos,
+    /// When the grace ends, while it is waited for.
+    pub(super) deadline: Option<Nanos>,
+    /// What the endpoints led to when no cluster had a majority.
+    conflict: Option<String>,
+}
+
+impl Choice {
+    /// The grace leaves half of the caller's timeout.
+    pub(super) fn new(timeout: Nanos) -> Self {
+        Self {
+            name: None,
+            has_met_other_name: false,
+            grace_max: Nanos(timeout.0 / 2),
+            deadline: None,
+            conflict: None,
+        }
+    }
+}
+
+impl Session {
+    pub(in crate::client) fn require_name(&mut self, name: String) {
+        self.choice.name = Some(name);
+    }
+
+    pub(in crate::client) fn has_met_other_name(&self) -> bool {
+        self.choice.has_met_other_name
+    }
+
+    pub(in crate::client) fn conflict(&self) -> Option<&str> {
+        let conflict = self.choice.conflict.as_deref();
+        conflict.filter(|_| self.cluster.is_none())
+    }
+
+    /// Holds a welcome that arrives before the cluster is chosen.
+    pub(in crate::client) fn hold(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        welcome: Welcome,
+    ) -> Result<(), LinkFault> {
+        let at = self.by_connection(connection).ok_or(LinkFault::Stopped)?;
+        let place = &mut self.places[at];
+        if !place.is_greeted() || place.offer.is_some() {
+            return Err(LinkFault::Unexpected(Kind::Welcome));
+        }
+        let cluster = read_welcome(welcome.clone()).ok_or(LinkFault::Senseless(Kind::Welcome))?;
+        if let Some(name) = self.choice.name.as_ref().filter(|it| **it != cluster.name) {
+            self.choice.has_met_other_name = true;
+            let found = cluster.name.escape_debug();
+            return Err(wrong_cluster(format!(
+                "it belongs to cluster {found}, not {name}"
+            )));
+        }
+        place.offer = Some(Box::new(Offer {
+            welcome,
+            followers: [None, None],
+            cluster,
+            revision: place.settings.as_ref().map_or(0, |it| it.revision),
+            received_at: now,
+        }));
+        Ok(())
+    }
+
+    /// Keeps a message with the connection's held welcome. Returns it if there is none.
+    pub(in crate::client) fn hold_follower(
+        &mut self,
+        connection: ConnectionId,
+        message: Message,
+    ) -> Option<Message> {
+        let at = self.by_connection(connection)?;
+        match (&mut self.places[at].offer, &message) {
+            (Some(offer), Message::Addresses(_)) => offer.followers[0] = Some(message),
+            (Some(offer), Message::Changed(_)) => offer.followers[1] = Some(message),
+            _ => return Some(message),
+        }
+        None
+    }
+
+    /// The next held welcome to act on: the chosen one, and after it the rest, to be checked against it.
+    pub(in crate::client) fn release(&mut self, now: Nanos) -> Option<(ConnectionId, Box<Offer>)> {
+        let at = match self.cluster {
+            Some(_) => self.places.iter().position(|it| it.offer.is_some())?,
+            None => self.choose(now)?,
+        };
+        let place = &mut self.places[at];
+        place.connection().zip(place.offer.take())
+    }
+
+    fn offers(&self) -> impl Iterator<Item = (usize, &Offer)> {
+        let places = self.places.iter().enumerate();
+        places.filter_map(|(at, place)| Some((at, place.offer.as_deref()?)))
+    }
+
+    fn choose(&mut self, now: Nanos) -> Option<usize> {
+        self.choice.deadline = None;
+        let first_at = self.offers().map(|(_, it)| it.received_at).min()?;
+        let is_majority = |count: usize| 2 * count > self.places.len();
+        let is_pending = |place: &Place| place.offer.is_none() && place.fault.is_none();
+        let (count, has_pending) = (self.offers().count(), self.places.iter().any(is_pending));
+        let grace = match is_majority(count) {
+            true => GRACE_WITH_MAJORITY,
+            false => GRACE,
+        };
+        let deadline = first_at.after(grace.min(self.choice.grace_max));
+        if has_pending && now < deadline {
+            self.choice.deadline = Some(deadline);
+            return None;
+        }
+        let clusters = self.clusters();
+        let is_undisputed = clusters.len() == 1 && self.choice.conflict.is_none();
+        let chosen = clusters
+            .iter()
+            .find(|it| is_undisputed || is_majority(it.len()));
+        if let Some(offers) = chosen {
+            return Some(offers[0].0);
+        }
+        // A pending endpoint may still settle it, and fails at the latest with its greeting.
+        if !has_pending && clusters.len() > 1 {
+            let described: Vec<String> = clusters.iter().map(|it| self.describe(it)).collect();
+            self.choice.conflict = Some(described.join("; "));
+        }
+        None
+    }
+
+    /// The offers by cluster, each with the highest revision first.
+    fn clusters(&self) -> Vec<Vec<(usize, &Offer)>> {
+        let mut offers: Vec<_> = self.offers().collect();
+        offers.sort_by_key(|(_, offer)| std::cmp::Reverse(offer.revision));
+        let mut clusters: Vec<Vec<(usize, &Offer)>> = Vec::new();
+        for (at, offer) in offers {
+            // The id comes from names alone, so two clusters can share it.
+            let own = clusters.iter_mut().find(|offers| {
+                let newest = &offers[0].1.cluster;
+                newest.id == offer.cluster.id && !newest.has_other_logs(&offer.cluster)
+            });
+            match own {
+                Some(offers) => offers.push((at, offer)),
+                None => clusters.push(vec![(at, offer)]),
+            }
+        }
+        clusters
+    }
+
+    fn describe(&self, offers: &[(usize, &Offer)]) -> String {
+        let Cluster { id, name, .. } = &offers[0].1.cluster;
+        let addresses: Vec<&str> = offers.iter().map(|(at, _)| self.address(*at)).collect();
+        let (name, addresses) = (name.escape_debug(), addresses.join(", "));
+        format!("{name} ({:032x}) at {addresses}", id.0)
+    }
+}
