@@ -36,8 +36,8 @@ pub struct Envelope {
 
 #[derive(Debug)]
 enum Content {
-    /// A request that arrived on a connection of the sender.
-    Request(ConnectionId, OwnedFrame),
+    /// A request that arrived on a connection of the sender, and whether its client reads wire version 2.
+    Request(ConnectionId, OwnedFrame, bool),
     /// That connection has ended.
     Closed(ConnectionId),
     /// A reply for a connection of the receiver, and what replaces it if too much is queued.
@@ -56,7 +56,7 @@ impl Envelope {
     pub fn size(&self) -> usize {
         size_of::<Self>()
             + match &self.content {
-                Content::Request(_, frame) => frame.size(),
+                Content::Request(_, frame, _) => frame.size(),
                 Content::Reply(_, frame, _) => frame.size(),
                 Content::Status(status) => {
                     size_of_val(&status.groups[..]) + size_of_val(&status.progress[..])
@@ -194,7 +194,11 @@ impl Router {
         let owner = self.placement.shard_of(GroupId(group.to_native()));
         if owner != self.me {
             *self.proxied.entry(connection).or_default() |= 1 << owner.0;
-            self.send(owner, Content::Request(connection, OwnedFrame::copy(frame)));
+            let is_v2 = shard.is_v2_client(connection);
+            self.send(
+                owner,
+                Content::Request(connection, OwnedFrame::copy(frame), is_v2),
+            );
         }
         owner != self.me
     }
@@ -217,9 +221,9 @@ impl Router {
         let proxy =
             |real: ConnectionId| ConnectionId((u64::from(from.0) + 1) << PROXY_SHIFT | real.0);
         match content {
-            Content::Request(connection, frame) => {
+            Content::Request(connection, frame, is_v2) => {
                 let (connection, frame) = (proxy(connection), &frame.frame());
-                shard.open_proxy(connection);
+                shard.open_proxy(connection, is_v2);
                 shard.step(now, Input::Frame { connection, frame }, effects);
             }
             Content::Closed(connection) => {

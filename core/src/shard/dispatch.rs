@@ -66,7 +66,9 @@ impl Shard {
                 reason,
                 detail,
             } => self.peers().refuse(connection, reason, detail),
-            Input::LinkRefused { peer, why } => self.peers.liveness.on_refusal(peer, why),
+            Input::LinkRefused { peer, why } => {
+                self.peers.liveness.on_refusal(self.cx.now, peer, why)
+            }
             Input::PeerLost(peer) => self.peers.liveness.on_connected(peer, false),
             Input::PeerConnected(peer) => self.replication().on_peer_connected(peer),
             Input::PeerRefused(peer) => self.replication().on_peer_refused(peer),

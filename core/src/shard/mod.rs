@@ -148,6 +148,20 @@ impl Shard {
             && self.peers.downgrade(peer, lane, self.cx.topology.level)
     }
 
+    /// Call it when a peer refuses a link as `wrong_incarnation`. If that shows that this node has lost its
+    /// history, the shard stops serving and returns why. The caller must then stop the node for good.
+    #[doc(hidden)]
+    pub fn on_wrong_incarnation(
+        &mut self,
+        now: Nanos,
+        peer: NodeId,
+        effects: &mut Effects,
+    ) -> Option<String> {
+        self.enter(now, effects, |shard| {
+            shard.peers().on_wrong_incarnation(peer)
+        })
+    }
+
     /// Stops this shard from handing logs to other nodes for balance.
     #[doc(hidden)]
     pub fn disable_balancing(&mut self) {
@@ -246,8 +260,12 @@ impl Shard {
     }
 
     /// Admits a client whose requests another shard forwards.
-    pub(crate) fn open_proxy(&mut self, connection: ConnectionId) {
-        self.peers.open_proxy(connection);
+    pub(crate) fn open_proxy(&mut self, connection: ConnectionId, is_v2: bool) {
+        self.peers.open_proxy(connection, is_v2);
+    }
+
+    pub(crate) fn is_v2_client(&self, connection: ConnectionId) -> bool {
+        self.peers.is_v2_client(connection)
     }
 
     pub(crate) fn reply<B: Body>(

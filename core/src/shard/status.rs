@@ -104,12 +104,6 @@ impl Shard {
         alarms.extend(shortage.map(str::to_owned));
         self.repair().corruption_alarms(&mut alarms);
         self.replication().disk_alarms(&mut alarms);
-        if self.cx.peer_fault_count > 0 {
-            let count = self.cx.peer_fault_count;
-            alarms.push(format!(
-                "received {count} frames with damaged blocks from peers"
-            ));
-        }
         self.peers().peer_alarms(&mut alarms);
         alarms
     }

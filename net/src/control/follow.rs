@@ -115,15 +115,18 @@ impl Control {
             error,
             FollowError::ShutOut | FollowError::RecoveredFromOlder
         ) {
-            let _ = self.shared.exclusion.set(error.to_string());
-            // Without the marker, the next start finds out in the same way.
-            let _ = self
-                .on_disk(move |dir, _| {
-                    catalog_file::exclude(dir, &error.to_string()).map_err(|it| it.to_string())
-                })
-                .await;
-            self.setup.shards.fail(NodeFailure::Vanished);
+            self.exclude(error.to_string()).await;
         }
+    }
+
+    /// Stops the node, and keeps it from starting again.
+    pub(super) async fn exclude(&self, reason: String) {
+        let _ = self.shared.exclusion.set(reason.clone());
+        // Without the marker, the next start finds out in the same way.
+        let _ = self
+            .on_disk(move |dir, _| catalog_file::exclude(dir, &reason).map_err(|it| it.to_string()))
+            .await;
+        self.setup.shards.fail(NodeFailure::Vanished);
     }
 
     /// Exchanges revisions with a few nodes. A node that missed a change of the catalog's voters may

@@ -204,6 +204,10 @@ impl Control {
                     spawn_local(Rc::clone(self).answer(caller, principal, call));
                     continue;
                 }
+                ShardEvent::Excluded(reason) => {
+                    self.exclude(reason).await;
+                    continue;
+                }
                 ShardEvent::AskElections(nodes, reply) => {
                     let control = Rc::clone(self);
                     spawn_local(async move { reply.send(control.elections(nodes).await) });

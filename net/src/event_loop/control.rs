@@ -51,6 +51,8 @@ pub(crate) enum ShardEvent {
         term: Term,
         is_leader: bool,
     },
+    /// The node must stop for good, for this reason.
+    Excluded(String),
     /// From the live page instead: fetch the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
@@ -123,6 +125,10 @@ impl ControlLink {
         self.calls_size += size;
         *self.call_counts.entry(connection).or_default() += 1;
         Ok(())
+    }
+
+    pub(super) fn exclude(&self, reason: String) {
+        let _ = self.events.send(ShardEvent::Excluded(reason));
     }
 
     fn finish(&mut self, caller: Caller) {

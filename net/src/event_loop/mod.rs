@@ -531,6 +531,13 @@ impl EventLoop {
                 let input = Input::LinkRefused { peer, why };
                 self.shard.step(now, input, &mut self.effects);
                 self.notices.peer_refused(peer, why);
+                if reason == Some(RefusedReason::WrongIncarnation)
+                    && let Some(why) = self
+                        .shard
+                        .on_wrong_incarnation(now, peer, &mut self.effects)
+                {
+                    self.control.exclude(why);
+                }
             }
         } else if !matches!(result, Err(IoError::NoBuffers)) {
             self.drop_link(now, id, result.err());

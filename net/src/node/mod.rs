@@ -197,8 +197,8 @@ impl Node {
         self.control.shared.leaderships.watch()
     }
 
-    /// If the node stopped because the cluster was recovered without it: the explanation. Its failure
-    /// is then [`NodeFailure::Vanished`].
+    /// If the node stopped because the cluster was recovered without it, or because a peer knows an earlier
+    /// directory under its name: the explanation. Its failure is then [`NodeFailure::Vanished`].
     #[must_use]
     pub fn exclusion(&self) -> Option<&str> {
         self.control.shared.exclusion.get().map(String::as_str)

@@ -97,8 +97,17 @@ fn a_directory_that_is_not_the_voters_own_is_refused_by_those_who_knew_it() {
     std::fs::rename(&home, &aside).expect("one file system");
     make_anew(&home, &aside);
     cluster.start_node(THIRD).expect("it starts");
-    expect_refused(&cluster, "emptied", "wrong_incarnation");
-    cluster.stop_node(THIRD).expect("it ran");
+    let third = cluster.nodes()[THIRD].as_ref().expect("it was started");
+    until("stopped", || !third.is_running());
+    let why = third.exclusion().expect("it knows why");
+    assert!(why.contains("wrong_incarnation"), "{why}");
+    until("named by a peer", || {
+        let mut alarms = [0, 1].into_iter().flat_map(|at| alarms(&cluster, at));
+        alarms.any(|alarm| alarm.contains("refuses node-3") && alarm.contains("emptied"))
+    });
+    cluster.stop_node(THIRD).expect_err("it stopped by itself");
+    let error = cluster.start_node(THIRD).expect_err("it remembers");
+    assert!(error.to_string().contains("member replace"), "{error}");
     std::fs::remove_dir_all(&home).expect("it is there");
     std::fs::rename(&aside, &home).expect("one file system");
 

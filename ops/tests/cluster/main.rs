@@ -18,6 +18,7 @@ mod fleet;
 mod gossip;
 mod growth;
 mod host;
+mod identity;
 mod kafka;
 mod leases;
 mod logs;

@@ -107,7 +107,7 @@ impl Peers<'_> {
             .sessions
             .open(connection, claim, self.cx.config.cluster, &self.peers.nodes)
         {
-            Ok(Party::Client) if is_gone => {
+            Ok(Party::Client) if is_gone || self.peers.is_excluded => {
                 self.refuse(connection, RefusedReason::Stopping, SHUTTING_DOWN);
             }
             Ok(Party::Client) => self.welcome(connection, version),
@@ -117,7 +117,9 @@ impl Peers<'_> {
                     life: hello.life,
                     starts: hello.starts,
                 };
-                if let Err((reason, why)) = self.peers.identities.verify(node, &directory) {
+                if let Err((reason, why)) =
+                    self.peers.identities.verify(self.cx.now, node, &directory)
+                {
                     let detail = format!("{}: {why}", self.cx.topology.name_of(node));
                     return self.refuse(connection, reason, &detail);
                 }
@@ -149,6 +151,26 @@ impl Peers<'_> {
             }
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
+    }
+
+    /// A peer has answered a dial with `wrong_incarnation`. If it knows an earlier directory of this
+    /// node, the shard stops serving and returns the reason.
+    ///
+    /// A peer that this directory has ever accepted does not count: then the peer's own directory was
+    /// emptied or restored. Nor does anything that a caller claims, since a copy can call from anywhere.
+    pub(crate) fn on_wrong_incarnation(&mut self, peer: NodeId) -> Option<String> {
+        if self.peers.identities.incarnation(peer).is_some()
+            || std::mem::replace(&mut self.peers.is_excluded, true)
+        {
+            return None;
+        }
+        self.refuse_clients();
+        let [me, peer] = [self.cx.config.me, peer].map(|it| self.cx.topology.name_of(it));
+        Some(format!(
+            "{peer} knows {me} with an earlier data directory (wrong_incarnation), so this one lacks its \
+             votes and records; put that directory back, or create a new one with 'ringwood init --join' \
+             and run 'ringwood member replace {me} {me}'; if a majority is lost, see 'ringwood recover --help'"
+        ))
     }
 
     fn welcome(&mut self, connection: ConnectionId, version: u8) {
@@ -189,6 +211,7 @@ impl Peers<'_> {
         self.peers.handshake.take_held(connection);
         self.peers.sessions.refuse(connection);
         self.peers.metadata.subscribers.remove(&connection);
+        self.peers.metadata.v2_proxies.remove(&connection);
         self.peers.events.push_back(PeerEvent::Closed(connection));
     }
 

@@ -17,6 +17,10 @@ use crate::id::{Lsn, Nanos, NodeId};
 /// A peer redials within 200 ms, and a handshake takes three round trips.
 const REPORT_TIMEOUT: Nanos = Nanos::from_millis(500);
 
+/// The additional wait for a peer that has taken a connection and was never met. It may be starting or
+/// overloaded, and may know that this node had another directory.
+const FIRST_CONTACT_TIMEOUT: Nanos = Nanos::from_millis(2_500);
+
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerRecord {
     /// The peer's current journal generation.
@@ -33,6 +37,7 @@ pub(super) struct DurabilityReports {
     peers: BTreeMap<NodeId, PeerRecord>,
     /// Set on first use.
     deadline: Option<Nanos>,
+    is_over: bool,
 }
 
 impl DurabilityReports {
@@ -45,9 +50,15 @@ impl DurabilityReports {
         self.peers.get_mut(&peer).expect("the peer is known")
     }
 
-    pub(super) fn awaits_reports(&mut self, now: Nanos) -> bool {
+    pub(super) fn awaits_reports(&mut self, now: Nanos, is_unmet: impl Fn(NodeId) -> bool) -> bool {
         let until = *self.deadline.get_or_insert(now.after(REPORT_TIMEOUT));
-        now < until && !self.peers.values().all(|peer| peer.is_heard)
+        if now < until {
+            return !self.peers.values().all(|peer| peer.is_heard);
+        }
+        self.is_over = self.is_over
+            || now >= until.after(FIRST_CONTACT_TIMEOUT)
+            || !self.peers.keys().copied().any(is_unmet);
+        !self.is_over
     }
 
     /// Until a peer has reported, it is sent no new LSN, which would replace the old one.
@@ -108,7 +119,8 @@ impl Peers<'_> {
     /// promise also until all peers have reported. Raft resends them.
     pub(crate) fn accepts(&mut self, from: NodeId, message: &Message<'_>) -> bool {
         self.peers.identities.is_pinned(from)
-            && !(needs_promise(message) && self.peers.reports.awaits_reports(self.cx.now))
+            && !self.peers.is_excluded
+            && !(needs_promise(message) && self.peers.awaits_reports(self.cx.now))
     }
 
     /// Remembers the durable LSN that a peer's message reports, if it has one.
@@ -122,5 +134,27 @@ impl Peers<'_> {
         self.peers
             .reports
             .note(from, Lsn(through.to_native()), is_reset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_peer_is_waited_for_longer_only_if_it_was_never_met() {
+        let waits = |steps: [(u64, bool); 3]| {
+            let mut reports = DurabilityReports::default();
+            reports.set_peers(&[NodeId(2)]);
+            steps.map(|(at, is_unmet)| reports.awaits_reports(Nanos::from_millis(at), |_| is_unmet))
+        };
+        assert_eq!(
+            waits([(0, true), (2_999, true), (3_000, true)]),
+            [true, true, false]
+        );
+        assert_eq!(
+            waits([(0, false), (500, false), (600, true)]),
+            [true, false, false]
+        );
     }
 }

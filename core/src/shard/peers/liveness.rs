@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use self::loss::{Fastest, Losses};
 use self::outages::{BackOff, OUTAGE_MAX, Outage};
 use self::timeouts::{Pace, SetTimeouts};
+use super::REFUSAL_TTL;
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
 use crate::raft::Timeouts;
@@ -74,8 +75,8 @@ struct PeerLink {
     peer_timeout: Nanos,
     /// Its slowest recent journal write, if reported on this connection.
     write_span: Option<Nanos>,
-    /// Why the node at its address refuses our link.
-    refusal: Option<String>,
+    /// When and why the node at its address last refused our link.
+    refusal: Option<(Nanos, String)>,
 }
 
 /// The sender's timings in a heartbeat.
@@ -243,19 +244,20 @@ impl Liveness {
         }
     }
 
-    /// Records a refusal until the peer answers a heartbeat.
-    pub(crate) fn on_refusal(&mut self, peer: NodeId, why: &str) {
+    /// Records a refusal until the peer answers a heartbeat, or it expires.
+    pub(crate) fn on_refusal(&mut self, now: Nanos, peer: NodeId, why: &str) {
         if let Some(link) = self.link(peer) {
             // The text is untrusted, and shown to operators.
             let shown = why.chars().filter(|char| !char.is_control());
-            link.refusal = Some(shown.take(REFUSAL_LENGTH_MAX).collect());
+            link.refusal = Some((now, shown.take(REFUSAL_LENGTH_MAX).collect()));
         }
     }
 
-    pub(super) fn refusals(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        self.links
-            .iter()
-            .filter_map(|(peer, link)| Some((*peer, link.refusal.as_deref()?)))
+    pub(super) fn refusals(&self, now: Nanos) -> impl Iterator<Item = (NodeId, &str)> {
+        self.links.iter().filter_map(move |(peer, link)| {
+            let (at, why) = link.refusal.as_ref()?;
+            (now.since(*at) < REFUSAL_TTL).then_some((*peer, why.as_str()))
+        })
     }
 
     pub(crate) fn on_heartbeat(&mut self, now: Nanos, peer: NodeId, timings: PeerTimings) {

@@ -15,6 +15,8 @@ pub(super) struct Metadata {
     current: Option<(v2::Message, Welcome)>,
     /// The clients that read wire version 2.
     pub(super) subscribers: BTreeSet<ConnectionId>,
+    /// Such clients of other shards, which send them the changes.
+    pub(super) v2_proxies: BTreeSet<ConnectionId>,
 }
 
 fn user_logs(topology: &Topology) -> impl Iterator<Item = (GroupId, &Log)> {
@@ -70,6 +72,7 @@ impl Peers<'_> {
         let Metadata {
             current,
             subscribers,
+            ..
         } = &mut self.peers.metadata;
         let (config, topology) = (&self.cx.config, &self.cx.topology);
         let (settings, welcome) =

@@ -28,6 +28,11 @@ use liveness::Liveness;
 use metadata::Metadata;
 use session::Sessions;
 
+/// A refusal is an alarm for this long. While its cause lasts, redials repeat it much sooner.
+const REFUSAL_TTL: Nanos = Nanos::from_millis(5_000);
+/// Corrupt frames are an alarm until none has arrived for this long, so that monitoring sees it.
+const FAULT_TTL: Nanos = Nanos::from_millis(600_000);
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PeerEvent {
     /// A connection is closed or refused, and gets no more replies.
@@ -45,6 +50,10 @@ pub(super) struct PeersState {
     identities: Identities,
     reports: DurabilityReports,
     events: VecDeque<PeerEvent>,
+    /// The number of corrupt frames from peers, and until when it is an alarm.
+    faults: (u64, Nanos),
+    /// A peer knows an earlier directory of this node, so it serves neither peers nor clients.
+    is_excluded: bool,
 }
 
 impl PeersState {
@@ -58,6 +67,8 @@ impl PeersState {
             handshake,
             identities,
             events: VecDeque::new(),
+            faults: (0, Nanos(0)),
+            is_excluded: false,
         }
     }
 
@@ -78,8 +89,11 @@ impl PeersState {
         self.sessions.party(connection)
     }
 
-    pub(super) fn open_proxy(&mut self, connection: ConnectionId) {
+    pub(super) fn open_proxy(&mut self, connection: ConnectionId, is_v2: bool) {
         self.sessions.open_proxy(connection);
+        if is_v2 {
+            self.metadata.v2_proxies.insert(connection);
+        }
     }
 
     /// Whether this start is recorded on disk.
@@ -99,6 +113,7 @@ impl PeersState {
     /// Whether a client reads wire version 2.
     pub(super) fn is_v2_client(&self, connection: ConnectionId) -> bool {
         self.metadata.subscribers.contains(&connection)
+            || self.metadata.v2_proxies.contains(&connection)
     }
 
     /// Whether a peer's identity is durable here.
@@ -120,9 +135,11 @@ impl PeersState {
         self.handshake.downgrade(peer, lane, level)
     }
 
-    /// Whether a peer may yet report that this node has lost writes.
+    /// Whether a peer may yet report that this node has lost writes, or its whole directory.
     pub(super) fn awaits_reports(&mut self, now: Nanos) -> bool {
-        self.reports.awaits_reports(now)
+        let is_unmet =
+            |peer| self.liveness.is_connected(peer) && self.identities.incarnation(peer).is_none();
+        self.reports.awaits_reports(now, is_unmet)
     }
 
     pub(super) fn has_reported(&self, peer: NodeId) -> bool {
@@ -197,9 +214,12 @@ impl Peers<'_> {
         }
     }
 
-    /// Recomputes the timeouts when that is due, and passes them to the groups.
+    /// Runs in every turn. Recomputes the timeouts when that is due, and passes them to the groups.
     pub(super) fn retune(&mut self) {
         let now = self.cx.now;
+        if self.cx.peer_fault_count > self.peers.faults.0 {
+            self.peers.faults = (self.cx.peer_fault_count, now.after(FAULT_TTL));
+        }
         let PeersState {
             liveness,
             nodes,
@@ -222,19 +242,25 @@ impl Peers<'_> {
     pub(super) fn peer_alarms(&self, alarms: &mut Vec<String>) {
         let now = self.cx.now;
         let (topology, liveness) = (&self.cx.topology, &self.peers.liveness);
+        let (count, until) = self.peers.faults;
+        if now < until {
+            alarms.push(format!(
+                "received {count} frames with damaged blocks from peers"
+            ));
+        }
         let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));
         alarms.extend(
             self.peers
                 .identities
-                .refused()
+                .refused(now)
                 .map(|(peer, why)| refuses(peer, why)),
         );
         for (peer, why) in self.peers.handshake.mismatches(now) {
-            if liveness.refusals().all(|(other, _)| other != peer) {
+            if liveness.refusals(now).all(|(other, _)| other != peer) {
                 alarms.push(refuses(peer, why));
             }
         }
-        for (peer, why) in liveness.refusals() {
+        for (peer, why) in liveness.refusals(now) {
             alarms.push(format!(
                 "{} refuses this node: {why}",
                 topology.name_of(peer)

@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 
+use super::REFUSAL_TTL;
 use crate::frame::code::RefusedReason;
-use crate::id::{Incarnation, Lsn, NodeId};
+use crate::id::{Incarnation, Lsn, Nanos, NodeId};
 use crate::limits::{SECTOR_SIZE, START_COUNT_MAX};
 use crate::log::arena::Arenas;
 use crate::log::pins::{Change, Pin, PinsFile, Start};
@@ -35,7 +36,8 @@ pub(crate) struct Identities {
     start: Change,
     /// Peers whose pin is not durable yet.
     waiting: BTreeMap<NodeId, Change>,
-    refused: BTreeMap<NodeId, &'static str>,
+    /// When and why each peer was last refused.
+    refused: BTreeMap<NodeId, (Nanos, &'static str)>,
     memory: Arenas,
 }
 
@@ -108,6 +110,7 @@ impl Identities {
     /// Checks a peer's directory against its pin, and updates the pin.
     pub(super) fn verify(
         &mut self,
+        now: Nanos,
         node: NodeId,
         directory: &Directory,
     ) -> Result<(), (RefusedReason, &'static str)> {
@@ -119,7 +122,7 @@ impl Identities {
         if let Some(known) = &known
             && let Err((reason, why)) = verify(known, directory)
         {
-            self.refused.insert(node, why);
+            self.refused.insert(node, (now, why));
             return Err((reason, why));
         }
         self.refused.remove(&node);
@@ -148,26 +151,30 @@ impl Identities {
         !self.waiting.contains_key(&node)
     }
 
-    pub(super) fn refused(&self) -> impl Iterator<Item = (NodeId, &'static str)> {
-        self.refused.iter().map(|(node, why)| (*node, *why))
+    pub(super) fn refused(&self, now: Nanos) -> impl Iterator<Item = (NodeId, &'static str)> {
+        let refused = self.refused.iter();
+        refused.filter_map(move |(node, (at, why))| {
+            (now.since(*at) < REFUSAL_TTL).then_some((*node, *why))
+        })
     }
 }
 
 fn verify(pin: &Pin, directory: &Directory) -> Result<(), (RefusedReason, &'static str)> {
     if directory.incarnation != pin.incarnation {
-        let why =
-            "its data directory was emptied, recreated or swapped; restore the original directory";
+        let why = "its data directory was emptied, recreated or swapped; put the original back, or \
+                   use `ringwood member replace`";
         return Err((RefusedReason::WrongIncarnation, why));
     }
     if directory.life < pin.start.life {
-        let why = "its data directory is an outdated backup or copy; restore the newer directory";
+        let why = "its data directory is an outdated backup or copy; put the newer one back, or \
+                   use `ringwood member replace`";
         return Err((RefusedReason::StaleDirectory, why));
     }
     let past = usize::try_from(directory.life - pin.start.life).ok();
     let number = past.and_then(|past| directory.starts.get(past));
     if number != Some(&pin.start.number) {
         let why = "its data directory is a copy or backup that was started separately; \
-         restore the original directory";
+                   put the original back, or use `ringwood member replace`";
         return Err((RefusedReason::CopiedDirectory, why));
     }
     Ok(())
@@ -179,6 +186,7 @@ mod tests {
 
     const PEER: NodeId = NodeId(2);
     const TAG: u32 = 5;
+    const NOW: Nanos = Nanos(9);
 
     fn directory(incarnation: u64, starts: &[u64]) -> Directory {
         Directory {
@@ -209,12 +217,14 @@ mod tests {
     fn a_peer_must_continue_its_pinned_directory() {
         let mut known = known(&[], 1);
         assert_eq!(
-            known.verify(PEER, &directory(7, &[11, 12])),
+            known.verify(NOW, PEER, &directory(7, &[11, 12])),
             Ok(()),
             "first contact"
         );
         let reason = |known: &mut Identities, directory: &Directory| {
-            known.verify(PEER, directory).map_err(|(reason, _)| reason)
+            known
+                .verify(NOW, PEER, directory)
+                .map_err(|(reason, _)| reason)
         };
         for (who, verdict) in [
             (directory(8, &[11, 12]), RefusedReason::WrongIncarnation),
@@ -226,11 +236,12 @@ mod tests {
         ] {
             assert_eq!(reason(&mut known, &who), Err(verdict), "{who:?}");
         }
-        assert_eq!(known.refused().count(), 1);
+        assert_eq!(known.refused(NOW).count(), 1);
+        assert_eq!(known.refused(NOW.after(REFUSAL_TTL)).count(), 0);
         // The same start on another lane, then later ones.
         assert_eq!(reason(&mut known, &directory(7, &[11, 12])), Ok(()));
         assert_eq!(reason(&mut known, &directory(7, &[11, 12, 13, 14])), Ok(()));
-        assert_eq!(known.refused().count(), 0);
+        assert_eq!(known.refused(NOW).count(), 0);
         let old = directory(7, &[11, 12]);
         assert_eq!(reason(&mut known, &old), Err(RefusedReason::StaleDirectory));
         // The recorded start is older than the list reaches.
@@ -247,14 +258,14 @@ mod tests {
     fn a_copy_does_not_become_the_voter_by_starting_often() {
         let mut known = known(&[], 1);
         let original: Vec<u64> = (1..=5).collect();
-        assert_eq!(known.verify(PEER, &directory(7, &original)), Ok(()));
+        assert_eq!(known.verify(NOW, PEER, &directory(7, &original)), Ok(()));
         // A copy made in the fourth generation.
         let mut copy = vec![1, 2, 3, 4];
         for number in 0..100 {
             copy.push(1_000 + number);
             let mut copy = directory(7, &copy);
             copy.starts.truncate(START_COUNT_MAX);
-            assert!(known.verify(PEER, &copy).is_err(), "start {number}");
+            assert!(known.verify(NOW, PEER, &copy).is_err(), "start {number}");
         }
     }
 
@@ -266,17 +277,17 @@ mod tests {
         write(&mut known, &mut file, 1);
         assert!(known.is_begun());
         known
-            .verify(PEER, &directory(7, &[11]))
+            .verify(NOW, PEER, &directory(7, &[11]))
             .expect("first contact");
         assert!(!known.is_pinned(PEER));
         // A crash now would forget the pin.
         let mut forgetful = self::known(&file, 101);
-        assert_eq!(forgetful.verify(PEER, &directory(8, &[1])), Ok(()));
+        assert_eq!(forgetful.verify(NOW, PEER, &directory(8, &[1])), Ok(()));
         write(&mut known, &mut file, 1);
         assert!(known.is_pinned(PEER));
         for number in 102..110 {
             let mut next = self::known(&file, number);
-            assert!(next.verify(PEER, &directory(8, &[1])).is_err());
+            assert!(next.verify(NOW, PEER, &directory(8, &[1])).is_err());
             assert!(next.is_pinned(PEER), "pinned before the restart");
             write(&mut next, &mut file, 1 + number as usize % 2);
             let (life, starts) = next.starts();

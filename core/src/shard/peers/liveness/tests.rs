@@ -92,14 +92,15 @@ fn reported_disk_speed_counts_while_the_peer_is_live() {
 #[test]
 fn a_refusal_holds_until_an_answer_and_carries_no_control_characters() {
     let mut liveness = liveness();
-    liveness.on_refusal(A, "wrong\ncluster\u{1b}[31m");
-    liveness.on_refusal(B, &"x".repeat(5_000));
-    let refusals: Vec<_> = liveness.refusals().collect();
+    liveness.on_refusal(Nanos(0), A, "wrong\ncluster\u{1b}[31m");
+    liveness.on_refusal(Nanos(0), B, &"x".repeat(5_000));
+    let refusals: Vec<_> = liveness.refusals(Nanos(9)).collect();
     assert_eq!(refusals[0], (A, "wrongcluster[31m"));
     assert_eq!(refusals[1].1.len(), REFUSAL_LENGTH_MAX);
     liveness.on_echo(Nanos(9), Nanos(0), A, Nanos(5));
-    let refusals: Vec<_> = liveness.refusals().map(|(peer, _)| peer).collect();
+    let refusals: Vec<_> = liveness.refusals(Nanos(9)).map(|(peer, _)| peer).collect();
     assert_eq!(refusals, [B]);
+    assert_eq!(liveness.refusals(REFUSAL_TTL).count(), 0);
 }
 
 #[test]

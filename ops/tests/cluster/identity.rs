@@ -1,0 +1,303 @@
+//! A request reaches the right cluster, and a node with the wrong history serves nothing.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use bytes::BytesMut;
+use ringwood_core::frame::Lane;
+use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::client::{Append, Fetch};
+use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason};
+use ringwood_core::frame::greeting::Hello;
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::frame::message::Message;
+use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::v2::append::Reason;
+use ringwood_core::frame::writer::FrameWriter;
+use ringwood_core::log::block::write_record;
+
+use crate::nodes::{
+    CURRENT, Nodes, command, eventually, skip_journal_fill, succeed, unused_address,
+};
+use crate::raw_clients::wire::Wire;
+use crate::{PATIENCE, Served, feed, stderr, tempdir};
+
+/// A cluster of one node, with the log `a`.
+fn single(home: &Path, name: &str) -> (Served, String) {
+    let nodes = Nodes {
+        dirs: vec![home.join(name)],
+        addresses: vec![unused_address()],
+    };
+    let address = &nodes.addresses[0];
+    let init = format!("init --cluster {name} --node s1 --voters s1={address} --logs a");
+    succeed(command(CURRENT, &init).arg(&nodes.dirs[0]), "");
+    (nodes.serve_all(CURRENT, "").remove(0), address.clone())
+}
+
+#[track_caller]
+fn assert_refused(output: &Output, words: &[&str]) {
+    let said = stderr(output);
+    assert_eq!(output.status.code(), Some(5), "{said}");
+    assert!(words.iter().all(|word| said.contains(word)), "{said}");
+}
+
+/// Sends bytes on a new connection, and returns the first reply that `pick` takes.
+fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option<T>) -> T {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(bytes).unwrap();
+    let mut assembler = Assembler::<Vec<u8>>::new(TagPolicy::Learn);
+    loop {
+        while let Some(received) = assembler.next_any().unwrap() {
+            if let Received::V1(frame) = received
+                && let Some(picked) = pick(frame.message().unwrap())
+            {
+                return picked;
+            }
+        }
+        let mut chunk = [0; 4096];
+        let size = socket.read(&mut chunk).unwrap();
+        assert!(size > 0, "the node closed the connection");
+        assembler.take_released().for_each(drop);
+        assembler.push(chunk[..size].to_vec());
+    }
+}
+
+#[test]
+fn endpoints_of_two_clusters_are_outvoted_refused_or_told_apart_by_name() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
+    let _served = nodes.serve_all(CURRENT, "");
+    let (_staging, staging) = single(home.path(), "staging");
+    let (_namesake, namesake) = single(home.path(), "c");
+    let (n1, n2) = (&nodes.addresses[0], &nodes.addresses[1]);
+    let client = |args: &str, endpoints: &[&String]| {
+        let mut client = command(CURRENT, args);
+        let endpoints: Vec<&str> = endpoints.iter().map(|it| it.as_str()).collect();
+        client.env("RINGWOOD_ENDPOINTS", endpoints.join(","));
+        client
+    };
+
+    for verb in [
+        "append a",
+        "status",
+        "gossip members",
+        "lease list",
+        "bench --log a",
+    ] {
+        let tie = feed(&mut client(verb, &[&staging, n1]), b"lost\n");
+        assert_refused(
+            &tie,
+            &["different clusters", "staging (", "c (", &staging, n1],
+        );
+    }
+    let join = format!(
+        "init --node n3 --address {} --join {staging},{n1}",
+        unused_address()
+    );
+    let tie = feed(command(CURRENT, &join).arg(home.path().join("n3")), b"");
+    assert_refused(&tie, &["different clusters"]);
+    let tie = feed(
+        &mut client("append a --cluster c", &[&namesake, n1]),
+        b"lost\n",
+    );
+    assert_refused(&tie, &["different clusters"]);
+    let alone = feed(&mut client("append a --cluster c", &[&staging]), b"lost\n");
+    assert_refused(&alone, &["belongs to cluster staging, not c"]);
+
+    succeed(&mut client("append a", &[&staging, n1, n2]), "1\n");
+    succeed(&mut client("append a", &[&namesake, n1, n2]), "2\n");
+    succeed(&mut client("append a --cluster c", &[&staging, n1]), "3\n");
+    succeed(
+        client("append a", &[&staging, n1]).env("RINGWOOD_CLUSTER", "c"),
+        "4\n",
+    );
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = silent.local_addr().unwrap().to_string();
+    succeed(&mut client("append a", &[&silent, n1]), "5\n");
+    assert_eq!(nodes.run(CURRENT, "read a", ""), "1\n2\n3\n4\n5\n");
+    for other in [&staging, &namesake] {
+        assert_eq!(succeed(&mut client("read a", &[other]), ""), "");
+    }
+}
+
+#[test]
+fn founders_that_lost_their_disks_stop_for_good_and_the_survivor_does_not() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a --shards 2");
+    let mut served = nodes.serve_all(CURRENT, "");
+    nodes.run(CURRENT, "append a", "kept\n");
+    let survivor = served.pop().unwrap();
+    drop(served);
+    let voters = nodes
+        .addresses
+        .iter()
+        .zip(1..)
+        .map(|(at, number)| format!("n{number}={at}"));
+    let voters = voters.collect::<Vec<_>>().join(",");
+    let serve = |position: usize| {
+        let mut serve = command(CURRENT, "serve");
+        serve.arg(&nodes.dirs[position]);
+        serve
+    };
+    let emptied = [0, 1].map(|position| {
+        let (dir, number) = (&nodes.dirs[position], position + 1);
+        fs::rename(dir, dir.with_extension("aside")).unwrap();
+        let init =
+            format!("init --cluster c --node n{number} --voters {voters} --logs a --shards 2");
+        succeed(command(CURRENT, &init).arg(dir), "");
+        skip_journal_fill(dir);
+        Served(serve(position).spawn().unwrap())
+    });
+    for mut node in emptied {
+        eventually("the new node stops", || {
+            node.0.try_wait().unwrap().is_some()
+        });
+        assert_eq!(node.0.wait().unwrap().code(), Some(5));
+    }
+    survivor.end();
+    assert_refused(
+        &feed(&mut serve(0), b""),
+        &["n3 knows n1", "member replace n1 n1"],
+    );
+
+    for dir in &nodes.dirs[..2] {
+        fs::remove_dir_all(dir).unwrap();
+        fs::rename(dir.with_extension("aside"), dir).unwrap();
+    }
+    let _served = nodes.serve_all(CURRENT, "");
+    assert_eq!(nodes.run(CURRENT, "read a", ""), "kept\n");
+}
+
+#[test]
+fn a_started_backup_raises_an_alarm_only_while_it_runs() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
+    let mut served = nodes.serve_all(CURRENT, "");
+    served.remove(0).end();
+    let backup = home.path().join("backup");
+    let mut copy = Command::new("cp");
+    succeed(
+        copy.args(["-a", "--sparse=always"])
+            .arg(&nodes.dirs[0])
+            .arg(&backup),
+        "",
+    );
+    served.push(nodes.serve(CURRENT, 0, ""));
+    nodes.await_health(CURRENT);
+    let drill = format!("serve --listen {}", unused_address());
+    let drill = crate::nodes::start(command(CURRENT, &drill).arg(&backup));
+    eventually("n2 refuses the copy", || {
+        let status = feed(&mut nodes.client(CURRENT, "status"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("this node refuses n1")
+    });
+    drop(drill);
+    nodes.await_health(CURRENT);
+}
+
+#[test]
+fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,b --shards 2");
+    let _served = nodes.serve_all(CURRENT, "");
+    nodes.run(CURRENT, "log fence a 9", "");
+    nodes.run(CURRENT, "log fence b 9", "");
+    let address = &nodes.addresses[0];
+    let mut wire = Wire::greet(address);
+    let mut record = Vec::new();
+    write_record(&mut record, b"x");
+    let stale = (Reason::StaleToken.code(), 9);
+    let fenced = (NotCommittedReason::Fenced.code(), 0);
+    // A version 2 client may know a log before the node does.
+    let (lags, unknown) = (FetchOutcome::NotLeader, FetchOutcome::UnknownLog);
+    for (version_max, shard, refusal, absent) in [
+        (1, 0, fenced, unknown),
+        (2, 0, stale, lags),
+        (2, 1, stale, lags),
+    ] {
+        let hello = Hello {
+            lane: Lane::Client.code(),
+            version_min: 1,
+            version_max,
+            shard,
+            ..Hello::default()
+        };
+        let mut greeting = BytesMut::new();
+        FrameWriter::new(ClusterTag::UNKNOWN).write(&hello, &mut greeting);
+        let after_hello = |frame: Vec<u8>| [&greeting[..], &frame[..]].concat();
+        for group in [1, 2] {
+            let append = Append {
+                producer: 7,
+                group,
+                record_count: 1,
+                ..Append::default()
+            };
+            let bytes = after_hello(wire.frame(&append, &record));
+            let reply = exchange(address, &bytes, |message| match message {
+                Message::AppendReply(it) => Some((it.reason, it.offset.to_native())),
+                _ => None,
+            });
+            assert_eq!(
+                reply, refusal,
+                "version {version_max}, shard {shard}, log {group}"
+            );
+        }
+        let fetch = Fetch {
+            group: 77,
+            ..Fetch::default()
+        };
+        let bytes = after_hello(wire.frame(&fetch, &[]));
+        let reply = exchange(address, &bytes, |message| match message {
+            Message::FetchReply(it) => Some(it.outcome),
+            _ => None,
+        });
+        assert_eq!(reply, absent.code(), "version {version_max}, shard {shard}");
+    }
+}
+
+#[test]
+fn a_late_copy_of_a_refused_trim_deletes_nothing() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let _served = nodes.serve_all(CURRENT, "");
+    nodes.run(CURRENT, "append a", "1\n");
+    let address = nodes.addresses[0].clone();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let trim = format!(
+        "log trim a --before 3 --endpoints {}",
+        listener.local_addr().unwrap()
+    );
+    let recorder = std::thread::spawn(move || {
+        let (mut near, mut far) = (
+            listener.accept().unwrap().0,
+            TcpStream::connect(address).unwrap(),
+        );
+        let (mut from, mut to) = (far.try_clone().unwrap(), near.try_clone().unwrap());
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+        let (mut sent, mut chunk) = (Vec::new(), [0; 4096]);
+        while let Ok(size @ 1..) = near.read(&mut chunk) {
+            far.write_all(&chunk[..size]).unwrap();
+            sent.extend_from_slice(&chunk[..size]);
+        }
+        sent
+    });
+    assert_refused(
+        &feed(&mut command(CURRENT, &trim), b""),
+        &["nothing was trimmed"],
+    );
+    nodes.run(CURRENT, "append a", "2\n3\n4\n");
+    let first_offset =
+        exchange(
+            &nodes.addresses[0],
+            &recorder.join().unwrap(),
+            |message| match message {
+                Message::TrimReply(it) => Some(it.first_offset.to_native()),
+                _ => None,
+            },
+        );
+    assert_eq!(first_offset, 0);
+    assert_eq!(nodes.run(CURRENT, "read a", ""), "1\n2\n3\n4\n");
+}
