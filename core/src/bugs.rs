@@ -199,6 +199,14 @@ bugs! {
     LeaseSurvivesTransfer,
 /// A token is checked against the committed token, and not the one at the end of the log.
 UncommittedFenceIgnored,
+    /// etcd #3068: a node with a full disk stays leader, although the others have room.
+    FullNodeKeepsLeading,
+    /// Pulsar #15332: the catalog needs journal space like any log, so nothing can be deleted.
+    CatalogWithoutReserve,
+    /// A full follower never learns of a trim, because it cannot store the blocks before it.
+    FullFollowerMissesTrim,
+    /// A leader keeps records that no majority has room for, and no trim can commit behind them.
+    UnstorableRecordsBlockTrim,
 }
 
 #[cfg(feature = "bugs")]

@@ -79,7 +79,16 @@ impl Catalog {
     /// The snapshot: a CRC-32C in 8 hexadecimal digits, a newline, and the JSON that it covers.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_vec(self).expect("plain data");
+        self.encode_padded(|size| size)
+    }
+
+    /// The same with trailing spaces, up to the size that `padded` returns for the plain size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode_padded(&self, padded: impl FnOnce(usize) -> usize) -> Vec<u8> {
+        let mut json = serde_json::to_vec(self).expect("plain data");
+        let size = CHECKSUM_LINE_SIZE + json.len();
+        json.resize(padded(size).max(size) - CHECKSUM_LINE_SIZE, b' ');
         [format!("{:08x}\n", crc32c(&json)).into_bytes(), json].concat()
     }
 

@@ -61,8 +61,8 @@ impl fmt::Display for OpenError {
                 write!(f, "cannot read the pins file: errno {}", fault.errno)
             }
             Self::Pins { fault: None } => f.write_str(
-                "the pins file is damaged or belongs to another node; restore it, or delete \
-                 it and run `ringwood unpin` for this node on the other nodes",
+                "the pins file is damaged or belongs to another node; restore it, or replace \
+                 the node with `ringwood member replace`",
             ),
             Self::Segment { group, number } => write!(
                 f,
@@ -204,6 +204,9 @@ impl Shard {
         let mut journal =
             Journal::open_in(journal, Arenas::new(shape.arena_size, shape.arena_count));
         journal.limit_writes(shape.journal_writes_max);
+        if !bugs::is_on(Bug::CatalogWithoutReserve) {
+            journal.prioritize(CATALOG);
+        }
         let mut shard = Self {
             reports: Vec::new(),
             lifecycle: Lifecycle::new(held.iter().copied()),

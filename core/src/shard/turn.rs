@@ -114,6 +114,7 @@ impl Shard {
         self.repair().advance_repairs();
         self.replication().advance_stall();
         self.replication().advance_links();
+        self.replication().advance_fullness();
         if self.shutdown == Shutdown::Running {
             self.replication().balance_leaders();
         }

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `swarm`, `shown`, `schedule` | what a seed is made of, and for people; which faults it has, and when |
 //! | `faults`, `cuts`, `damage`, `relay` | what goes wrong with processes and clocks, networks, disks; with a disk between two cuts |
+//! | `full_disk` | one disk that stays full |
 //! | `world`, `turn`, `wire`, `desks` | the heap of events; what loops, connections and clients do |
 //! | `operator` | changes of logs and members, through the catalog |
 //! | `requests` | the catalog's request path, in a cluster of its own |
@@ -37,6 +38,7 @@ mod disk;
 mod elections;
 mod failure;
 mod faults;
+mod full_disk;
 pub mod graphs;
 mod history;
 mod ledger;
@@ -189,6 +191,7 @@ fn play(world: &mut World<'_>) -> Report {
         let until = world.now.after(SETTLE_SPAN).after(WATCH_SPAN);
         be_quiet(world, until);
     }
+    full_disk::outlast(world);
     audit(world);
     if world.wild.ruin {
         ruin(world);

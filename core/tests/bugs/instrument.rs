@@ -49,6 +49,10 @@ impl Instrument {
             | Bug::LeasePromiseBroken => None,
             // Caught by the model checker, in `core/tests/exhaustive/changes.rs`.
             Bug::UnsureSkipsLearners | Bug::UnsureTrustsOwnConfiguration => None,
+            // Caught by the seeded runs in `core/tests/it/shard/full.rs`.
+            Bug::CatalogWithoutReserve
+            | Bug::FullFollowerMissesTrim
+            | Bug::UnstorableRecordsBlockTrim => None,
             Bug::RemovedNodeRaisesTerm => Some(Self::Members),
             Bug::StaleVoteCounted
             | Bug::VoteClearedOnStepDown

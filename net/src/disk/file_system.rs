@@ -77,6 +77,13 @@ pub(super) fn reserve(file: &File) {
     }
 }
 
+/// Allocates space beyond a file's end, if there is any.
+pub(super) fn reserve_growth(file: &File, growth: u64) {
+    if let Ok(size) = super::size(file) {
+        let _ = rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, size, growth);
+    }
+}
+
 /// Rejects in-memory file systems, which may accept O_DIRECT but are not durable.
 pub(super) fn refuse_volatile(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {
     const TMPFS: i64 = 0x0102_1994;

@@ -43,7 +43,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
 use crate::ring::{AlignedBuffer, Family, File, IoBackend, IoError};
-use file_system::{check_direct, refuse_volatile, reserve};
+use file_system::{check_direct, refuse_volatile, reserve, reserve_growth};
 use lock::{lock, lock_file};
 use owner::Owner;
 
@@ -272,7 +272,10 @@ impl Directory {
                 if (size..=PINS_FILE_SIZE_MAX as u64).contains(&found) => {}
             other => other?,
         }
-        self.open_pair(PINS_FILE)
+        let file = self.open_pair(PINS_FILE)?;
+        // A node with a full disk must be able to meet the node that replaces it.
+        reserve_growth(&file, 2 * size);
+        Ok(file)
     }
 
     /// Whether a node has ever started here. A start is recorded in the pins file before anything

@@ -1,9 +1,12 @@
 //! File systems of a test's own, that can be filled, frozen, and deprived of power. They need root
 //! and loop devices; elsewhere they say so and prove nothing.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+
+use rustix::fs::{FallocateFlags, fallocate};
 
 /// The journal, and room for all that it holds a second time.
 const SIZE: u64 = 640 << 20;
@@ -91,9 +94,17 @@ impl FileSystem {
 
     /// Takes all the room that is left.
     pub(crate) fn fill(&self) -> PathBuf {
-        use std::io::Write;
         let path = self.mount.join("filling");
-        let mut file = std::fs::File::create(&path).expect("it is root's");
+        let file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(&path);
+        let mut file = file.expect("it is root's");
+        // Allocating is faster than writing.
+        for size in [16 << 20, 1 << 20] {
+            let end = || file.metadata().expect("it is open").len();
+            while fallocate(&file, FallocateFlags::empty(), end(), size).is_ok() {}
+        }
         for size in [1 << 20, 4096] {
             while file.write_all(&vec![1; size]).is_ok() {}
         }
@@ -120,7 +131,9 @@ pub(crate) fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Optio
     match made.collect() {
         Ok(file_systems) => Some(file_systems),
         Err(why) => {
-            println!("skipped: no file system of one's own here: {why}");
+            // Bypasses the harness, which hides the output of passing tests.
+            let text = format!("skipped: cannot mount a file system: {why}\n");
+            let _ = std::io::stderr().write_all(text.as_bytes());
             None
         }
     }

@@ -15,6 +15,7 @@ mod failing;
 #[allow(dead_code, reason = "nothing is frozen here")]
 mod file_system;
 mod fleet;
+mod full_disk;
 mod gossip;
 mod growth;
 mod host;

@@ -139,6 +139,9 @@ pub struct Journal {
     reuse: FileReuse,
     /// Checkpoints that are not yet durable.
     checkpoints: VecDeque<(Lsn, GroupId, Index)>,
+    priority_group: Option<GroupId>,
+    /// The ring's end, and the space that relocation has taken since it moved there.
+    relocated: (Lsn, u64),
 }
 
 impl Journal {
@@ -182,6 +185,8 @@ impl Journal {
             lost_ranges: recovered.lost_ranges,
             reuse: FileReuse::new(ring, recovered.oldest_file),
             checkpoints: VecDeque::new(),
+            priority_group: None,
+            relocated: (Lsn(0), 0),
         };
         // This cannot fail: all arenas are free and recovery checked the space.
         assert!(journal.begin_run(place), "a new journal has all its arenas");
@@ -266,11 +271,11 @@ impl Journal {
         self.make_block_room(size, BlockOrigin::First)?;
         let in_reserve =
             start.kind != BlockKind::Records && !(no_op && bugs::is_on(Bug::NoOpNotRetried));
-        if !self.has_room(if in_reserve {
-            SpaceClass::Votes
-        } else {
-            SpaceClass::Blocks
-        }) {
+        let class = match in_reserve {
+            true => SpaceClass::Votes,
+            false => SpaceClass::Blocks,
+        };
+        if !self.has_room(class) && !self.takes_priority(start.group) {
             return None;
         }
         let builder = BlockBuilder::begin(self.arenas.current(), start);
@@ -379,7 +384,8 @@ impl Journal {
         assert!(self.block.is_none(), "the open block is finished first");
         self.make_block_room(header.size as usize, BlockOrigin::First)?;
         let class = match header.kind {
-            BlockKind::Records => SpaceClass::Copies,
+            // The caller has checked `takes_priority`, before Raft truncated anything.
+            BlockKind::Records if self.priority_group != Some(header.group) => SpaceClass::Copies,
             _ => SpaceClass::Votes,
         };
         self.has_room(class).then_some(())
@@ -389,11 +395,15 @@ impl Journal {
     /// the copy is durable. `None` is backpressure.
     pub fn carry_block(&mut self, block: &Block<'_>) -> Option<Place> {
         assert!(self.block.is_none(), "the open block is finished first");
+        let before = self.position();
         self.make_block_room(block.bytes().len(), BlockOrigin::Copy)?;
         if !self.has_room(SpaceClass::Votes) {
             return None;
         }
-        Some(self.put_block(block, BlockOrigin::Copy).place)
+        let place = self.put_block(block, BlockOrigin::Copy).place;
+        let size = self.relocated_size() + self.position() - before;
+        self.relocated = (self.reuse.end_due(), size);
+        Some(place)
     }
 
     fn put_block(&mut self, block: &Block<'_>, origin: BlockOrigin) -> Entry {

@@ -115,9 +115,13 @@ impl Ring {
         // No run begins where the largest one might not fit.
         let unused = self.run_size as u64 + self.end_size();
         let part = self.file_size / 16;
+        // The priority group has an eighth of a file between the last copy and `Strain::All`. A run of
+        // that is free anyway, because blocks count as if they filled theirs.
+        let priority = (2 * part).saturating_sub(self.run_size as u64);
         match room {
-            SpaceClass::Blocks => self.file_size + unused + 4 * part,
-            SpaceClass::Copies => self.file_size + unused + 2 * part,
+            SpaceClass::Blocks => self.file_size + unused + 4 * part + priority,
+            SpaceClass::Copies => self.file_size + unused + 2 * part + priority,
+            SpaceClass::Priority => self.file_size + unused + part + part / 2,
             SpaceClass::Votes => unused + part,
         }
     }
@@ -169,6 +173,9 @@ pub(in crate::log) enum SpaceClass {
     Blocks,
     /// Blocks from another node's leader, which cannot free its own space until they commit.
     Copies,
+    /// Records of the priority group. They run the journal into [`Strain::All`], and relocation then
+    /// reclaims the padding and the trimmed ones.
+    Priority,
     /// Votes, relocated blocks and no-ops. After a restart, commits wait for a leader's no-op.
     Votes,
 }

@@ -1,9 +1,9 @@
 //! Free-space accounting for the journal.
 
-use super::Journal;
 use super::ring::{SpaceClass, Strain};
 use super::summary::SUMMARY_SIZE_MAX;
 use super::tombstone::TOMBSTONE_SIZE;
+use super::{Journal, OpenRun};
 use crate::id::GroupId;
 use crate::id::Lsn;
 use crate::limits::EXTENDED_PRODUCER_SIZE_MAX;
@@ -39,6 +39,32 @@ impl Journal {
         end + self.ring.reserve_size(SpaceClass::Copies) <= self.reuse.end().0
     }
 
+    /// Lets the records of one group use space that other records may not. It must keep itself small.
+    pub(crate) fn prioritize(&mut self, group: GroupId) {
+        self.priority_group = Some(group);
+    }
+
+    /// Whether this is the priority group, and its records leave room to relocate what remains of the
+    /// oldest file.
+    pub(crate) fn takes_priority(&self, group: GroupId) -> bool {
+        let needed = || self.position() + self.ring.reserve_size(SpaceClass::Priority);
+        self.priority_group == Some(group)
+            && needed() <= self.reuse.end_due().0 + self.relocated_size()
+            && self.has_room(SpaceClass::Votes)
+    }
+
+    /// The end of what has been added.
+    pub(super) fn position(&self) -> u64 {
+        let end = |run: &OpenRun| run.lsn.0 + self.arenas.written() as u64;
+        self.open.as_ref().map_or(self.head.0, end)
+    }
+
+    /// The space that relocation has taken since a file was last released.
+    pub(super) fn relocated_size(&self) -> u64 {
+        let (end, size) = self.relocated;
+        if end == self.reuse.end_due() { size } else { 0 }
+    }
+
     /// Journal space needed to rewrite the state of all groups.
     fn state_size(&self) -> u64 {
         // Each vote is stored twice.
@@ -71,7 +97,7 @@ impl Journal {
         };
         let end = match room {
             SpaceClass::Blocks | SpaceClass::Copies => lsn.0 + limit as u64,
-            SpaceClass::Votes => lsn.0,
+            SpaceClass::Priority | SpaceClass::Votes => lsn.0,
         };
         end + self.ring.reserve_size(room) <= self.reuse.end().0
     }

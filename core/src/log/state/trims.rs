@@ -58,6 +58,11 @@ impl Trims {
         }
     }
 
+    /// Applies a committed trim whose block this replica does not have yet.
+    pub(crate) fn raise(&mut self, start: Offset) {
+        self.start = self.start.max(start);
+    }
+
     /// Forgets the trims at `index` and above.
     pub fn truncate_from(&mut self, index: Index) {
         while self.pending.pop_back_if(|(at, _)| *at >= index).is_some() {}

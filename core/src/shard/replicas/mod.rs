@@ -10,6 +10,7 @@ mod consensus;
 mod deletion;
 mod extent;
 mod floor;
+mod fullness;
 mod gaps;
 mod group;
 mod groups;
@@ -22,6 +23,7 @@ mod segment_map;
 mod wire;
 
 pub(super) use extent::Extent;
+pub(super) use fullness::Fullness;
 pub(super) use gaps::{GapStage, Gaps};
 pub(super) use group::{Group, Removal, Replicate, Stopped};
 pub(super) use groups::{Sizes, Sleep, Tuning};
@@ -84,6 +86,8 @@ pub(super) struct ReplicasState {
     pub(super) quiescence: Quiescence,
     /// Totals of all groups, recomputed at the end of each turn.
     pub(super) sizes: Sizes,
+    /// This node and those of its peers that have run out of space.
+    pub(super) full_nodes: BTreeMap<NodeId, Fullness>,
     /// The oldest required LSN may have advanced.
     pub(super) is_reclaim_due: bool,
     /// Changes of leadership that the caller has not taken: the term, and whether this node leads.
@@ -113,6 +117,7 @@ impl ReplicasState {
             groups: Groups::default(),
             quiescence,
             sizes: Sizes::default(),
+            full_nodes: BTreeMap::new(),
             is_reclaim_due: true,
             leadership: BTreeMap::new(),
             term_changed_at: Nanos(0),

@@ -208,6 +208,10 @@ impl Quiescence {
         }
     }
 
+    pub(super) fn is_silent(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_none_or(|peer| peer.is_silent)
+    }
+
     pub(crate) fn on_term_reported(&mut self, slot: Slot, from: NodeId, term: Term) {
         let terms = &mut self.groups[slot].terms;
         terms.retain(|(node, _)| *node != from && self.peers.contains_key(node));

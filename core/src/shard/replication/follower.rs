@@ -81,9 +81,9 @@ impl Replication<'_> {
         let now = self.cx.now;
         // With a full journal, Raft sees only blocks that are already here, or it could truncate
         // without storing a replacement. It must see those, because commits are what frees space.
-        let in_reserve = blocks
-            .first()
-            .is_some_and(|block| block.header().kind != BlockKind::Records);
+        let in_reserve = blocks.first().map(B::header).is_some_and(|first| {
+            first.kind != BlockKind::Records || self.replicas.journal.takes_priority(first.group)
+        });
         let ahead = self.replication.space_queue.ahead_of(now, slot);
         let count = if in_reserve || self.replicas.journal.takes_copies(ahead) {
             blocks.len()

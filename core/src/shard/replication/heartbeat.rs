@@ -21,6 +21,7 @@ impl Replication<'_> {
             write_span: Nanos(body.write_span.to_native().max(body.write_age.to_native())),
         };
         self.peers.liveness.on_heartbeat(now, from, timings);
+        self.on_write_span(from, timings.write_span);
         let epoch = body.epoch.to_native();
         self.replicas().on_peer_epoch(from, Some(epoch));
         self.replicas.quiescence.on_heartbeat(now, from);
@@ -157,7 +158,7 @@ impl Replication<'_> {
             timeout: 0,
             interval: 0,
             write_age: self.replication.stall.writes.age(now).0,
-            write_span: self.replication.stall.writes.span(now).0,
+            write_span: self.reported_write_span().0,
             epoch: self.replicas.quiescence.epoch(),
             durable_through: 0,
             doubts_past: u8::from(doubts_past),

@@ -1,4 +1,4 @@
-//! Leadership transfers: for balance, on request, and at shutdown.
+//! Leadership transfers: for balance, from a drained or full node, on request, and at shutdown.
 
 use super::Replication;
 use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
@@ -9,19 +9,21 @@ use crate::frame::v2::{self, KeepLeader};
 use crate::id::{ConnectionId, GroupId, NodeId};
 use crate::raft::TransferRefusal;
 use crate::shard::common::Slot;
+use crate::shard::replicas::Fullness;
 
 impl Replication<'_> {
     /// Needs no timer: a leader has a turn for every heartbeat.
     pub(crate) fn balance_leaders(&mut self) {
         let now = self.cx.now;
         let is_drained = !may_lead(&self.cx.topology, self.cx.config.me);
+        let is_leaving = is_drained || self.must_hand_over();
         // A version 1 peer would never give a log back.
         let stable_since = |peer| {
             self.peers
                 .liveness
                 .stable_since(now, peer)
                 .filter(|_| self.peers.speaks_v2(peer))
-                .filter(|_| is_drained || !self.peers.liveness.is_lossy(now, peer))
+                .filter(|_| is_leaving || !self.peers.liveness.is_lossy(now, peer))
         };
         let peers = self
             .peers
@@ -52,12 +54,16 @@ impl Replication<'_> {
                     && tail.term_at(matched) == Some(group.raft.term())
                     && tail.size_between(matched, tail.last_index()) <= LAG_SIZE_MAX
             });
-            is_current
-                && !self.repair.agreement(slot).differs(peer)
-                && self.peers.liveness.has_timely_disk(peer)
+            // Without a writable quorum no leader is better than another, so only a drain moves it.
+            let has_fit_disk = match self.replicas.is_full(peer) {
+                true => is_drained && !self.replicas.has_writable_quorum(group),
+                false if is_leaving && !is_drained => self.replicas.has_writable_quorum(group),
+                false => self.peers.liveness.has_timely_disk(peer),
+            };
+            is_current && has_fit_disk && !self.repair.agreement(slot).differs(peer)
         };
         let epoch = self.replicas.quiescence.change_count;
-        let moves = match is_drained {
+        let moves = match is_leaving {
             false => self.replication.balancer.plan(now, epoch, logs, can_take),
             true => self.replication.balancer.plan_drain(now, logs, can_take),
         };
@@ -111,8 +117,11 @@ impl Replication<'_> {
     }
 
     fn live_successor(&self, slot: Slot) -> Option<NodeId> {
-        let now = self.cx.now;
-        self.replicas.groups[slot].successor(|peer| self.peers.liveness.is_heard(now, peer))
+        let group = &self.replicas.groups[slot];
+        let is_heard = |peer| self.peers.liveness.is_heard(self.cx.now, peer);
+        // If a full peer is needed to commit, it is as good as any.
+        let avoids_full = !self.replicas.needs_full_peer(group, Fullness::Disk);
+        group.successor(|peer| is_heard(peer) && !(avoids_full && self.replicas.is_full(peer)))
     }
 
     pub(crate) fn on_transfer(&mut self, connection: ConnectionId, body: &ArchivedTransfer) {

@@ -91,6 +91,7 @@ impl Replication<'_> {
             && members
                 .is_quorum(|node| members.is_other(node) && liveness.reports_clean(now, peer, node))
             && may_lead(&self.cx.topology, peer)
+            && !self.replicas.is_full(peer)
     }
 
     fn leave_lossy_links(&mut self) {

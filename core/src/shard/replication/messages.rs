@@ -93,17 +93,18 @@ impl Replication<'_> {
         }
     }
 
-    /// A peer may yet report that this node has lost writes.
+    /// A peer may yet report that this node has lost writes, or be a better leader.
     fn must_defer_election(&mut self, slot: Slot) -> bool {
         // An unsure replica does not campaign, and needs its timer to query the others.
         let is_sure = !self.replicas.groups[slot].raft.doubt().is_any();
-        is_sure && self.peers.awaits_reports(self.cx.now)
+        is_sure && (self.peers.awaits_reports(self.cx.now) || self.yields_election(slot))
     }
 
     pub(crate) fn on_peer_connected(&mut self, peer: NodeId) {
         let now = self.cx.now;
         self.peers.liveness.on_connected(peer, true);
         self.replicas().on_peer_epoch(peer, None);
+        self.set_fullness(peer, None);
         // The peer may have just started, and know neither leaders nor timeouts.
         self.peers.liveness.heartbeat_now(now);
         self.repair().resend_checksums();
@@ -121,7 +122,7 @@ impl Replication<'_> {
         let now = self.cx.now;
         self.peers.liveness.on_connected(peer, false);
         for slot in self.replicas.groups.slots() {
-            if !self.replicas.groups[slot].is_stopped() {
+            if !self.replicas.groups[slot].is_stopped() && !self.should_yield(slot) {
                 self.replicas()
                     .with_raft(slot, |raft, out| raft.on_peer_refused(now, peer, out));
             }

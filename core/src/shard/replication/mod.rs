@@ -2,6 +2,7 @@
 
 mod balance;
 mod follower;
+mod full;
 mod heartbeat;
 mod leadership;
 mod links;
@@ -36,6 +37,7 @@ pub(super) struct ReplicationState {
     space_queue: SpaceQueue,
     stall: Stall,
     links: links::LinkWatch,
+    full: full::FullWatch,
     takeovers: Takeovers,
     pulls: Pulls,
     referrals: Referrals,
@@ -50,6 +52,7 @@ impl ReplicationState {
             space_queue: SpaceQueue::default(),
             stall: Stall::new(now),
             links: links::LinkWatch::default(),
+            full: full::FullWatch::default(),
             takeovers: Takeovers::default(),
             pulls: Pulls::default(),
             referrals: Referrals::default(),

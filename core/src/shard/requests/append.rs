@@ -20,7 +20,8 @@ use crate::log::state::log_state::Change;
 use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
 use crate::shard::common::Slot;
-use crate::shard::replicas::Group;
+use crate::shard::replicas::{Fullness, Group};
+use crate::topology::CATALOG;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendRefusal {
@@ -55,6 +56,13 @@ impl AppendRefusal {
         Self {
             retry_after_us: RETRY_AFTER_US / 10,
             ..Self::overloaded()
+        }
+    }
+
+    fn disk_full() -> Self {
+        Self {
+            retry_after_us: RETRY_AFTER_US,
+            ..Self::of(NotCommittedReason::DiskFull)
         }
     }
 
@@ -266,10 +274,27 @@ impl Requests<'_> {
     /// refused long before they fill the journal.
     fn check_share(&self, group: &Group) -> Result<(), AppendRefusal> {
         let limit = self.cx.shape.ring.undecided_size_max();
-        if group.uncommitted_size() < limit.saturating_sub(self.replicas.sizes.uncommitted) {
+        let share = limit.saturating_sub(self.replicas.sizes.uncommitted);
+        if group.uncommitted_size() < share || group.id == CATALOG {
             Ok(())
         } else {
             Err(AppendRefusal::overloaded())
+        }
+    }
+
+    /// Refuses records that no quorum may have room for. No trim could commit behind them.
+    fn check_followers(&self, group: &Group) -> Result<(), AppendRefusal> {
+        if !self.replicas.needs_full_peer(group, Fullness::Disk) || group.id == CATALOG {
+            return Ok(());
+        }
+        if self.replicas.needs_full_peer(group, Fullness::Journal) {
+            return Err(AppendRefusal::disk_full());
+        }
+        // What is in flight when a follower reports a full journal must fit in its reserve for copies.
+        let limit = self.cx.shape.ring.file_size / 16;
+        match group.uncommitted_size() > 0 && self.replicas.sizes.uncommitted >= limit {
+            true => Err(AppendRefusal::overloaded()),
+            false => Ok(()),
         }
     }
 
@@ -294,6 +319,7 @@ impl Requests<'_> {
         let size = header.payload_size as usize;
         if !is_open || !self.replicas.journal.append_fits(size) {
             self.replicas().close_block();
+            self.check_followers(&self.replicas.groups[slot])?;
             if self
                 .replicas()
                 .open_block(slot, BlockKind::Records, size)
@@ -339,10 +365,7 @@ impl Requests<'_> {
 
     pub(super) fn journal_full(&self) -> AppendRefusal {
         if self.storage.shortage() == Some(Shortage::Space) {
-            AppendRefusal {
-                retry_after_us: RETRY_AFTER_US,
-                ..AppendRefusal::of(NotCommittedReason::DiskFull)
-            }
+            AppendRefusal::disk_full()
         } else {
             AppendRefusal::overloaded()
         }

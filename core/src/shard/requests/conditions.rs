@@ -124,7 +124,9 @@ impl Requests<'_> {
         if self.requests.logs[slot].control > self.replicas.groups[slot].raft.commit() {
             return Err(AppendRefusal::undecided());
         }
-        if self.replicas.journal.pressure().size_free == 0 || self.storage().is_backed_up(slot) {
+        let (journal, id) = (&self.replicas.journal, self.replicas.groups[slot].id);
+        let has_room = journal.pressure().size_free > 0 || journal.takes_priority(id);
+        if !has_room || self.storage().is_backed_up(slot) {
             return Err(self.journal_full());
         }
         self.replicas().close_block();

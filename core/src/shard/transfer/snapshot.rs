@@ -120,6 +120,16 @@ impl Transfer<'_> {
         });
     }
 
+    /// The leader announces a trim to a follower that has no room for the blocks before it.
+    fn on_start(&mut self, slot: Slot, from: NodeId, body: &ArchivedRestore) {
+        let group = &mut self.replicas.groups[slot];
+        let is_current = group.raft.leader() == Some(from) && group.raft.term().0 == body.term;
+        // Filling a gap replays the trims.
+        if is_current && group.gaps.is_none() {
+            group.trims.raise(Offset(body.start.to_native()));
+        }
+    }
+
     pub(crate) fn on_restore(&mut self, from: NodeId, body: &ArchivedRestore, frame: &Frame<'_>) {
         let now = self.cx.now;
         let id = GroupId(body.group.to_native());
@@ -127,6 +137,9 @@ impl Transfer<'_> {
             return;
         };
         let payload = frame.payload().contiguous();
+        if payload.is_empty() {
+            return self.on_start(slot, from, body);
+        }
         let Some(Snapshot { before, state }) = Snapshot::check(&self.cx.config, id, &payload)
         else {
             self.cx.peer_fault_count += 1;

@@ -10,6 +10,7 @@ mod cut;
 mod fenced;
 mod forged;
 mod forgotten;
+mod full;
 mod heads;
 mod hole;
 mod journaled;

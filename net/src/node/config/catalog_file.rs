@@ -1,7 +1,7 @@
 //! A node's stored copy of the catalog, with which it starts when the catalog has no quorum.
 //!
-//! There are two files, overwritten in place one after the other. So one is always whole, and deleting
-//! a log works on a full disk.
+//! There are two files, overwritten in place one after the other. So one is always whole. Each has space
+//! allocated beyond its end, so that changes such as deleting a log work on a full disk.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use ringwood_core::catalog::Catalog;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::restore::replace_durably;
 use super::shards::FORMAT_CATALOG;
@@ -18,6 +19,9 @@ use super::{ConfigError, Founding, keep_owner};
 pub const CATALOG_FILES: [&str; 2] = ["catalog", "catalog.copy"];
 /// Exists if the node may not start, and says why.
 pub const EXCLUDED_FILE: &str = "excluded";
+
+/// A file can grow by this much on a full disk, or by its own size if that is more.
+const HEADROOM_MIN: usize = 1 << 20;
 
 /// The newer of the intact copies.
 pub(super) fn read(dir: &Path) -> Option<Catalog> {
@@ -43,11 +47,11 @@ pub fn damaged_catalog_files(dir: &Path) -> impl Iterator<Item = &'static str> {
 
 /// Makes both copies durable.
 pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
-    let bytes = catalog.encode();
-    let mut copies = CATALOG_FILES.map(|name| {
-        let old = fs::read(dir.join(name)).unwrap_or_default();
-        (Catalog::is_intact(&old), name, old == bytes)
-    });
+    let olds = CATALOG_FILES.map(|name| (name, fs::read(dir.join(name)).unwrap_or_default()));
+    let old_size = olds[0].1.len().max(olds[1].1.len());
+    // Truncating frees the headroom, and another program could take it. So files seldom shrink.
+    let bytes = catalog.encode_padded(|size| old_size.min(size + 2 * headroom(size)));
+    let mut copies = olds.map(|(name, old)| (Catalog::is_intact(&old), name, old == bytes));
     // A damaged copy goes first.
     copies.sort_unstable();
     for (_, name, is_equal) in copies {
@@ -61,14 +65,24 @@ pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
             keep_owner(dir, &file);
             if !is_equal {
                 file.write_all_at(&bytes, 0)?;
+            }
+            if file.metadata()?.len() > bytes.len() as u64 {
                 file.set_len(bytes.len() as u64)?;
             }
+            // On a full disk this fails, and the headroom from earlier writes remains.
+            let allocated =
+                (bytes.len() + headroom(bytes.len())).next_multiple_of(HEADROOM_MIN / 4);
+            let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, allocated as u64);
             file.sync_data()?;
             File::open(dir)?.sync_all()
         };
         overwrite().map_err(|error| ConfigError::Io { path, error })?;
     }
     Ok(())
+}
+
+fn headroom(size: usize) -> usize {
+    size.max(HEADROOM_MIN)
 }
 
 pub(crate) fn exclude(dir: &Path, reason: &str) -> io::Result<()> {

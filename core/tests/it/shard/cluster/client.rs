@@ -80,6 +80,38 @@ impl Cluster {
         })
     }
 
+    /// Retries an append for some turns. The error is the last reason, or 0 if it got no refusal.
+    pub(crate) fn try_append(
+        &mut self,
+        group: GroupId,
+        offset: u64,
+        value: &[u8],
+        turn_count: usize,
+    ) -> Result<(), u8> {
+        let mut reason = 0;
+        for turn in 0..turn_count {
+            if turn % 20 == 0 {
+                let leader = self.leader(group);
+                self.replies.clear();
+                self.send_append(leader, group, (1, offset), value);
+            }
+            self.run(1);
+            for bytes in std::mem::take(&mut self.replies) {
+                if let Ok(Some(Received::V1(frame))) = assemble(bytes).next_any()
+                    && let Ok(Message::AppendReply(reply)) = frame.message()
+                    && reply.request == self.last_request
+                {
+                    if reply.outcome == Outcome::Committed.code() {
+                        assert_eq!(reply.offset, offset);
+                        return Ok(());
+                    }
+                    reason = reply.reason;
+                }
+            }
+        }
+        Err(reason)
+    }
+
     /// Appends the records of these offsets, with retries.
     pub(crate) fn fill(&mut self, group: GroupId, offsets: std::ops::Range<u64>) {
         for offset in offsets {

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::recovery::DiskFault;
-use ringwood_core::shard::{Effect, Input, Shape, Source};
+use ringwood_core::shard::{Effect, Input, Shape, Shortage, Source};
 
 pub(crate) struct Disk {
     pub(crate) journal: Vec<Vec<u8>>,
     pub(crate) segments: BTreeMap<(GroupId, u32), Vec<u8>>,
+    /// Bytes for segments.
+    pub(crate) capacity: usize,
     pins: Vec<u8>,
     marker: Vec<u8>,
     replacement: Vec<u8>,
@@ -29,11 +31,16 @@ impl Disk {
         Self {
             journal: journal.collect(),
             segments: BTreeMap::new(),
+            capacity: usize::MAX,
             pins: Vec::new(),
             marker: Vec::new(),
             replacement: Vec::new(),
             pending: VecDeque::new(),
         }
+    }
+
+    pub(crate) fn used_size(&self) -> usize {
+        self.segments.values().map(Vec::len).sum()
     }
 
     pub(super) fn read(
@@ -73,6 +80,11 @@ impl Disk {
             Effect::StorePersist { position, sector } => {
                 put(&mut self.marker, position, &sector);
                 Input::PersistStored
+            }
+            Effect::SegmentWrite { write, buffer, .. }
+                if self.used_size() + buffer.len() > self.capacity =>
+            {
+                Input::SegmentRefused(write, Shortage::Space)
             }
             Effect::SegmentWrite {
                 write,

@@ -1,0 +1,143 @@
+//! Full disks stop neither the logs that have a majority with room, nor the commands that free space.
+
+use rustix::process::Signal;
+
+use crate::file_system::{FileSystem, file_systems_of_size};
+use crate::fleet::Fleet;
+use crate::nodes::eventually;
+use crate::{feed, stderr};
+
+/// A cluster in which some nodes have small file systems of their own.
+struct Mounted {
+    fleet: Fleet,
+    disks: Vec<FileSystem>,
+}
+
+impl Mounted {
+    /// The nodes must not have started. `None` if this process cannot mount.
+    fn new(fleet: Fleet, names: &[&str], size: u64) -> Option<Self> {
+        let disks = file_systems_of_size(&fleet.dir(""), names.len(), size)?;
+        for (name, number) in names.iter().zip(1..) {
+            let (old, new) = (fleet.dir(name), fleet.dir(&format!("node-{number}")));
+            for entry in std::fs::read_dir(&old).unwrap().map(Result::unwrap) {
+                std::fs::copy(entry.path(), new.join(entry.file_name())).unwrap();
+            }
+            std::fs::remove_dir_all(&old).unwrap();
+            std::os::unix::fs::symlink(new, old).unwrap();
+        }
+        Some(Self { fleet, disks })
+    }
+}
+
+impl Drop for Mounted {
+    /// The disks are unmounted after the nodes have ended, and before the directory is deleted.
+    fn drop(&mut self) {
+        self.fleet.running.clear();
+        self.disks.clear();
+    }
+}
+
+fn append(log: &str, mebibytes: u64) -> String {
+    format!("append {log} --count {} --size 64KiB", 16 * mebibytes)
+}
+
+fn alarm_count(fleet: &Fleet, text: &str) -> usize {
+    fleet.json("status")["nodes"]
+        .to_string()
+        .matches(text)
+        .count()
+}
+
+fn await_removal(fleet: &Fleet, path: &str) {
+    for name in fleet.running.keys() {
+        eventually(path, || !fleet.dir(name).join(path).exists());
+    }
+}
+
+#[test]
+fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
+    const NODES: [&str; 3] = ["n1", "n2", "n3"];
+    let fleet = Fleet::init(3, "--shards 1 --logs a,b,c");
+    let Some(mut cluster) = Mounted::new(fleet, &NODES, 480 << 20) else {
+        return;
+    };
+    let Mounted { fleet, disks } = &mut cluster;
+    NODES.iter().for_each(|name| fleet.serve(name, ""));
+    fleet.await_health();
+    for log in ["a", "b", "c"] {
+        fleet.run(&append(log, 4));
+    }
+    fleet.run("lease acquire job --holder h --ttl 1h");
+    // This makes n1 lead the catalog.
+    for verb in ["drain", "undrain"] {
+        for name in ["n2", "n3"] {
+            fleet.change(&format!("node {verb} {name}"));
+        }
+    }
+    fleet.run("leader transfer a n1 --yes");
+    for path in ["n1/log-1", "n1/log-2", "n1/log-3"] {
+        eventually(path, || fleet.dir(path).join("segment-00000000").exists());
+    }
+
+    disks[0].fill();
+    fleet.run(&append("a", 100));
+    eventually("n1 leads nothing", || {
+        let leaders = fleet.column("status", "logs", "leader");
+        leaders.iter().all(|it| it == "n2" || it == "n3")
+    });
+
+    disks.iter().for_each(|disk| drop(disk.fill()));
+    eventually("all journals are full", || {
+        for log in ["b", "c", "b", "c"] {
+            fleet.succeeds(&format!("{} --timeout 1s", append(log, 7)));
+        }
+        alarm_count(fleet, "journal full") == 3
+    });
+    for (name, disk) in NODES.iter().zip(disks.iter()) {
+        fleet.kill(name);
+        disk.fill();
+        fleet.serve(name, "");
+    }
+    eventually("appends are refused", || {
+        let output = feed(
+            &mut fleet.command(&format!("{} --timeout 1s", append("c", 1))),
+            b"",
+        );
+        stderr(&output).contains("disk is full")
+    });
+
+    // The catalog files grow by several blocks.
+    let names: Vec<_> = (0..100).map(|number| format!("empty-{number}")).collect();
+    fleet.change(&format!("log create {}", names.join(" ")));
+    fleet.run("lease renew job --holder h");
+    fleet.change("log delete b");
+    await_removal(fleet, "log-2");
+    // n1 has no room for the blocks before this trim.
+    let end = fleet.json("status")["logs"][0]["end_offset"].clone();
+    let end = end.as_str().unwrap();
+    fleet.run(&format!("log trim a --before {end} --timeout 60s"));
+    await_removal(fleet, "log-1/segment-00000000");
+    fleet.run(&append("c", 1));
+}
+
+#[test]
+fn a_move_to_a_full_newcomer_can_be_cancelled() {
+    let mut fleet = Fleet::start(1, "--shards 1 --logs a");
+    fleet.register("n2", "");
+    let Some(mut cluster) = Mounted::new(fleet, &["n2"], 700 << 20) else {
+        return;
+    };
+    let Mounted { fleet, disks } = &mut cluster;
+    fleet.serve("n2", "");
+    fleet.run(&append("a", 220));
+    let operation = fleet.json("member replace n1 n2 --yes")["operation"].clone();
+    // The plan had room.
+    fleet.signal("n2", Signal::STOP);
+    disks[0].fill();
+    fleet.signal("n2", Signal::CONT);
+    eventually("n2 is full", || alarm_count(fleet, "journal full") == 1);
+    fleet.run(&format!("op cancel {operation} --yes"));
+    fleet.run("lease acquire job --holder h --ttl 1h");
+    fleet.change("member remove n2");
+    fleet.run(&append("a", 1));
+}
