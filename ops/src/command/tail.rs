@@ -1,18 +1,12 @@
 //! `tail`: prints each committed record once, in order, across leader changes.
 
-use std::time::Duration;
-
-use ringwood_net::client::FetchError;
-
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::output::Reader;
+use crate::cli::signals;
 use crate::cli::time::parse_time;
-use crate::cli::{refusal, signals};
 use crate::records::Printer;
 use crate::remote::connect;
-
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Follow a log: print records as they are committed
 ///
@@ -71,17 +65,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     };
     let mut tail = client.tail(&args.log, from);
     loop {
-        let records = match tail.try_next_batch().await {
-            Ok(records) if records.is_empty() => continue,
-            Err(error) if error.is_retryable() => {
-                if error == FetchError::Unreachable {
-                    refusal::require_admitted(&client).await?;
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
-            }
-            result => result.map_err(fault)?,
-        };
+        let records = tail.next_batch().await.map_err(fault)?;
         if printer.print(&tail, &records)? == Reader::Gone {
             return Ok(Exit::Ok);
         }
