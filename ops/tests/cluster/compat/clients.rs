@@ -1,0 +1,164 @@
+//! The client of one version against the nodes of another.
+
+use std::io::BufReader;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use super::{assert_log, lines, release, released};
+use crate::nodes::{CURRENT, Nodes};
+use crate::{Served, feed, json, next_line, stderr, tempdir};
+
+/// Arguments, the exit code, and a part of the output.
+type Verb = (&'static str, i32, &'static str);
+
+const VERBS_OF_0_1_1: &[Verb] = &[
+    ("log create c --replicas 2 --wait", 0, r#""state":"done""#),
+    ("log create c", 5, "exists"),
+    (
+        "log alter c --replicas 3 --retain-for 1d --yes --wait",
+        0,
+        r#""logs_moved":1"#,
+    ),
+    ("op list", 0, r#""logs_done":1"#),
+    ("append c --count 3 --fence 7", 0, r#""last":"2""#),
+    ("append c --count 1 --fence 6", 5, "7"),
+    ("log fence c", 0, r#""token":"7""#),
+    ("log describe c", 0, r#""name":"c""#),
+    ("log list", 0, r#""name":"c""#),
+    ("log delete c --yes", 0, r#""state":"done""#),
+    ("log describe c", 5, "no log"),
+    ("lease acquire job --holder a --ttl 1h", 0, r#""token":"1""#),
+    ("lease acquire job --holder b", 5, "held by a"),
+    ("lease renew job --holder a", 0, r#""token":"1""#),
+    ("lease list", 0, r#""holder":"a""#),
+    ("lease release job --token 1", 0, r#""token":"1""#),
+    ("user grant alice read --logs a", 0, r#""state":"done""#),
+    ("user list", 0, "alice"),
+    ("user delete alice --yes", 0, r#""state":"done""#),
+    (
+        "cluster set --replace-dead-after 1h",
+        0,
+        r#""state":"done""#,
+    ),
+    ("cluster show", 0, r#""replace_dead_after":"1h""#),
+    ("node drain n1 --yes --wait", 0, r#""state":"done""#),
+    ("member list", 0, "drained"),
+    ("node undrain n1 --yes", 0, r#""state":"done""#),
+    ("node safe-to-stop n1", 0, r#""safe":true"#),
+    ("member history", 0, "drain n1"),
+    ("gossip members", 0, "alive"),
+    ("consumer list", 0, r#""groups":[]"#),
+];
+
+/// Runs the client verbs of one binary against three nodes of another. Returns the documents that
+/// `verbs` print.
+fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> Vec<Value> {
+    let home = tempdir();
+    let nodes = Nodes::init(server, home.path(), 3, &format!("--logs a,b {init_args}"));
+    let mut served = nodes.serve_all(server, "");
+    nodes.await_health(client);
+    for (log, size) in [("a", 10), ("b", 5_000)] {
+        let mut tail = nodes.client(client, &format!("tail {log} --from 0"));
+        let mut tail = Served(tail.stdout(Stdio::piped()).spawn().expect("it starts"));
+        let mut followed = BufReader::new(tail.0.stdout.take().expect("a pipe"));
+        let records = lines(0..500, size);
+        nodes.run(client, &format!("append {log}"), &records);
+        records
+            .lines()
+            .for_each(|line| assert_eq!(next_line(&mut followed), line));
+        assert_log(&nodes, client, log, 0, &records);
+        nodes.run(client, &format!("log trim {log} --before 100"), "");
+        assert_log(&nodes, server, log, 100, &lines(100..500, size));
+    }
+    nodes.run(client, "scrub --wait", "");
+    for refused in [
+        "append unknown",
+        "read a --from 0",
+        "log trim b --before 501",
+    ] {
+        let output = feed(&mut nodes.client(client, refused), b"record\n");
+        assert_eq!(
+            output.status.code(),
+            Some(5),
+            "{refused}: {}",
+            stderr(&output)
+        );
+    }
+    let run = |(args, code, text): &Verb| {
+        nodes.await_health(client);
+        let output = feed(
+            &mut nodes.client(client, &format!("--timeout 60s -o json {args}")),
+            b"",
+        );
+        let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+        assert!(
+            output.status.code() == Some(*code)
+                && format!("{document}{}", stderr(&output)).contains(text),
+            "{client} {args}: {output:?}"
+        );
+        document
+    };
+    let documents = verbs.iter().map(run).collect();
+
+    nodes.await_health(client);
+    let status = |binary| json(&feed(&mut nodes.client(binary, "status -o json"), b""));
+    let old = status(if client == CURRENT { server } else { client });
+    assert_keeps_fields(&old, &status(CURRENT));
+    let leader = ["n1", "n2", "n3"]
+        .iter()
+        .position(|name| old["logs"][1]["leader"] == *name);
+    drop(served.remove(leader.unwrap_or(0)));
+    nodes.run(client, "append b", &lines(500..600, 5_000));
+    assert_log(&nodes, client, "b", 100, &lines(100..600, 5_000));
+    documents
+}
+
+/// Every field of the released JSON document still exists, with the same type.
+fn assert_keeps_fields(old: &Value, new: &Value) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            for (key, value) in old {
+                let kept = new
+                    .get(key)
+                    .unwrap_or_else(|| panic!("field {key} is gone"));
+                // Its keys are the peers heard from at that moment.
+                if key != "rtt_us" {
+                    assert_keeps_fields(value, kept);
+                }
+            }
+        }
+        (Value::Array(old), Value::Array(new)) => {
+            old.iter()
+                .zip(new)
+                .for_each(|(old, new)| assert_keeps_fields(old, new));
+        }
+        (Value::Null, _) | (_, Value::Null) => {}
+        _ => assert_eq!(
+            std::mem::discriminant(old),
+            std::mem::discriminant(new),
+            "{old}, {new}"
+        ),
+    }
+}
+
+#[test]
+fn the_0_1_0_client_works_against_new_nodes() {
+    let Some(old) = &released() else { return };
+    use_cluster(old, CURRENT, "", &[]);
+    use_cluster(old, CURRENT, "--shards 2", &[]);
+}
+
+#[test]
+fn the_new_client_works_against_0_1_0_nodes() {
+    let Some(old) = &released() else { return };
+    use_cluster(CURRENT, old, "", &[]);
+}
+
+#[test]
+fn the_0_1_1_client_and_nodes_work_with_new_ones() {
+    let Some(old) = &release("0.1.1") else { return };
+    let by_old = use_cluster(old, CURRENT, "--shards 2", VERBS_OF_0_1_1);
+    let by_new = use_cluster(CURRENT, old, "--shards 2", VERBS_OF_0_1_1);
+    assert_keeps_fields(&by_old.into(), &by_new.into());
+}

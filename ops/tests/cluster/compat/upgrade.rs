@@ -1,0 +1,185 @@
+//! Rolling upgrades under load.
+
+use std::fs::{self, File};
+use std::io::{BufReader, Write};
+use std::process::Stdio;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use super::{assert_log, lines, release, released};
+use crate::nodes::{
+    CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
+};
+use crate::{Served, feed, json, next_line, stderr, tempdir};
+
+/// Feeds one `append` process until `stop` is disconnected; returns the acknowledged record count.
+fn produce(nodes: &Nodes, client: &str, log: &str, stop: &Receiver<()>) -> usize {
+    let mut append = nodes.client(client, &format!("append {log} --timeout 60s -o json"));
+    let append = append.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut append = append.spawn().expect("it starts");
+    let mut count = 0;
+    while stop.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+        let stdin = append.stdin.as_mut().expect("a pipe");
+        stdin
+            .write_all(lines(count..count + 10, 500).as_bytes())
+            .expect("append keeps running");
+        count += 10;
+    }
+    let output = append.wait_with_output().expect("our child");
+    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(json(&output)["count"], count.to_string());
+    count
+}
+
+/// Waits until both producers have added records.
+fn await_progress(nodes: &Nodes, client: &str) {
+    for log in 0..2 {
+        let mut first = None;
+        eventually("more records are committed", || {
+            let status = json(&feed(&mut nodes.client(client, "status -o json"), b""));
+            let end = status["logs"][log]["end_offset"].as_str();
+            let end = end.and_then(|end| end.parse::<u64>().ok());
+            end.is_some_and(|end| end > *first.get_or_insert(end) + 200)
+        });
+    }
+}
+
+/// Restarts the nodes with these binaries and runs `cluster upgrade`, while a client of each version
+/// appends. Calls `step` after each stop and each start, and after the upgrade.
+fn roll(
+    nodes: &Nodes,
+    served: &mut Vec<Served>,
+    old: &str,
+    restarts: &[(usize, &str)],
+    mut step: impl FnMut(),
+) {
+    std::thread::scope(|scope| {
+        let producers = [(old, "a"), (CURRENT, "b")].map(|(client, log)| {
+            let (running, stop) = channel();
+            let producer = scope.spawn(move || produce(nodes, client, log, &stop));
+            (log, running, producer)
+        });
+        let mut step = || {
+            await_progress(nodes, old);
+            step();
+        };
+        await_progress(nodes, old);
+        for &(position, binary) in restarts {
+            let refused = feed(&mut nodes.client(CURRENT, "cluster upgrade"), b"");
+            assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+            served.remove(position).end();
+            // While the second node is down, each quorum has one node of each version.
+            step();
+            if position == 2 {
+                let refused = feed(&mut nodes.client(CURRENT, "cluster upgrade"), b"");
+                assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+            }
+            served.insert(position, nodes.serve(binary, position, "--spin never"));
+            nodes.await_health(CURRENT);
+            step();
+        }
+        nodes.run(CURRENT, "cluster upgrade --timeout 60s", "");
+        step();
+        for (log, running, producer) in producers {
+            drop(running);
+            let count = producer.join().expect("every record was acknowledged");
+            assert_log(nodes, CURRENT, log, 0, &lines(0..count, 500));
+        }
+    });
+}
+
+fn stop_and_verify(nodes: &Nodes, served: Vec<Served>) {
+    for (node, dir) in served.into_iter().zip(&nodes.dirs) {
+        node.end();
+        succeed(command(CURRENT, "verify").arg(dir), "");
+    }
+}
+
+#[test]
+fn a_0_1_0_cluster_upgrades_one_node_at_a_time_under_load() {
+    let Some(old) = &released() else { return };
+    let home = tempdir();
+    let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b");
+    let mut served = nodes.serve_all(old, "");
+    let restarts = [(0, CURRENT), (1, CURRENT), (2, CURRENT)];
+    roll(nodes, &mut served, old, &restarts, || {});
+    stop_and_verify(nodes, served);
+}
+
+#[test]
+fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade() {
+    let Some(old) = &release("0.1.1") else { return };
+    let home = tempdir();
+    let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b");
+    let mut served = nodes.serve_all(old, "--spin never");
+    let holders = [(old.as_str(), "old"), (CURRENT, "new")].map(|(client, name)| {
+        let mut elect = nodes.client(client, &format!("elect {name} --ttl 15s -- sh -c"));
+        let elect = elect.arg("echo up; read line").stdin(Stdio::piped());
+        let mut elect = Served(elect.stdout(Stdio::piped()).spawn().unwrap());
+        next_line(&mut BufReader::new(elect.0.stdout.take().unwrap()));
+        elect
+    });
+    let leases = nodes.run(old, "lease list", "");
+    let mut created = Vec::new();
+    let restarts = [
+        (0, CURRENT),
+        (0, old),
+        (0, CURRENT),
+        (1, CURRENT),
+        (2, CURRENT),
+    ];
+    roll(nodes, &mut served, old, &restarts, || {
+        for client in [old, CURRENT] {
+            let log = format!("log-{}", created.len());
+            nodes.run(
+                client,
+                &format!("log create {log} --replicas 2 --timeout 60s"),
+                "",
+            );
+            created.push(log);
+        }
+    });
+    for log in created {
+        assert_log(nodes, old, &log, 0, "");
+    }
+    assert_eq!(nodes.run(old, "lease list", ""), leases);
+    for mut holder in holders {
+        writeln!(holder.0.stdin.as_ref().unwrap()).unwrap();
+        assert_eq!(holder.0.wait().unwrap().code(), Some(0));
+    }
+
+    let (address, member) = (unused_address(), &nodes.addresses[0]);
+    let mut join = command(
+        old,
+        &format!("init --node n4 --address {address} --join {member}"),
+    );
+    let refused = feed(join.arg(home.path().join("n4")), b"");
+    assert!(
+        refused.status.code() == Some(5) && stderr(&refused).contains("0.1.2"),
+        "{refused:?}"
+    );
+
+    // A node of 0.1.1 under a member's name is refused for its version.
+    served.pop().unwrap().end();
+    let (dir, log) = (home.path().join("old"), home.path().join("old.log"));
+    let [n1, n2, n3] = &nodes.addresses[..] else {
+        unreachable!()
+    };
+    let args = format!("init --cluster c --node n3 --logs a,b --voters n1={n1},n2={n2},n3={n3}");
+    succeed(command(old, &args).arg(&dir), "");
+    skip_journal_fill(&dir);
+    let stale = start(
+        command(old, "serve --spin never")
+            .arg(dir)
+            .stderr(File::create(&log).unwrap()),
+    );
+    eventually("it is refused", || {
+        fs::read_to_string(&log)
+            .unwrap()
+            .contains("speaks wire version 3")
+    });
+    drop(stale);
+    served.push(nodes.serve(CURRENT, 2, "--spin never"));
+    nodes.await_health(CURRENT);
+    stop_and_verify(nodes, served);
+}
