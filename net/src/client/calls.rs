@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
-use ringwood_core::catalog::{Check, Refusal};
+use ringwood_core::catalog::{Change, Check, Refusal};
 use ringwood_core::id::ClusterId;
 use ringwood_core::lease::Command;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use thiserror::Error;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -174,6 +174,20 @@ impl Calls {
         let ask = async {
             let is_long_poll = matches!(request, Request::WatchLease { .. });
             let channel = timeout(CONNECT_TIMEOUT, self.channel(address, is_long_poll)).await??;
+            // Release 0.1.1 would report success, because it knows no higher feature level.
+            if let Request::Plan(Some(Change::Upgrade))
+            | Request::Apply {
+                change: Change::Upgrade,
+                ..
+            } = request
+                && let Err(CallError::Refused(it)) =
+                    channel.call::<IgnoredAny>(&Request::Stamp).await?
+                && it.check == Check::Invalid
+            {
+                let reason = format!("the node at {address} runs an older release");
+                let fix = "run the new release on every node first";
+                return Ok(Err(Refusal::new(Check::NotUpgraded, reason, fix).into()));
+            }
             if let Some((id, guard)) = request.as_write() {
                 let stamp = match channel.call(&Request::Stamp).await? {
                     Ok(stamp) => Some(stamp),
