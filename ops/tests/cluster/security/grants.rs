@@ -241,6 +241,7 @@ fn commands_that_wait_end_when_they_are_denied() {
         for args in [
             "tail a --from 0 --timeout 3s",
             "gossip members --watch",
+            "status --watch",
             &format!("lease observe {lease}"),
         ] {
             let mut process = spawn(args);
