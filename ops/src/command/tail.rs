@@ -1,10 +1,12 @@
 //! `tail`: prints each committed record once, in order, across leader changes.
 
+use ringwood_net::client::FetchError;
+
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::output::Reader;
-use crate::cli::signals;
 use crate::cli::time::parse_time;
+use crate::cli::{refusal, signals};
 use crate::records::Printer;
 use crate::remote::connect;
 
@@ -65,7 +67,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     };
     let mut tail = client.tail(&args.log, from);
     loop {
-        let records = tail.next_batch().await.map_err(fault)?;
+        let records = tail.next_batch().await;
+        if records == Err(FetchError::Denied) {
+            refusal::require_admitted(&client).await?;
+        }
+        let records = records.map_err(fault)?;
         if printer.print(&tail, &records)? == Reader::Gone {
             return Ok(Exit::Ok);
         }
