@@ -98,6 +98,10 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
         assert_eq!(process.0.wait().unwrap().code(), Some(42));
     }
     assert_eq!(fleet.run("elect job -- echo $HOME;"), "$HOME;\n");
+    assert_eq!(
+        fleet.run("elect job --cluster c -- printenv RINGWOOD_CLUSTER"),
+        "c\n"
+    );
     fleet.fails(127, "elect job -- no-such-program", "cannot run");
 
     // The pipe ends only when the command has.

@@ -117,6 +117,7 @@ async fn supervise(
     program
         .env("RINGWOOD_TOKEN", token.to_string())
         .env("RINGWOOD_ENDPOINTS", global.endpoints.join(","))
+        .envs(global.cluster.iter().map(|name| ("RINGWOOD_CLUSTER", name)))
         .envs(global.tls.environment());
     let (stdin, null) = (std::io::stdin(), File::open("/dev/null").map_err(fault)?);
     // Reading the terminal would suspend a background process group.
