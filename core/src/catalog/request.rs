@@ -130,8 +130,13 @@ impl Decisions {
         self.first + self.kept.len() as u64
     }
 
-    /// The result of a request that must not be executed.
-    fn check(&self, id: u64, seen: u64, subjects: &[Subject]) -> Option<Result<Outcome, Refusal>> {
+    /// The result of a request that must not be executed. `supersedes` judges each later decision.
+    fn check(
+        &self,
+        id: u64,
+        seen: u64,
+        supersedes: impl Fn(&Decision) -> bool,
+    ) -> Option<Result<Outcome, Refusal>> {
         if let Some(decision) = self.kept.iter().rev().find(|it| it.0 == id) {
             return Some(decision.2.clone());
         }
@@ -143,8 +148,7 @@ impl Decisions {
             .kept
             .iter()
             .skip(seen.saturating_sub(self.first) as usize);
-        let overlaps = |it: &Decision| it.1.iter().any(|it| subjects.binary_search(it).is_ok());
-        (later.any(overlaps) && !bugs::is_on(Bug::SupersededRequestApplied))
+        (later.any(supersedes) && !bugs::is_on(Bug::SupersededRequestApplied))
             .then_some(Ok(Outcome::Stale(Stale::Superseded)))
     }
 
@@ -268,7 +272,7 @@ impl Catalog {
         let known = match self.results.iter().find(|(known, _)| *known == id) {
             Some((_, outcome)) => Some(Ok(outcome.clone())),
             None if is_guarded && guard.seen <= self.decisions.count() => {
-                self.decisions.check(id, guard.seen, &[])
+                self.decisions.check(id, guard.seen, |_| false)
             }
             None => None,
         };
@@ -326,10 +330,13 @@ impl Catalog {
             Action::Lease(command) => lease_subjects(command, &self.leases),
             _ => subjects,
         };
-        // A refusal changes nothing, so it cannot come too late.
         let is_refusal = matches!(action, Action::Refuse(_));
-        let checked = if is_refusal { &[] } else { &subjects[..] };
-        if let Some(result) = self.decisions.check(id, seen, checked) {
+        // One refusal cannot make another wrong, so a crowd of refused callers need not take turns.
+        let supersedes = |Decision(_, others, result): &Decision| {
+            !(is_refusal && result.is_err())
+                && others.iter().any(|it| subjects.binary_search(it).is_ok())
+        };
+        if let Some(result) = self.decisions.check(id, seen, supersedes) {
             return result;
         }
         let result = execute(self, action);

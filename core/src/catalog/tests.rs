@@ -523,6 +523,27 @@ fn golden_entries_give_the_golden_state() {
     );
 }
 
+/// The entries continue from the golden state. Three are stale or repeated, and leave no decision.
+#[test]
+fn golden_requests_give_the_golden_decisions() {
+    let state = Catalog::decode(include_bytes!("../../tests/golden/catalog_state.txt")).unwrap();
+    let mut follower = Follower::new(state);
+    for line in include_str!("../../tests/golden/catalog_entries_2.txt").lines() {
+        let offset = follower.catalog().offset();
+        follower.apply(NodeId(1), offset, line.as_bytes()).unwrap();
+    }
+    let state = follower.catalog();
+    assert_eq!(
+        serde_json::to_string(&state.decisions).unwrap(),
+        include_str!("../../tests/golden/catalog_decisions.txt").trim_end()
+    );
+    assert_eq!(
+        (state.leases().get("l"), state.user_logs().count()),
+        (None, 0)
+    );
+    assert_eq!(Catalog::decode(&state.encode()).as_ref(), Some(state));
+}
+
 #[test]
 fn a_leftover_node_of_an_earlier_cluster_with_the_same_names_is_not_believed() {
     let earlier = Cluster::new(5, 3);

@@ -347,6 +347,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         ),
         (json!({"await_revision": 1}), "node"),
         (json!("enable_catalog"), "node"),
+        (json!({"mark_level": 2}), "node"),
         (json!("balance_leaders"), "node"),
     ];
     let watch = |name| json!({"watch_lease": {"name": name, "offset": 0, "until": {"held_by": 1}}});
@@ -354,6 +355,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     let mut table = vec![
         (json!("overview"), KNOWN),
         (json!("revision"), KNOWN),
+        (json!("stamp"), KNOWN),
         (json!({"plan": null}), KNOWN),
         (json!({"operation": 1}), KNOWN),
         (json!({"safe_to_stop": "n"}), KNOWN),
