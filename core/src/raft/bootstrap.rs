@@ -1,4 +1,4 @@
-//! Gives a group its first leader: when it is new, and when it has lost its quorum for good.
+//! Elects a leader for a new group, or for one that has permanently lost its quorum.
 
 use super::doubt::FORGOTTEN_TERM_COUNT;
 use super::timer::Timer;

@@ -1,4 +1,4 @@
-//! Elections: requesting and granting votes (thesis 3.4, 3.6.1, 4.2.3, 9.6).
+//! Leader election: requesting and granting votes (thesis 3.4, 3.6.1, 4.2.3, 9.6; paper 5.2, 5.4.1).
 
 use std::collections::{BTreeMap, btree_map};
 
@@ -23,11 +23,11 @@ pub(super) struct Votes {
     pub(super) list: BTreeMap<NodeId, bool>,
     /// When the write of this node's own vote began; 0 in a pre-vote.
     pub(super) begun_at: Nanos,
-    /// How long that took; 0 until it is durable.
+    /// How long that write took; 0 until it is durable.
     pub(super) own_span: Nanos,
 }
 
-/// A vote request without its kind.
+/// The fields shared by vote and pre-vote requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VoteQuestion {
     pub(super) term: Term,
@@ -41,7 +41,7 @@ pub(super) struct VoteQuestion {
 pub(super) struct VoteAnswer {
     pub(super) pre: bool,
     pub(super) granted: bool,
-    /// Term asked for.
+    /// The term in the request.
     pub(super) term: Term,
 }
 
@@ -53,7 +53,7 @@ impl Raft {
         self.on_peer_failed(now, peer, Loss::Gone(peer), out);
     }
 
-    /// The same for a peer that has not answered a challenge.
+    /// Like [`Raft::on_peer_refused`], for a peer that has not answered a heartbeat sent to check on it.
     pub(crate) fn on_peer_silent(&mut self, now: Nanos, peer: NodeId, out: &mut Outbox) {
         let silence = now.since(self.heard_at.unwrap_or(now));
         self.on_peer_failed(now, peer, Loss::Silent(peer, silence), out);
@@ -65,7 +65,7 @@ impl Raft {
             return;
         }
         (self.leader, self.loss) = (None, Some(loss));
-        self.heard_at = None; // No longer a reason to refuse a vote to others.
+        self.heard_at = None; // Stop refusing votes on the old leader's behalf.
         if !self.may_campaign() {
             return;
         }
@@ -116,7 +116,7 @@ impl Raft {
     }
 
     /// Starts a pre-vote. An isolated node thus keeps its term, and does not depose the leader when
-    /// it returns (9.6).
+    /// it returns (thesis 9.6).
     fn become_pre_candidate(&mut self, out: &mut Outbox) {
         assert!(!self.is_leader(), "a leader steps down first");
         assert!(self.doubting.is_none(), "whoever doubts does not campaign");
@@ -138,7 +138,7 @@ impl Raft {
         self.conclude(out);
     }
 
-    /// Begins a term and votes for itself in it (3.4). It counts that vote once it is durable.
+    /// Starts a new term and votes for itself (thesis 3.4). That vote counts only once it is durable.
     pub(super) fn become_candidate(&mut self, transfer: bool, out: &mut Outbox) {
         assert!(!self.is_leader(), "a leader does not run against itself");
         let term = Term(self.hard.term.0 + 1);
@@ -198,7 +198,7 @@ impl Raft {
         {
             votes.list.insert(me, true);
             votes.own_span = self.now.since(votes.begun_at);
-            // The requests leave only now.
+            // The vote requests were held until now, so restart the timer.
             self.wait_for_votes();
             self.conclude(out);
         }
@@ -247,8 +247,8 @@ impl Raft {
         let up_to_date = self.is_up_to_date(&question) && self.may_grant(&question);
         let shielded = !question.transfer && self.is_shielding_leader(from);
         if question.term > self.hard.term && !shielded {
-            // Even when the vote is refused the term is taken over: else a candidate in a higher
-            // term than all others could neither win nor be won over.
+            // Adopt the term even if the vote is refused. Otherwise a candidate with a higher term
+            // than all others could neither win nor accept their leader.
             let vote = (up_to_date || bugs::is_on(Bug::RefusedVoteStored)).then_some(from);
             self.become_follower(
                 HardState {
@@ -292,9 +292,9 @@ impl Raft {
             {
                 votes
             }
-            _ => return, // Of an election that is over; counted here it would elect two.
+            _ => return, // A stale reply. Counting it could elect two leaders.
         };
-        // The first answer counts; a second one, in any order, is a duplicate.
+        // Only a voter's first reply counts; later ones are duplicates.
         if let btree_map::Entry::Vacant(vote) = votes.list.entry(from) {
             vote.insert(answer.granted);
             self.conclude(out);
@@ -335,8 +335,8 @@ impl Raft {
             .set(Timer::Election, self.now.after(pause).after(spread));
     }
 
-    /// Whether to refuse votes because the leader was heard recently (4.2.3), or this node leads. A
-    /// request from the leader itself shows that it has stepped down.
+    /// Whether to refuse votes because this node leads, or heard its leader recently
+    /// (thesis 4.2.3). A request from the leader itself shows that it has stepped down.
     fn is_shielding_leader(&self, from: NodeId) -> bool {
         if self.is_leader() {
             return true;
@@ -345,8 +345,8 @@ impl Raft {
         self.leader.is_some_and(|leader| leader != from) && self.heard_at.is_some_and(fresh)
     }
 
-    /// Whether the candidate's log is at least as new as ours (3.6.1). Term and index are compared
-    /// as a pair; otherwise two nodes could each refuse the other.
+    /// The election restriction (thesis 3.6.1): whether the candidate's log is at least as up to date as this
+    /// one. Term and index are compared as a pair; otherwise two nodes could each refuse the other.
     fn is_up_to_date(&self, question: &VoteQuestion) -> bool {
         let removed_at = self.removed_at.map(|block| (block.term, block.index));
         let ours = self.log_end().max(removed_at.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Membership changes by joint consensus (thesis 4.3).
+//! Membership changes by joint consensus (thesis 4.3; paper 6).
 //!
 //! A configuration takes effect when it is appended and reverts if it is truncated. Replacing C
 //! with D takes three blocks, each appended after the previous one has committed:

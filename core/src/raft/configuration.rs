@@ -10,9 +10,9 @@ pub use crate::log::state::configuration::{Configuration, InvalidConfiguration};
 /// A configuration and the block that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConfigurationEntry {
-    /// Index 0 and term 0 for the founding configuration.
+    /// The block's id. Index 0 and term 0 for the group's initial configuration.
     pub block: BlockId,
-    /// In effect from that block on.
+    /// The members, which take effect as soon as the block is appended.
     pub configuration: Configuration,
 }
 

@@ -1,24 +1,25 @@
-//! How leader and follower find where their logs part (thesis 5.3's back-off, by terms).
+//! Finds where a follower's log diverges from the leader's, by backtracking a term at a time
+//! (thesis 3.5; paper 5.3).
 //!
-//! Pure: two questions to a tail. Each exchange skips a whole term on at least one side, so the
-//! number of exchanges is bounded by the terms in which the logs differ, not by their blocks.
+//! Each round trip skips a whole term on at least one side, so their number is bounded by the
+//! conflicting terms, not the conflicting blocks.
 
 use crate::id::{Index, Term};
 use crate::log::Tail;
 
-/// A follower's advice on where to try next: its last block that may match.
+/// Sent with a rejection: the follower's last block that may match the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hint {
-    /// The follower has a block here and none that can match above.
+    /// That block's index.
     pub(super) index: Index,
     /// That block's term.
     pub(super) term: Term,
 }
 
-/// The follower's half: its log does not have `prev_term` at `prev_index`.
+/// Computes the follower's hint when its log does not have `prev_term` at `prev_index`.
 ///
-/// No block of a term above `prev_term` can match at or below `prev_index`, for the leader's terms
-/// never go down either. What is committed matches every leader, so the search ends there.
+/// Terms never decrease along the leader's log, so no block with a term above `prev_term` can match
+/// at or below `prev_index`. Committed blocks match every leader, so the search stops at `commit`.
 #[must_use]
 pub(super) fn hint(tail: &Tail, commit: Index, prev_index: Index, prev_term: Term) -> Hint {
     let start = prev_index.min(tail.last_index());
@@ -29,9 +30,8 @@ pub(super) fn hint(tail: &Tail, commit: Index, prev_index: Index, prev_term: Ter
     Hint { index, term }
 }
 
-/// The leader's half: the next index to send after a follower refused `prev_index` with `hint`.
-/// Always at most `prev_index`, so that the search ends even below the tail, where terms are not
-/// known here.
+/// Computes the leader's next index after a follower rejected `prev_index` with `hint`. The result is at most
+/// `prev_index`, so backtracking also makes progress below the tail, where terms are unknown.
 #[must_use]
 pub(super) fn next(tail: &Tail, prev_index: Index, hint: Hint) -> Index {
     assert!(
@@ -47,11 +47,10 @@ pub(super) fn next(tail: &Tail, prev_index: Index, hint: Hint) -> Index {
     matched.next().min(prev_index)
 }
 
-/// The last index of the tail, its base included, at or below `start`, with a term of at most
-/// `term`; the base if there is none.
+/// The highest index at or below `start` whose term is at most `term`; the tail's base if there is none.
 fn last_within(tail: &Tail, start: Index, term: Term) -> Index {
     let (mut low, mut high) = (tail.base().index.0, start.0);
-    // Terms never go down, so halving finds it. Invariant: the answer is in low..=high.
+    // Binary search, since terms never decrease. Invariant: the result is in `low..=high`.
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         if tail
@@ -90,7 +89,7 @@ mod tests {
         tail
     }
 
-    /// Every log of up to `LENGTH_MAX` blocks with terms that never go down.
+    /// Every log of up to `LENGTH_MAX` blocks with non-decreasing terms.
     fn logs() -> Vec<Vec<u64>> {
         let mut all: Vec<Vec<u64>> = vec![vec![]];
         let mut start = 0;
@@ -108,7 +107,7 @@ mod tests {
         all
     }
 
-    /// Blocks two logs share, if the pair can exist: equal terms at an index mean equal prefixes.
+    /// The length of the common prefix; `None` if the two logs violate the Log Matching property.
     fn shared(leader: &[u64], follower: &[u64]) -> Option<usize> {
         let pairs = || leader.iter().zip(follower);
         let shared = pairs().take_while(|(a, b)| a == b).count();
@@ -123,7 +122,7 @@ mod tests {
                 let Some(shared) = shared(&leader_terms, &follower_terms) else {
                     continue;
                 };
-                // What the follower has committed the leader has; what it released, too.
+                // The follower's committed blocks, and thus its compacted ones, are in the common prefix.
                 for base in 0..=leader_terms.len() {
                     for commit in 0..=shared {
                         for follower_base in 0..=commit {
@@ -148,7 +147,7 @@ mod tests {
         let mut prev = leader_terms.len();
         let mut slow_prev = prev;
         let mut exchange_count = 0;
-        // The leader reads terms below its tail from segments, hence from the list here.
+        // A real leader reads terms below its tail from segments; `leader_terms` stands in for them.
         while prev > shared {
             let prev_term = Term(leader_terms[prev - 1]);
             let prev_index = Index(prev as u64);

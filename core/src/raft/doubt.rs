@@ -42,20 +42,20 @@ pub(super) const FORGOTTEN_TERM_COUNT: u64 = 1 << 20;
 /// zero, so the result does not collide with the numbers of another start.
 const RESTART_STRIDE: u64 = 0x9e37_79b9_7f4a_7c16;
 
-/// A replica's state, as exchanged with an unsure replica.
+/// A replica's term and log position, exchanged to recover a replica that may have lost data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Report {
     /// The request number, echoed in the reply.
     pub number: u64,
-    /// The term it has reached, durably.
+    /// The sender's durable term.
     pub term: Term,
-    /// Last index of its log.
+    /// The last index of the sender's log.
     pub last_index: Index,
-    /// Term of the block there.
+    /// The term of the sender's last block.
     pub last_term: Term,
-    /// What it knows to be committed.
+    /// The sender's commit index.
     pub commit: Index,
-    /// What it may have forgotten.
+    /// The state that the sender may have lost.
     pub doubt: Doubt,
     /// Whether the sender leads.
     pub is_leader: bool,
@@ -160,7 +160,7 @@ impl Raft {
         out.list.push(Output::Doubts(doubt));
     }
 
-    /// What this replica may have forgotten.
+    /// The acknowledged state that this replica may have lost.
     #[must_use]
     pub fn doubt(&self) -> Doubt {
         self.doubting
@@ -228,7 +228,7 @@ impl Raft {
     ) -> bool {
         let base = self.tail.base();
         if tail.base_at(base.index) == Some(base) {
-            // Part of it was compacted in the meantime.
+            // Part of `tail` may have been compacted in the meantime.
             tail.release_through(base.index);
         }
         let is_shorter = tail.last_index() < self.tail.last_index();
@@ -356,7 +356,7 @@ impl Raft {
         }
     }
 
-    /// Ends log recovery once the log is verified and durable through the leader's floor.
+    /// Ends log recovery once the log matches durably through the commit index that the leader reported.
     pub(super) fn maybe_settle_log(&mut self, out: &mut Outbox) {
         let Some(doubting) = &self.doubting else {
             return;
@@ -443,7 +443,7 @@ impl Raft {
             })
     }
 
-    /// Whether this replica and the others with the selected doubt are a minority.
+    /// Whether this replica and the others whose [`Doubt`] satisfies `is_such` are a minority.
     fn are_minority(&self, doubting: &Doubting, is_such: impl Fn(Doubt) -> bool) -> bool {
         !self.is_reported_quorum(doubting, |report| is_such(report.doubt))
     }

@@ -1,13 +1,11 @@
-//! A Raft without what tells apart states that act alike: moments, chance, places in the journal,
-//! and which of the voters is called what.
+//! State normalisation for the model checker (feature `sim`); production code does not use it.
 //!
-//! For searches over all states of a group (feature `sim`). Decides nothing, and nothing that
-//! ships calls it. A search lets time pass by the constants below and takes it away again by
-//! [`Raft::forget_time`], so that the search, not the clock, chooses which timer fires first.
+//! States that behave alike should compare equal, so these methods normalise times, random state, journal
+//! positions and node ids. The checker fires a timer by passing one of the constants below as the time, and
+//! then calls [`Raft::forget_time`]. It thus chooses the order in which timers fire.
 //!
-//! What is lost by it: a search does not see that pauses double, that rivals draw different
-//! pauses, nor that an answer after long silence ends a probe's wait at once; to it each of these
-//! is some timer that may fire now or later.
+//! The model therefore does not cover exponential backoff, jitter, or the immediate retry of a
+//! probe after a long silence. Each is just a timer that may fire at any point.
 
 use std::collections::BTreeMap;
 
@@ -16,30 +14,30 @@ use super::{Raft, RoleState};
 use crate::id::{Lsn, Nanos, NodeId};
 use crate::log::{Entry, Place, Tail};
 
-/// The moment of every input in such a search.
+/// The time of every input other than a timeout.
 pub const NOW: Nanos = Nanos(3_600_000_000_000);
 
-/// At this moment a leader takes what it sent and heard nothing of for lost; nothing else is due.
+/// The time at which only a leader's retransmission timeout is due.
 pub const RESEND_DUE: Nanos = Nanos(NOW.0 + 1);
 
-/// At this moment a leader gives a transfer up.
+/// The time at which a leadership transfer times out.
 pub const HANDOVER_DUE: Nanos = Nanos(NOW.0 + 2);
 
-/// At this moment a voter in doubt asks the others for their reports.
+/// The time at which an unsure replica requests reports.
 pub const REPORT_DUE: Nanos = Nanos(NOW.0 + 3);
 
-/// At this moment a leader's quorum has been silent for T; a follower heard its leader T ago, and
-/// its own election is not due yet.
+/// One election timeout after [`NOW`]. A leader fails check-quorum. A follower stops refusing votes
+/// on its leader's behalf, but does not campaign yet.
 pub const SILENCE: Nanos = Nanos(NOW.0 + Timeouts::DEFAULT.election.0);
 
-/// At this moment everybody's election is due.
+/// The time at which the election timer fires.
 pub const ELECTION_DUE: Nanos = Nanos(SILENCE.0 + 1);
 
 impl Raft {
-    /// Moves all moments to where only their order with [`NOW`] is left of them.
+    /// Resets all timestamps and deadlines to fixed values around [`NOW`], and clears jitter and backoff.
     ///
     /// # Panics
-    /// If timeouts were measured, or blocks accepted are still to be copied.
+    /// If the timeouts are not the defaults, or accepted blocks have yet to be copied.
     pub fn forget_time(&mut self) {
         assert!(
             self.timeouts == Timeouts::DEFAULT,
@@ -82,8 +80,8 @@ impl Raft {
         self.loss = None;
     }
 
-    /// Counts the journal's places from `span` further on; what lay below lies at 0. Only sound if
-    /// everything below `span` is durable: what is durable has no order.
+    /// Subtracts `span` from every LSN, stopping at 0. Everything up to `span` must be durable,
+    /// because only then is its order irrelevant.
     pub fn lower_places(&mut self, span: u64) {
         assert!(
             span < self.durable.0,
@@ -103,9 +101,8 @@ impl Raft {
         self.hard_pending = self.hard_pending.map(lower);
     }
 
-    /// The same Raft in a group whose voters are called otherwise: `name` must lead from all
-    /// voters to all voters. It acts alike, for no rule but [`Raft::on_peer_refused`] asks for more
-    /// than whether two names are equal.
+    /// A copy with the node ids permuted by `name`, which must map the voters onto themselves. It
+    /// behaves the same, because only [`Raft::on_peer_refused`] depends on the order of ids.
     #[must_use]
     pub fn renamed(&self, name: impl Fn(NodeId) -> NodeId) -> Self {
         assert!(self.is_fixed, "configurations are not renamed");

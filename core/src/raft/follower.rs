@@ -1,7 +1,4 @@
-//! The follower's half of replication: is this our leader, do our logs match, what is new
-//! (thesis 3.5), and how far may its commit index be believed.
-//!
-//! Knows no other follower. Hops *raft* and *store* of the data path on a follower.
+//! The follower's side of log replication: AppendEntries and heartbeats (thesis 3.5; paper 5.3).
 
 use super::timer::Timer;
 use super::{
@@ -12,25 +9,25 @@ use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId, Term};
 use crate::log::{Entry, HardState};
 
-/// Blocks accepted and not yet copied.
+/// An accepted AppendEntries request whose blocks the caller has yet to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Appending {
     leader: NodeId,
-    /// Blocks expected.
+    /// The number of new blocks.
     count: usize,
-    /// As in the request.
     prev_index: Index,
     commit: Index,
 }
 
 impl Raft {
-    /// First half of AppendEntries: terms, match, conflict. None: refused, or nothing new; an
-    /// answer, if there is one, is in `out`. Otherwise the caller copies the blocks after the
-    /// first `skip` and calls [`Raft::appended`], before any other call; or does not, if it can copy
-    /// none: then they were not sent.
+    /// The first step of AppendEntries: checks the term and log consistency, and truncates on a conflict.
     ///
-    /// The tail may be cut here. That is not journaled by itself: the first new block does it. A
-    /// crash in between brings the old suffix back, which is as if the message had not come.
+    /// Returns `None` if the request is rejected or has no new blocks; any reply is in `out`. Otherwise the
+    /// caller copies the blocks after the first `skip`, and calls [`Raft::appended`] before any other method.
+    /// If it can copy none, it may omit that call, and the blocks count as lost in transit.
+    ///
+    /// A truncation is not journaled separately: the first new block implies it. A crash before
+    /// that block is durable restores the old suffix, as if the request had not arrived.
     pub fn append_entries(
         &mut self,
         now: Nanos,
@@ -43,11 +40,11 @@ impl Raft {
             return None;
         }
         if self.doubt().vote {
-            return None; // It may have promised itself to another leader.
+            return None; // This node may have forgotten a vote in a later term.
         }
         if request.term < self.hard.term {
-            // A leader that was replaced learns it from our term. No place is named: the sender may
-            // lead that very term by now, and would take the place for one it has just asked about.
+            // Reply with the current term, so that a deposed leader steps down. Send no index: the sender may
+            // lead this term by now, and would mistake the reply for a current rejection.
             let hint = conflict::Hint {
                 index: Index(0),
                 term: Term(0),
@@ -67,9 +64,9 @@ impl Raft {
         accepted
     }
 
-    /// As [`Raft::append_entries`], for blocks of another replica that the leader has said are its own
-    /// and decided. They must follow what is known to match; and since they are not the leader's word
-    /// that it lives, no election waits for them.
+    /// Like [`Raft::append_entries`], for committed blocks fetched from another replica at the
+    /// leader's direction. They must follow a block known to match the leader's log. They do not
+    /// reset the election timer, because they do not show that the leader is alive.
     pub fn append_decided(
         &mut self,
         now: Nanos,
@@ -90,8 +87,8 @@ impl Raft {
         self.maybe_accept(leader, request, out)
     }
 
-    /// Second half: the entries of the copied blocks, in order. Fewer than accepted are fine: what
-    /// found no room will be sent again.
+    /// The second step of AppendEntries: appends the headers of the copied blocks, in order. There
+    /// may be fewer than were accepted; the leader resends the rest.
     pub fn appended(&mut self, now: Nanos, entries: &[Entry], out: &mut Outbox) {
         self.appended_with(now, entries, &[], out);
     }
@@ -136,8 +133,8 @@ impl Raft {
         self.maybe_settle_log(out);
     }
 
-    /// A heartbeat. It never tells more about the commit index than what is known to match:
-    /// our log may hold other blocks at these indexes than the leader committed.
+    /// Handles a heartbeat. The commit index advances only as far as the log is known to match the
+    /// leader's, because later blocks may differ from those that the leader committed.
     pub fn on_beat(&mut self, now: Nanos, from: NodeId, beat: &Beat, out: &mut Outbox) -> BeatAck {
         self.pass(now);
         let plausible = message::is_plausible(beat.term, beat.commit.max(beat.durable));
@@ -156,8 +153,8 @@ impl Raft {
         if !bugs::is_on(Bug::HeartbeatOmitsCommit) {
             self.maybe_commit_verified(beat.commit, out);
         }
-        // This answer leaves at once. It must not count blocks for a term that a crash could make
-        // this node forget: it would then be free to help another leader of that term.
+        // This reply is sent at once, so it acknowledges nothing until the term is durable. A crash
+        // could otherwise erase the term, and leave this node free to support another leader.
         let durable = match self.hard_pending {
             Some(_) => Index(0),
             None => self.known_index().min(self.durable()),
@@ -169,7 +166,7 @@ impl Raft {
         }
     }
 
-    /// Takes `from` for the leader of `term`, unless that cannot be.
+    /// Follows `from` as the leader of `term`. Returns false if that term already has another leader.
     pub(super) fn maybe_follow(&mut self, from: NodeId, term: Term, out: &mut Outbox) -> bool {
         assert!(term >= self.hard.term, "older leaders are refused before");
         if term > self.hard.term {
@@ -195,7 +192,7 @@ impl Raft {
         true
     }
 
-    /// The leader lived at that moment, though it said nothing of this group.
+    /// Records that the leader was alive at `at`, from a heartbeat that omitted this group.
     pub fn heard_leader(&mut self, at: Nanos) {
         if self.heard_at.is_some_and(|heard_at| heard_at < at) {
             self.heard_at = Some(at);
@@ -204,28 +201,28 @@ impl Raft {
         }
     }
 
-    /// Something that Raft rules out was seen: a broken disk, or two nodes with one identity. The
-    /// sender gets no answer, so that it cannot build on us.
+    /// Counts a violation of Raft's safety properties, caused by a faulty disk or two nodes with one
+    /// identity. Returns false. The sender gets no acknowledgement, so it cannot count this replica.
     fn disagree(&mut self) -> bool {
         self.faults.disagreement_count += 1;
         false
     }
 
-    /// An election begins when nothing is heard from now on.
+    /// Restarts the election timer with new jitter.
     pub(super) fn wait_for_leader(&mut self) {
         self.lot = self.chance.next() as u32;
         self.timers
             .set(Timer::Election, self.now.after(self.election_span()));
     }
 
-    /// T and this node's part of the spread.
+    /// The election timeout plus the current jitter.
     pub(super) fn election_span(&self) -> Nanos {
         let part = (u128::from(self.timeouts.spread.0) * u128::from(self.lot)) >> 32;
         self.timeouts.election.after(Nanos(part as u64))
     }
 
-    /// Below the base the block's term is forgotten here, yet it matches: it is committed. Taking
-    /// it for a conflict would cut committed blocks.
+    /// The AppendEntries consistency check. An index below the base is committed, so it matches although its
+    /// term is no longer known. Treating it as a conflict would truncate committed blocks.
     fn matches_at(&self, prev_index: Index, prev_term: Term) -> bool {
         prev_index < self.tail.base().index && !bugs::is_on(Bug::CompactedIndexConflicts)
             || self.tail.term_at(prev_index) == Some(prev_term)
@@ -241,7 +238,8 @@ impl Raft {
         self.refuse_append(from, prev_index, hint, out);
     }
 
-    /// The logs match at `prev_index`: drops what conflicts above it, and says what is new.
+    /// Given a match at `prev_index`, skips the blocks already present and truncates any that
+    /// conflict. Returns `None` if there is nothing to copy.
     fn maybe_accept(
         &mut self,
         from: NodeId,
@@ -259,8 +257,8 @@ impl Raft {
         }
         let cut = blocks.get(skip).map(|block| block.index);
         if let Some(from_index) = cut.filter(|index| *index <= self.tail.last_index()) {
-            // Only a block of another term cuts, never a shorter message: it may be an old one,
-            // and what it does not speak of may be acknowledged (thesis 3.5).
+            // Truncate only at a block whose term differs, never because a request is short: it may
+            // be a delayed one, and the blocks after it may have been acknowledged (thesis 3.5).
             if from_index <= self.known_index() {
                 self.disagree();
                 return None;
@@ -298,7 +296,7 @@ impl Raft {
         Some(Accepted { skip })
     }
 
-    /// Believes the leader's commit index as far as the logs are known to match.
+    /// Adopts the leader's commit index, as far as the logs are known to match.
     fn maybe_commit_verified(&mut self, leader_commit: Index, out: &mut Outbox) {
         let index = leader_commit.min(self.verified);
         if bugs::is_on(Bug::CommitIndexRegresses) && index > Index(0) {
@@ -347,7 +345,7 @@ impl Raft {
             conflict_term: hint.term,
             prev_index,
         };
-        // It promises nothing but the term.
+        // A rejection acknowledges no blocks, so it waits only for the term to be durable.
         let after = self.hard_pending.map_or(After::Now, After::Stored);
         out.list.push(Output::Send { to, message, after });
     }

@@ -1,32 +1,32 @@
-//! What must hold after every step, of the whole state and against the step before.
+//! Checks one replica's invariants, and that each step is a legal transition.
 //!
-//! For tests and the simulator: `let seen = Seen::of(&raft); ...; check(&seen, &raft)`. Knows no
-//! other node; what relates nodes to each other is the simulator's.
+//! For tests and the simulator: `let seen = Seen::of(&raft); ...; check(&seen, &raft)`. The
+//! simulator checks the properties that span several nodes.
 
 use super::{Raft, Role, RoleState};
 use crate::id::{Index, NodeId, Term};
 use crate::log::HardState;
 
-/// What is remembered of a state to judge the next one.
+/// A summary of a replica's state, to compare with its state after a step.
 #[derive(Clone, Debug)]
 pub struct Seen {
     hard: HardState,
     role: Role,
     leader: Option<NodeId>,
     commit: Index,
-    /// Of the block at `commit`.
+    /// The term of the block at `commit`.
     commit_term: Option<Term>,
     base: Index,
     last: Index,
-    /// The log's last term and sum at `last`; a leader only appends.
+    /// The term of the block at `last`, to check that a leader only appends.
     last_term: Term,
     round: u64,
-    /// Per peer, when leading: how often it lost what it had promised, and what it has.
+    /// On a leader, for each follower: how often it has lost acknowledged blocks, and its match index.
     matched: Vec<(NodeId, (u32, Index))>,
 }
 
 impl Seen {
-    /// Remembers `raft` as it is.
+    /// Captures the current state of `raft`.
     #[must_use]
     pub fn of(raft: &Raft) -> Self {
         let matched = match &raft.role {
@@ -52,7 +52,7 @@ impl Seen {
     }
 }
 
-/// Panics if `after` is unsound, or cannot follow `before` in the life of one process.
+/// Panics if `after` violates an invariant, or cannot follow `before` without a restart.
 pub fn check(before: &Seen, after: &Raft) {
     check_state(after);
     check_delta(before, &Seen::of(after), after);

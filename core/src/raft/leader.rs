@@ -1,4 +1,4 @@
-//! The leader: proposals, replication, commit (thesis 3.5, 3.6.2) and the quorum check (6.2).
+//! The leader: replication, commitment (thesis 3.5, 3.6.2; paper 5.3, 5.4.2) and check-quorum (thesis 6.2).
 
 use super::progress::Progress;
 use super::read::Reads;
@@ -14,11 +14,11 @@ use crate::id::{Index, Nanos, NodeId, Term};
 use crate::limits::{BLOCK_SIZE_MAX, FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_SIZE};
 use crate::log::{Entry, HardState};
 
-/// Messages to one peer in one flush: a whole window in full frames. More means tiny leftovers of
-/// the window, which wait for the next turn.
+/// The most messages sent to one peer per flush: enough to fill its window with full frames. Any
+/// small remainder of the window waits for the next turn.
 const FLUSH_MESSAGE_COUNT_MAX: usize = PEER_WINDOW_SIZE as usize / FRAME_PAYLOAD_SIZE_MAX + 1;
 
-/// State that lasts for one leadership.
+/// The leader's volatile state, reset at each election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
     /// The other members in ascending order.
@@ -29,7 +29,7 @@ pub(super) struct Leader {
     undecided_size: u64,
 }
 
-/// A follower's answer to blocks, of this term.
+/// A follower's reply to AppendEntries in the current term.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendAnswer {
     pub(super) matched: bool,
@@ -72,7 +72,7 @@ impl Leader {
         self.reached(raft.commit_membership(), raft.last(), Progress::matched)
     }
 
-    /// The latest round of reads that a quorum answered.
+    /// The latest ReadIndex round that a quorum has acknowledged.
     pub(super) fn reached_round(&self, members: Membership<'_>, own: u64) -> u64 {
         if bugs::is_on(Bug::ReadQuorumTooSmall) {
             return own;
@@ -80,7 +80,6 @@ impl Leader {
         self.reached(members, own, Progress::round)
     }
 
-    /// The earliest retransmission deadline.
     pub(super) fn resend_deadline(&self, timeouts: &Timeouts) -> Option<Nanos> {
         let deadlines = self.progresses();
         let deadlines = deadlines.filter_map(|progress| progress.deadline(timeouts));
@@ -113,7 +112,7 @@ impl Raft {
             self.hard.vote == Some(self.config.me),
             "a leader voted for itself"
         );
-        // Blocks of this term leave without waiting: a crash must not make us forget the term.
+        // Blocks of this term are sent without waiting for the disk, so the term must survive a crash.
         assert!(self.hard_pending.is_none(), "a leader's vote is durable");
         let next = self.tail.last_index().next();
         let peers = self
@@ -147,8 +146,8 @@ impl Raft {
         out.list.push(Output::BeatNow);
     }
 
-    /// Takes a block that was put into the open run, and gives it its index. What is proposed
-    /// leaves at [`Raft::flush`].
+    /// Appends a block that the caller has added to the open write batch, and returns its index.
+    /// The next [`Raft::flush`] replicates it.
     pub fn propose(&mut self, entry: Entry) -> Index {
         assert!(
             entry.term == self.hard.term,
@@ -187,8 +186,8 @@ impl Raft {
         Ok(())
     }
 
-    /// End of a turn: sends each peer what is new, within its window, and begins a round for the
-    /// turn's reads.
+    /// Sends new blocks to each peer, within its window, and starts a ReadIndex round for waiting
+    /// reads. Call it at the end of each turn.
     pub fn flush(&mut self, now: Nanos, out: &mut Outbox) {
         self.pass(now);
         let mut position = 0;
@@ -204,7 +203,7 @@ impl Raft {
         self.maybe_begin_round(out);
     }
 
-    /// This group's part of the heartbeat; none when not leading.
+    /// This group's part of the heartbeat; `None` unless this node leads.
     #[must_use]
     pub fn beat(&self) -> Option<Beat> {
         self.is_leader().then(|| Beat {
@@ -215,7 +214,7 @@ impl Raft {
         })
     }
 
-    /// A heartbeat's answer. It may also tell that blocks arrived whose answer was lost.
+    /// Handles a heartbeat reply. It also acknowledges blocks, in case an AppendEntries reply was lost.
     pub fn on_beat_ack(&mut self, now: Nanos, from: NodeId, ack: &BeatAck, out: &mut Outbox) {
         self.pass(now);
         let plausible = message::is_plausible(ack.term, ack.durable);
@@ -232,7 +231,7 @@ impl Raft {
         }
         let round = ack.round.min(self.round);
         if ack.term < self.hard.term && !bugs::is_on(Bug::StaleReplyCounted) {
-            return; // It has not heard of this leadership; what it confirms is an older one.
+            return; // A reply from an older term does not confirm this leadership.
         }
         let Some(progress) = self.hear(from) else {
             return;
@@ -269,7 +268,8 @@ impl Raft {
         }
     }
 
-    /// The shard sent a peer the chunk it was asked for, through `sent_through`, `sent_size` bytes.
+    /// Reports that the chunk requested by [`Output::CatchUp`] was sent. It ends at `sent_through`
+    /// and has `sent_size` bytes.
     pub fn caught_up(
         &mut self,
         now: Nanos,
@@ -293,7 +293,7 @@ impl Raft {
         }
     }
 
-    /// The shard could not read the chunk it was asked for; it will be asked again after a pause.
+    /// Reports that the chunk requested by [`Output::CatchUp`] could not be read. Raft retries after a delay.
     pub fn catch_up_failed(&mut self, peer: NodeId) {
         let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role
@@ -303,7 +303,7 @@ impl Raft {
         }
     }
 
-    /// The shard referred a peer to another replica for the committed blocks through `through`.
+    /// Reports that a peer was told to fetch the committed blocks through `through` from another replica.
     pub fn referred(&mut self, now: Nanos, peer: NodeId, through: Index) {
         self.pass(now);
         assert!(through <= self.commit, "only what is decided is given so");
@@ -315,7 +315,7 @@ impl Raft {
         }
     }
 
-    /// The replica that a peer was referred to has stopped serving it.
+    /// Reports that a peer can no longer fetch from the replica that [`Raft::referred`] sent it to.
     pub fn referral_ended(&mut self, now: Nanos, peer: NodeId) {
         self.pass(now);
         let now = self.now;
@@ -326,9 +326,9 @@ impl Raft {
         }
     }
 
-    /// An [`Output::Replicate`] could not be sent from `first` on, for the blocks are no longer in
-    /// memory: they are to be read, as a chunk. What else this turn has for the peer need not be
-    /// sent: it would meet a gap.
+    /// Reports that an [`Output::Replicate`] was not sent from `first` on, because those blocks are
+    /// no longer in memory. Raft requests a catch-up chunk instead. The shard may drop this turn's
+    /// later blocks for the peer, which would reject them because of the gap.
     pub fn missed(&mut self, now: Nanos, peer: NodeId, first: Index, out: &mut Outbox) {
         self.pass(now);
         if let RoleState::Leader(leader) = &mut self.role
@@ -342,8 +342,8 @@ impl Raft {
         }
     }
 
-    /// An [`Output::Replicate`] was withheld because it would overtake a chunk. It is repeated
-    /// after the peer's next acknowledgement.
+    /// Reports that an [`Output::Replicate`] was withheld because it would overtake a catch-up
+    /// chunk. Raft repeats it after the peer's next acknowledgement.
     pub fn put_off(&mut self, peer: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress_mut(peer)
@@ -379,8 +379,8 @@ impl Raft {
         let RoleState::Leader(leader) = &self.role else {
             panic!("only for leaders")
         };
-        // A leader that hears no quorum may have been replaced without knowing. It must not keep
-        // clients waiting, nor shield itself from the vote that would replace it.
+        // Check-quorum: a leader that cannot reach a quorum may have been replaced. It steps down,
+        // so that it neither keeps clients waiting nor refuses its vote to a successor.
         if self
             .quorum_deadline(leader)
             .is_some_and(|deadline| deadline <= now)
@@ -411,7 +411,6 @@ impl Raft {
         }
     }
 
-    /// Sends an empty append that follows `previous`.
     fn send_empty(&self, to: NodeId, previous: BlockId, out: &mut Outbox) {
         out.list.push(Output::Replicate {
             to,
@@ -435,7 +434,7 @@ impl Raft {
             return;
         }
         if answer.prev_index == Index(0) {
-            return; // The beginning always matches: this refused a message of an older term.
+            return; // Index 0 always matches, so this rejects a request from an older term.
         }
         if answer.prev_index > last {
             self.is_well_formed(false);
@@ -462,7 +461,7 @@ impl Raft {
         }
     }
 
-    /// Notes that a peer answered in this term; none when not leading.
+    /// Records that a peer replied in this term, and returns its progress; `None` unless this node leads.
     fn hear(&mut self, from: NodeId) -> Option<&mut Progress> {
         let RoleState::Leader(leader) = &mut self.role else {
             return None;
@@ -472,10 +471,10 @@ impl Raft {
         Some(progress)
     }
 
-    /// A peer has everything through `index` durably.
+    /// Handles a peer's acknowledgement that its log matches durably through `index`.
     fn on_match(&mut self, from: NodeId, index: Index, out: &mut Outbox) {
         if index > self.tail.last_index() {
-            self.faults.disagreement_count += 1; // It matches what this leader does not have.
+            self.faults.disagreement_count += 1; // The peer claims blocks that the leader lacks.
             return;
         }
         let now = self.now;
@@ -489,10 +488,9 @@ impl Raft {
         }
     }
 
-    /// Moves the commit index to what a quorum has durably, the leader counting only what its own
-    /// disk has stored. Blocks of older terms are committed by one of this term above them, never
-    /// by counting: a majority may have them and still lose them to a leader without (3.6.2,
-    /// figure 3.7).
+    /// Advances the commit index to the highest index that is durable on a quorum. The leader counts only its
+    /// own durable blocks. A block from an older term commits only through a later one of this term: even if
+    /// a majority has it, a future leader could still overwrite it (thesis 3.6.2; paper figure 8).
     pub(super) fn maybe_commit(&mut self, out: &mut Outbox) {
         let unstored = bugs::is_on(Bug::NoOpCountedBeforeSync)
             || bugs::is_on(Bug::SingleNodeAckBeforeSync) && self.voters().len() == 1;
@@ -524,7 +522,7 @@ impl Raft {
         self.advance_commit(index, out);
     }
 
-    /// Sends a peer all that fits its window.
+    /// Sends a peer as many blocks as its window allows.
     fn send_blocks(&mut self, to: NodeId, out: &mut Outbox) {
         let RoleState::Leader(leader) = &mut self.role else {
             return;

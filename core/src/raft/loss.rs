@@ -1,26 +1,26 @@
-//! How a node's last leader was lost. Told to people; decides nothing.
+//! Why a node lost its last leader. Used only for diagnostics.
 
 use std::fmt;
 
 use crate::id::{Nanos, NodeId};
 
-/// What became of a leader, as far as one node saw it.
+/// What happened to a leader, as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
-    /// Nothing came from it for this long.
+    /// The leader was silent for this long.
     Silent(NodeId, Nanos),
-    /// Its process takes no connection any more.
+    /// The leader refused a connection, so its process has probably exited.
     Gone(NodeId),
-    /// It handed over.
+    /// The leader transferred its leadership.
     HandedOver(NodeId),
-    /// Another node stood for election, in a higher term.
+    /// Another node started a higher term.
     Challenged(NodeId),
-    /// It was this node itself, and led no more.
+    /// This node was the leader, and stepped down.
     Resigned,
 }
 
 impl Loss {
-    /// Who it was; `None` for this node.
+    /// The lost leader; `None` if it was this node.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match self {
@@ -33,7 +33,7 @@ impl Loss {
     }
 }
 
-/// Without its subject.
+/// Formats a phrase to follow the leader's name, such as "is gone".
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

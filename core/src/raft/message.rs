@@ -1,6 +1,4 @@
-//! What goes in and out of a group's Raft: plain values, payload never among them.
-//!
-//! Knows no byte layout: the shard turns these into frames and back.
+//! The inputs and outputs of Raft. They carry no payloads; the shard converts them to and from frames.
 
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::limits::{BLOCK_SIZE_MAX, TAIL_KEEP_COUNT, UNDECIDED_SIZE_MAX, VOTER_COUNT_MAX};
@@ -8,33 +6,33 @@ use crate::log::{Doubt, HardState};
 
 use super::doubt::Report;
 
-/// Who takes part.
+/// The settings that a replica starts with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// The group; rotates which voter leads after a failure, so that leaders spread over nodes.
+    /// The group's id. It rotates the order of candidates after a failure, to spread leaders over nodes.
     pub group: GroupId,
     /// This node.
     pub me: NodeId,
     /// All voters in ascending order, this node among them.
     pub voters: Vec<NodeId>,
-    /// Seed of all chance in this group.
+    /// Seeds the election jitter.
     pub seed: u64,
-    /// How much it may keep.
+    /// Limits on the log.
     pub bounds: Bounds,
 }
 
-/// How much a group may keep.
+/// Limits on a group's in-memory headers and uncommitted data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
-    /// Headers kept in the tail although segments hold their blocks: what a follower that lags a
-    /// little, and the next leader looking for where logs part, will ask for.
+    /// Headers to keep in the tail after their blocks reach segments. They serve slightly lagging
+    /// followers, and let a new leader find where a follower's log diverges.
     pub tail_keep_count: u64,
-    /// Bytes of undecided blocks at which proposals are refused; one block may go beyond.
+    /// Proposals are refused while more bytes than this are uncommitted, so one block can exceed it.
     pub undecided_size_full: u64,
 }
 
 impl Bounds {
-    /// What a node uses.
+    /// The production limits.
     pub const STANDARD: Self = Self {
         tail_keep_count: TAIL_KEEP_COUNT,
         undecided_size_full: UNDECIDED_SIZE_MAX - BLOCK_SIZE_MAX as u64,
@@ -59,71 +57,71 @@ impl Config {
     }
 }
 
-/// When an output may leave the node.
+/// When a message may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
     /// At once.
     Now,
-    /// After the run at this lsn is durable, that is, once the journal's durable lsn is above it.
+    /// Once the write batch at this LSN is durable, that is, once the journal's durable LSN is above it.
     Stored(Lsn),
 }
 
-/// Raft's own messages. Blocks travel as [`Output::Replicate`] and [`AppendRequest`].
+/// Raft's control messages. Blocks are sent as [`Output::Replicate`] and received as [`AppendRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// RequestVote (thesis 3.4), and the question before it (9.6).
+    /// RequestVote (thesis 3.4), or a pre-vote request (thesis 9.6).
     VoteRequest {
-        /// Pre-vote: would you vote for me? Binds nobody.
+        /// Whether this is a pre-vote, which changes no state on the voter.
         pre: bool,
-        /// The leader asked for this election (3.10): followers do not shield it.
+        /// The leader requested this election (thesis 3.10), so voters ignore their recent contact with it.
         transfer: bool,
-        /// Term of the election; with `pre` one above the sender's term.
+        /// The election's term. For a pre-vote, the sender's term plus one.
         term: Term,
         /// Last index of the sender's log.
         last_index: Index,
-        /// Its term.
+        /// The term of the sender's last block.
         last_term: Term,
     },
-    /// Answer to a vote request.
+    /// The reply to a vote or pre-vote request.
     VoteReply {
-        /// As in the request.
+        /// Whether the request was a pre-vote.
         pre: bool,
-        /// Yes.
+        /// Whether the vote is granted.
         granted: bool,
-        /// Term asked for.
+        /// The term in the request.
         term: Term,
         /// The voter's own term.
         voter_term: Term,
     },
-    /// Answer to blocks.
+    /// The reply to AppendEntries.
     AppendAck {
         /// The follower's term.
         term: Term,
-        /// True: it has everything through `index` durably. False: no match at `prev_index`.
+        /// Whether the follower's log matches durably through `index`. If not, it rejected `prev_index`.
         matched: bool,
-        /// Matched through here; or the last place that may match.
+        /// The last matching index or, in a rejection, the last index that may match.
         index: Index,
-        /// A refusal's term at `index`.
+        /// In a rejection, the term of the follower's block at `index`.
         conflict_term: Term,
-        /// As in the request, so that a late refusal is recognised; 0 when a request was refused
-        /// for its older term only.
+        /// The request's `prev_index`, which lets the leader detect stale rejections. 0 if the
+        /// request was rejected for its old term.
         prev_index: Index,
     },
-    /// Begin an election now: the leader hands over (3.10).
+    /// Tells the target of a leadership transfer to start an election at once (thesis 3.10).
     TimeoutNow {
         /// The leader's term.
         term: Term,
     },
-    /// What a voter says of itself to one in doubt, or one in doubt when it asks.
+    /// A request or reply in the recovery of a replica that may have lost acknowledged state.
     StateReport(Report),
 }
 
 /// A block's identity in an [`AppendRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BlockId {
-    /// Its index.
+    /// The block's log index.
     pub index: Index,
-    /// Its term.
+    /// The term in which the block was proposed.
     pub term: Term,
 }
 
@@ -134,18 +132,18 @@ pub struct AppendRequest<'a> {
     pub term: Term,
     /// Index before the first block.
     pub prev_index: Index,
-    /// Its term.
+    /// The term of the block at `prev_index`.
     pub prev_term: Term,
     /// The leader's commit index.
     pub commit: Index,
-    /// The blocks, dense from `prev_index + 1`.
+    /// The blocks, with consecutive indexes from `prev_index + 1`.
     pub blocks: &'a [BlockId],
 }
 
-/// Blocks to copy into the open run.
+/// Which blocks of an accepted request the caller must copy into the open write batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// So many of the request's first blocks are here already.
+    /// The number of blocks at the start of the request that the log already has.
     pub skip: usize,
 }
 
@@ -154,53 +152,54 @@ pub struct Accepted {
 pub struct Beat {
     /// The leader's term.
     pub term: Term,
-    /// Its commit index.
+    /// The leader's commit index.
     pub commit: Index,
-    /// How far its own disk has come.
+    /// The index through which the leader's own log is durable.
     pub durable: Index,
-    /// Latest round of reads.
+    /// The leader's latest ReadIndex round (thesis 6.4).
     pub round: u64,
 }
 
-/// Answer to a [`Beat`].
+/// The reply to a [`Beat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BeatAck {
     /// The follower's term.
     pub term: Term,
-    /// As in the beat.
+    /// The heartbeat's ReadIndex round; 0 if the follower did not accept the heartbeat.
     pub round: u64,
-    /// Highest index known to match this leader and durable here; 0 when unknown.
+    /// The index through which the follower's log is durable and known to match the leader's; 0 if unknown.
     pub durable: Index,
 }
 
-/// What Raft wants done. The shard carries it out in order.
+/// An action or event for the shard, which must handle them in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Put this into the open run. What depends on it waits by itself.
+    /// Add this term and vote to the open write batch. Messages that depend on it carry [`After::Stored`].
     Persist(HardState),
-    /// This replica doubts no more than this from here on. To be said with the next hard state;
-    /// until that is durable a crash brings the doubt back, which costs time only.
+    /// The flags for what this replica may have lost have changed. Store them with the next hard
+    /// state. After a crash before that, the replica merely repeats its recovery.
     Doubts(Doubt),
     /// Send a message on the control lane.
     Send {
-        /// To this peer.
+        /// The recipient.
         to: NodeId,
-        /// This.
+        /// The message.
         message: Message,
-        /// Not before this.
+        /// When the message may be sent.
         after: After,
     },
-    /// Send blocks `first..=last` on the data lane. Not held back: peers write in parallel with
-    /// the leader. If a block is no longer in memory: [`super::Raft::missed`]. With `last` just
-    /// below `first` there is none: the message only shows where the logs match.
+    /// Send AppendEntries with blocks `first..=last` on the data lane. Send it at once, so that
+    /// followers write in parallel with the leader (thesis 10.2.1). If a block is no longer in
+    /// memory, call [`super::Raft::missed`]. If `last` is `first - 1`, the message is empty and
+    /// only checks that the logs match.
     Replicate {
-        /// To this peer.
+        /// The recipient.
         to: NodeId,
         /// The leader's term.
         term: Term,
         /// Index before the first block.
         prev_index: Index,
-        /// Its term.
+        /// The term of the block at `prev_index`.
         prev_term: Term,
         /// First block.
         first: Index,
@@ -209,49 +208,49 @@ pub enum Output {
         /// The leader's commit index.
         commit: Index,
     },
-    /// The peer's next block is below the tail's first header, or no longer in memory: read one
-    /// chunk from journal or segments, send it, and say so by [`super::Raft::caught_up`] or
-    /// [`super::Raft::catch_up_failed`]. A later one for the same peer replaces this one.
+    /// The peer needs blocks that are no longer in memory. Read one chunk of them from the journal
+    /// or segments, send it, and call [`super::Raft::caught_up`] or
+    /// [`super::Raft::catch_up_failed`]. Replaces any earlier `CatchUp` for this peer.
     CatchUp {
         /// The peer.
         to: NodeId,
         /// First block of the chunk.
         next: Index,
     },
-    /// Leader now: build a no-op block in this term and propose it.
+    /// This node won the election. Propose a no-op block in the new term (thesis 6.4).
     BecameLeader {
         /// The term.
         term: Term,
     },
-    /// Leader no more, or the term went up: acks that wait end as unknown.
+    /// This node stopped leading, or its term rose. The outcome of its pending appends is unknown.
     SteppedDown {
-        /// The term now.
+        /// The current term.
         term: Term,
-        /// Its leader, if known.
+        /// That term's leader, if known.
         leader: Option<NodeId>,
     },
-    /// The tail was cut from this index on: drop what hangs on these indexes.
+    /// The log was truncated. Discard any state that refers to the removed blocks.
     Truncated {
-        /// First index that is gone.
+        /// The first removed index.
         from: Index,
     },
-    /// The commit index moved to here. It may be ahead of this node's own disk.
+    /// The commit index advanced. It may be ahead of what is durable on this node.
     Committed {
         /// The commit index.
         index: Index,
     },
-    /// A heartbeat to all peers must leave in this turn.
+    /// Send a heartbeat to all peers in this turn.
     BeatNow,
-    /// This read may be answered once everything through `index` can be read.
+    /// A linearizable read may be served once the blocks through `index` are readable.
     ReadReady {
-        /// The caller's id.
+        /// The id passed to [`super::Raft::read`].
         id: u64,
-        /// The commit index it must see.
+        /// The read index: the commit index that the read must reflect.
         index: Index,
     },
-    /// This read cannot be served here: not leader, or too many reads.
+    /// A read failed, because this node does not lead or too many reads are pending.
     ReadFailed {
-        /// The caller's id.
+        /// The id passed to [`super::Raft::read`].
         id: u64,
     },
 }
@@ -259,63 +258,63 @@ pub enum Output {
 /// Collects outputs.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
-    /// Start of the open run; the shard sets it before each call.
+    /// The LSN of the journal's open write batch. The shard sets it before each call.
     pub lsn: Lsn,
-    /// What is to be done, in order.
+    /// The outputs, in order.
     pub list: Vec<Output>,
 }
 
-/// Why a proposal is not taken now. Nothing changed.
+/// Why a block cannot be proposed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeRefusal {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader {
-        /// Whom this node follows.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Leadership is being handed over; retry, perhaps elsewhere, within T.
+    /// A leadership transfer is in progress. It ends within one election timeout.
     Transferring,
-    /// As many bytes as a group may have are undecided.
+    /// Too many bytes are uncommitted; see [`Bounds::undecided_size_full`].
     Full,
 }
 
-/// Why leadership is not handed over. Nothing changed.
+/// Why a leadership transfer was not started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferRefusal {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader {
-        /// Whom this node follows.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The target is no voter of this group.
+    /// The target is not a voter of this group.
     UnknownVoter,
     /// The target leads already.
     AlreadyLeader,
-    /// Another transfer is going on.
+    /// Another transfer is in progress.
     InProgress {
-        /// Its target.
+        /// That transfer's target.
         to: NodeId,
     },
-    /// The target has not answered for T: it could not take over.
+    /// The target has not replied within the last election timeout.
     Silent {
-        /// When it last answered.
+        /// When the target last replied.
         heard_at: Nanos,
     },
 }
 
-/// What peers did that they must not do, or could not without a fault; counted, never a panic.
+/// Counts of protocol violations by peers. Such messages are ignored, and never cause a panic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Faults {
-    /// Messages from a node that is no voter of this group.
+    /// Messages from a non-member. Counted only while membership changes are disabled.
     pub unknown_sender_count: u64,
-    /// Messages whose numbers cannot be: gaps, terms that go down, absurdly high values.
+    /// Messages with impossible values: gaps between indexes, decreasing terms, or huge numbers.
     pub malformed_count: u64,
-    /// Messages that contradict what Raft guarantees: two leaders in a term, a leader without a
-    /// committed block. Any is a sign of a broken disk or of two nodes with one identity.
+    /// Messages that contradict Raft's safety properties, such as two leaders in one term or a leader that
+    /// lacks a committed block. They indicate a faulty disk, or two nodes with one identity.
     pub disagreement_count: u64,
 }
 
-/// No index or term comes near this in a group's life; beyond it arithmetic could overflow.
+/// The highest index or term accepted from a peer. No real group gets near it, and it prevents overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 pub(super) fn is_plausible(term: Term, index: Index) -> bool {
@@ -323,8 +322,8 @@ pub(super) fn is_plausible(term: Term, index: Index) -> bool {
 }
 
 impl Message {
-    /// Highest term that the sender claims to have reached itself. A vote asked for is none: a
-    /// pre-vote asks for a term nobody may ever reach, and a vote may be refused.
+    /// The sender's current term. `None` for vote requests, whose term is not adopted automatically: nobody
+    /// may ever reach a pre-vote's term, and a voter with a live leader ignores a request's term.
     pub(super) fn reached_term(&self) -> Option<Term> {
         match *self {
             Self::VoteRequest { .. } => None,
@@ -362,7 +361,7 @@ impl Message {
 }
 
 impl AppendRequest<'_> {
-    /// Dense indexes, terms that never go down and end at the leader's at most.
+    /// Whether the indexes are consecutive, and the terms neither decrease nor exceed the leader's.
     pub(super) fn is_plausible(&self) -> bool {
         if !is_plausible(self.term, self.prev_index.max(self.commit)) {
             return false;

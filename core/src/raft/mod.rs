@@ -1,20 +1,26 @@
-//! Consensus of one group: who leads, and which blocks are decided (Ongaro's thesis).
+//! Raft consensus for one group: leader election, log replication and commitment.
 //!
-//! Sees headers only: index, term, size and place of a block, never its payload. Knows no clock, no
-//! socket and no file: moments come in as arguments, what is to be done leaves in an [`Outbox`].
-//! Hop *raft* of the data path.
+//! This module does no I/O and reads no clock. Its host, the shard, passes in messages and the
+//! time, and performs the actions that Raft adds to an [`Outbox`].
+//!
+//! A *block* is a Raft log entry. Raft sees only its header: index, term, size and journal position. The
+//! *tail* holds the headers in memory, and its *base* is the last compacted block. A *turn* is one iteration
+//! of the shard's event loop. A replica is *unsure* if its disk may have lost acknowledged state.
+//!
+//! "Thesis" citations refer to Diego Ongaro's dissertation, *Consensus: Bridging Theory and Practice*, and
+//! "paper" citations to the extended version of *In Search of an Understandable Consensus Algorithm*.
 //!
 //! ```text
-//!               T without a leader              most would vote           most voted
+//!               election timeout            pre-vote won            election won
 //!   follower ─────────────────────▶ pre-candidate ──────────▶ candidate ───────────▶ leader
 //!      ▲  ▲                             │  │                     │  │                   │
-//!      │  └──── a leader of this term ──┴──│─────────────────────┘  │   quorum silent   │
-//!      └──────── a higher term, or lost ───┴────────────────────────┴────── for T ──────┘
+//!      │  └──── a leader of this term ──┴──│─────────────────────┘  │     no quorum     │
+//!      └──── higher term, or election lost ┴────────────────────────┴── or higher term ─┘
 //! ```
 //!
-//! **What must be durable before what.** Term and vote before any promise made in that term, blocks
-//! before the answer that counts them. A message that waits says so by [`After::Stored`]; raft
-//! remembers the lsn at which it last put its hard state, and each entry the lsn of its run.
+//! **Durability** (thesis 3.8). The term and vote must be durable before a vote or acknowledgement in that
+//! term is sent, and blocks before they are acknowledged. All are written to the journal's *open write
+//! batch*, which is identified by its LSN. A message that must wait for a batch carries [`After::Stored`].
 
 mod bootstrap;
 mod candidate;
@@ -72,15 +78,14 @@ use crate::log::{Entry, HardState, Place, Tail};
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether an election would be worth it (thesis 9.6).
+    /// Runs a pre-vote, to learn whether it could win an election (thesis 9.6).
     PreCandidate,
-    /// Asks for votes (3.4).
+    /// Requests votes (thesis 3.4).
     Candidate,
-    /// Leads (3.5).
+    /// Accepts proposals and replicates them (thesis 3.5).
     Leader,
 }
 
-/// A role and its state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum RoleState {
     Follower { appending: Option<Appending> },
@@ -97,7 +102,7 @@ struct Settings {
     bounds: Bounds,
 }
 
-/// One group's consensus on one node.
+/// The Raft state of one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
     config: Settings,
@@ -111,13 +116,13 @@ pub struct Raft {
     now: Nanos,
     chance: Chance,
     timers: Timers,
-    /// Term and vote as of now. The term never goes down; within a term a vote is given once.
+    /// The paper's `currentTerm` and `votedFor`. May not be durable yet.
     hard: HardState,
     /// The write batch that holds `hard`, until it is durable.
     hard_pending: Option<Lsn>,
-    /// Headers from the base on. Invariant: base <= commit <= last, last term <= `hard.term`.
+    /// The log's headers. Invariants: base <= commit <= last, and last term <= `hard.term`.
     tail: Tail,
-    /// The journal's durable lsn as far as known here.
+    /// The journal is known to be durable below this LSN.
     durable: Lsn,
     /// The highest index that was ever durable. Used only by an injected bug.
     #[cfg(feature = "bugs")]
@@ -126,25 +131,25 @@ pub struct Raft {
     installing: Option<Installing>,
     /// The commit index. Monotonic.
     commit: Index,
-    /// Highest index known to match the leader of this term; only that far may the leader's commit
-    /// index be believed. Below `commit` it says nothing.
+    /// The highest index known to match the current leader's log. The leader's commit index is
+    /// trusted only up to here. May be below `commit`; see [`Raft::known_index`].
     verified: Index,
-    /// Whom we follow, or ourselves when leading.
+    /// The current leader, if known. May be this node.
     leader: Option<NodeId>,
-    /// When that leader was last heard. Invariant: some only with a leader, and never when leading.
+    /// When the leader was last heard. `None` unless this node follows a known leader.
     heard_at: Option<Nanos>,
     /// Why the previous leader was lost. Cleared when a leader is heard.
     loss: Option<Loss>,
     /// Election jitter, as a fraction of 2^32.
     lot: u32,
-    /// Elections begun and lost since a leader was heard.
+    /// Election timeouts since a leader was last heard. Sets the backoff after a lost election.
     attempt_count: u32,
-    /// Candidacies since a leader was heard, the present one among them.
+    /// Candidacies since a leader was last heard, including the current one.
     candidacy_count: u32,
-    /// Latest round of reads. Never reset, see `read.rs`.
+    /// The latest ReadIndex round. Never reset; see `read.rs`.
     round: u64,
     faults: Faults,
-    /// Present while the replica is unsure; it then never campaigns.
+    /// Present while the replica may have lost acknowledged state; see `doubt.rs`. It then never campaigns.
     doubting: Option<Box<Doubting>>,
     role: RoleState,
 }
@@ -216,7 +221,7 @@ impl Raft {
         };
         raft.wait_for_leader();
         if raft.membership().is_quorum_with_me(|_| false) {
-            raft.timers.set(Timer::Election, now); // There is nobody to wait for.
+            raft.timers.set(Timer::Election, now); // A sole voter need not wait.
         }
         raft
     }
@@ -238,7 +243,7 @@ impl Raft {
             && !(bugs::is_on(Bug::PreVoteTermIgnored)
                 && matches!(message, Message::VoteReply { pre: true, .. }))
         {
-            // A higher term ends ours. Vote requests have their own rule, in candidate.rs.
+            // Step down on a higher term. Vote requests have their own rule, in `candidate.rs`.
             self.become_follower(HardState { term, vote: None }, None, out);
         }
         match message {
@@ -318,7 +323,7 @@ impl Raft {
         }
     }
 
-    /// When [`Raft::tick`] has something to do; the far future for a leader without peers.
+    /// When [`Raft::tick`] must next be called. `u64::MAX` if no timer is running.
     #[must_use]
     pub fn deadline(&self) -> Nanos {
         let silence = match &self.role {
@@ -363,13 +368,13 @@ impl Raft {
             || durable < self.last() && (durable < self.commit || waits())
     }
 
-    /// Like [`Raft::stored`], for a group with no write in flight.
+    /// Like [`Raft::stored`], but only records the LSN. For a group with no write in flight.
     pub fn passed_over(&mut self, durable: Lsn) {
         self.durable = self.durable.max(durable);
     }
 
-    /// The journal's durable lsn moved to `durable`. Called before messages that waited for it
-    /// leave, so that answers to them find it known.
+    /// Reports that the journal is durable below `durable`. Call it before sending the messages
+    /// that waited for this, so that Raft is up to date when their replies arrive.
     pub fn stored(&mut self, now: Nanos, durable: Lsn, out: &mut Outbox) {
         self.pass(now);
         self.durable = self.durable.max(durable);
@@ -393,8 +398,8 @@ impl Raft {
         }
     }
 
-    /// Segments hold everything through `through`, durably: its headers may go. The last
-    /// [`Bounds::tail_keep_count`] stay, and their place may hold something else by now.
+    /// Compacts the tail, now that the blocks through `through` are durable in segments. The last
+    /// [`Bounds::tail_keep_count`] headers are kept, although their journal space may be reused.
     pub fn released(&mut self, through: Index) {
         assert!(
             through <= self.commit,
@@ -489,7 +494,7 @@ impl Raft {
         self.config.me
     }
 
-    /// Whom this node follows; itself when leading.
+    /// The current leader, if known. May be this node.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
@@ -513,7 +518,7 @@ impl Raft {
         self.tail.last_index()
     }
 
-    /// Everything through here is durable on this node.
+    /// The index through which this node's log is durable.
     #[must_use]
     pub fn durable(&self) -> Index {
         #[cfg(feature = "bugs")]
@@ -527,13 +532,13 @@ impl Raft {
         self.tail.durable_index(self.durable)
     }
 
-    /// The headers.
+    /// The block headers that are in memory.
     #[must_use]
     pub fn tail(&self) -> &Tail {
         &self.tail
     }
 
-    /// What the leader knows of a peer; none when not leading.
+    /// A peer's replication progress; `None` unless this node leads and the peer is a member.
     #[must_use]
     pub fn progress(&self, peer: NodeId) -> Option<&Progress> {
         match &self.role {
@@ -576,14 +581,14 @@ impl Raft {
         (self.tail.last_term(), self.tail.last_index())
     }
 
-    /// The leader of this term is known to have everything through here: what it was seen to
-    /// have, and what is committed, for every later leader has that (thesis 3.6.3).
+    /// The index through which this log is known to match the current leader's. Committed blocks count
+    /// without a check, because every later leader has them (Leader Completeness, thesis 3.6.3).
     #[must_use]
     pub fn known_index(&self) -> Index {
         self.verified.max(self.commit)
     }
 
-    /// Follows `leader` or nobody, in the term of `hard` or still in this one.
+    /// Becomes a follower of `leader`, if known, and persists `hard` if it differs from the current state.
     fn become_follower(&mut self, hard: HardState, leader: Option<NodeId>, out: &mut Outbox) {
         assert!(hard.term >= self.hard.term, "terms never go down");
         let raised = hard.term > self.hard.term;
@@ -617,7 +622,6 @@ impl Raft {
         }
     }
 
-    /// Puts a block's header at the end of the log.
     fn push(&mut self, entry: Entry) {
         assert!(
             entry.term >= self.tail.last_term(),
@@ -627,7 +631,7 @@ impl Raft {
             entry.term <= self.hard.term,
             "no block is newer than its leader"
         );
-        // Else a later block that is durable would vouch for an earlier one that is not.
+        // LSNs must follow log order, because a durable block implies that all earlier ones are durable.
         let last = self.tail.entry(self.tail.last_index());
         assert!(
             last.is_none_or(|last| last.place.lsn <= entry.place.lsn),
@@ -643,14 +647,14 @@ impl Raft {
         out.list.push(Output::Truncated { from });
     }
 
-    /// Puts term and vote into the open run.
+    /// Sets the term and vote, and adds them to the open write batch.
     fn persist(&mut self, hard: HardState, out: &mut Outbox) {
         let new_term = hard.term > self.hard.term;
         assert!(
             new_term || hard.term == self.hard.term,
             "terms never go down"
         );
-        // A vote that is taken back or moved is a second leader in one term (thesis 3.6.1).
+        // Changing or withdrawing a vote could elect two leaders in one term (thesis 3.4).
         assert!(
             new_term || self.hard.vote.is_none(),
             "a vote is given once in a term"
@@ -665,8 +669,8 @@ impl Raft {
         out.list.push(Output::Persist(hard));
     }
 
-    /// When a message about everything through `index`, in this term, may leave. The entries may
-    /// stand in an earlier run that is not durable either, and the term in a later one.
+    /// When an acknowledgement of `index` may be sent: once that block, the current term and any
+    /// snapshot are durable. Each may be in a different write batch.
     fn after(&self, index: Index) -> After {
         let place = self.tail.entry(index).map(|entry| entry.place.lsn);
         let vouched = bugs::is_on(Bug::DurableIndexNotTruncated) && index <= self.durable();

@@ -1,23 +1,24 @@
-//! One peer in its leader's eyes: what it has, what is on the way to it, when to send again.
+//! The leader's view of one follower: match index, next index, flow control and retransmission.
 //!
-//! Knows no log and no message. Hop *raft* and *replicate* of the data path.
+//! A *chunk* is a range of old blocks that the shard reads from disk for a lagging follower. It is
+//! sent on a different connection from ordinary appends, so either can overtake the other.
 //!
 //! ```text
-//!                    ack through `next - 1` or above
+//!                      ack of `next - 1` or above
 //!           Probe ────────────────────────────────────▶ Replicate
-//!         one message  ◀──────────────────────────────  a window of messages
-//!           at a time     refused, silent, new link
+//!        one message  ◀──────────────────────────────  pipelined, up to a window
+//!         at a time    rejection, timeout, reconnect
 //!             │  ▲                                         │  ▲
-//!    `next` is│  │ sent one chunk          `next` is below │  │ sent one chunk
-//!    below the│  │                         the tail        │  │
-//!    tail     ▼  │                                         ▼  │
-//!           CatchUp: the shard reads the chunk from its journal or segments,
-//!              │  ▲    or refers the peer to another replica
-//!              ▼  │ the other one does not give them, or nothing comes for too long
-//!           Referred: nothing is sent until the peer has what the other one gives; then Replicate
+//!   `next` not│  │ chunk sent                    `next` not│  │ chunk sent
+//!    in memory▼  │                                in memory▼  │
+//!           CatchUp: the shard reads a chunk, or refers the follower to another replica
+//!             │
+//!             ▼
+//!           Referred: nothing is sent. Then Replicate, or Probe on a failure or timeout.
 //! ```
-//! Silence does not tell a lost message from a slow link. Where much is on its way, the peer is asked
-//! first whether it has come: by an empty message, which arrives behind it.
+//!
+//! A timeout cannot distinguish a lost message from a slow link. Before it resends a large amount, the
+//! leader therefore sends an empty append, which arrives after the data and shows whether that was lost.
 
 use std::collections::VecDeque;
 
@@ -27,90 +28,89 @@ use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos};
 use crate::limits::{FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_COUNT, PEER_WINDOW_SIZE};
 
-/// Bytes of blocks in a probe: enough for a new leader's first blocks, little to lose if the
-/// follower's log parts from ours further down.
+/// The most bytes in a probe: enough for a new leader's first blocks, but little to waste if the
+/// follower's log diverges earlier.
 const PROBE_SIZE_MAX: u64 = 64 << 10;
 
-/// Silence doubles the pause before the next probe, this often at most.
+/// Limit on the doublings of the retransmission timeout.
 const STALL_COUNT_MAX: u32 = 4;
 
-/// So long a referred peer may get nothing: twice what it waits for one answer of the other replica.
+/// How long a referred follower may make no progress: twice its timeout for one fetch.
 const REFERRED_PATIENCE: Nanos = Nanos::from_millis(2_000);
 
-// A probe is one frame.
+// A probe must fit in one frame.
 const _: () = assert!(PROBE_SIZE_MAX <= FRAME_PAYLOAD_SIZE_MAX as u64);
 
 /// How blocks are sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
-    /// Where its log matches is not known, or what was sent last got lost: one message at a time.
+    /// The match point is unknown, or a message was lost. One message is sent at a time.
     Probe {
-        /// That message is on its way.
+        /// Whether a probe is awaiting its reply.
         sent: bool,
     },
-    /// Its log matches through `next - 1` unless something got lost: messages follow one another.
+    /// The follower is assumed to match through `next - 1`, so messages are pipelined (thesis 10.2.2).
     Replicate,
-    /// `next` is below the tail's first header; the shard was asked for a chunk.
+    /// The block at `next` is no longer in memory, and the shard is reading a chunk from disk.
     CatchUp {
-        /// It was probed when the chunk was asked for, and is afterwards.
+        /// Whether to return to `Probe`, rather than `Replicate`, once the chunk is sent.
         probing: bool,
     },
-    /// Another replica gives it blocks.
+    /// The follower is fetching committed blocks from another replica.
     Referred {
-        /// Through here.
+        /// The last index to fetch.
         through: Index,
     },
 }
 
-/// One message of blocks without an answer.
+/// An unacknowledged AppendEntries message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Flight {
     last: BlockId,
     size: u64,
-    /// It travels apart: what is sent behind it may overtake it.
+    /// Whether it is a catch-up chunk, which later messages could overtake on their own connection.
     is_chunk: bool,
 }
 
-/// What a leader knows of one peer, for one leadership.
+/// A leader's replication state for one follower. Reset at each election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// The peer has everything through here, durably. Goes down only where the peer says, or shows, that
-    /// its disk has lost what it promised.
+    /// The paper's `matchIndex`: the follower's log matches durably through here. Decreases only if
+    /// the follower's disk has lost acknowledged blocks.
     matched: Index,
-    /// First index not sent. Invariant: matched < next.
+    /// The paper's `nextIndex`: the next block to send. Invariant: `matched < next`.
     next: Index,
     state: State,
-    /// Unanswered messages, oldest first. Invariant: `last` goes up, all are above `matched`.
+    /// Unacknowledged messages, oldest first. Invariant: their `last` indexes increase and exceed `matched`.
     in_flight: VecDeque<Flight>,
-    /// Sum of their sizes.
     in_flight_size: u64,
-    /// An unanswered probe that is larger than probes are, for its first block is.
+    /// The unacknowledged probe, if it exceeds `PROBE_SIZE_MAX`, as one large block or a chunk can.
     large_probe: Option<Flight>,
-    /// Nothing new is sent before it has taken some of what is on its way.
+    /// Sending is paused until the follower acknowledges some of what is in flight.
     is_held: bool,
     /// When the peer last answered in this term.
     pub(super) heard_at: Nanos,
-    /// When it was last known to follow without a word about this group.
+    /// When the follower last confirmed this leader through a heartbeat that omitted this group.
     known_at: Nanos,
-    /// When blocks were last acknowledged, or sent with none unanswered.
+    /// The start of the retransmission timeout: the last acknowledgement, or a send with nothing in flight.
     pub(super) moved_at: Nanos,
-    /// The usual way to it and back; 0 when not yet measured.
+    /// The typical round-trip time to the follower; 0 until measured.
     round_trip: Nanos,
-    /// Times in a row that it was silent for too long.
+    /// Consecutive retransmission timeouts. Each doubles the next.
     pub(super) stall_count: u32,
-    /// Highest heartbeat round it answered.
+    /// The highest ReadIndex round that the follower has acknowledged.
     round: u64,
-    /// Times that the peer lost what it had promised.
+    /// How often the follower has lost acknowledged blocks.
     forgotten_count: u32,
-    /// It has refused what it had said it has, and said nothing to the contrary since.
+    /// The follower has rejected an index that it had acknowledged, and has not confirmed it since.
     is_contradicted: bool,
-    /// It lost what it had promised, and did not know.
+    /// The follower lost acknowledged blocks without detecting the loss itself.
     has_broken_promise: bool,
 }
 
 impl Progress {
-    /// A peer at the start of a leadership whose log ends before `next`. It counts as heard: it
-    /// gets a whole T before its silence counts against the leader.
+    /// The state of a follower when the leader's log ends at `next - 1`. The follower counts as just heard,
+    /// so it has a full election timeout to reply before check-quorum counts it as silent.
     #[must_use]
     pub fn new(now: Nanos, next: Index) -> Self {
         assert!(next > Index(0), "the first block has index 1");
@@ -146,24 +146,25 @@ impl Progress {
         self.next
     }
 
-    /// How blocks are sent to it.
+    /// How blocks are currently sent to the follower.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// When it last followed in this term, as far as it has said.
+    /// When the follower last confirmed this leader.
     #[must_use]
     pub fn heard_at(&self) -> Nanos {
         self.heard_at.max(self.known_at)
     }
 
-    /// It followed at that moment, and said nothing of this group: what it was sent may be lost.
+    /// Records a heartbeat reply that omitted this group. Unlike `heard`, it does not affect
+    /// retransmission, because it does not show that any block arrived.
     pub(super) fn known(&mut self, at: Nanos) {
         self.known_at = self.known_at.max(at);
     }
 
-    /// Bytes sent and not answered.
+    /// Bytes sent and not yet acknowledged.
     #[must_use]
     pub fn in_flight_size(&self) -> u64 {
         self.in_flight_size
@@ -173,8 +174,8 @@ impl Progress {
         self.round_trip = round_trip;
     }
 
-    /// Silence about sent blocks after which they count as lost. One behind a longer way than the quorum
-    /// must not have all sent again before it can have answered.
+    /// The retransmission timeout, before backoff. It is longer for a follower that is further away
+    /// than the quorum, so that blocks are not resent before it can reply.
     fn resend(&self, timeouts: &Timeouts) -> Nanos {
         timeouts.resend().max(Nanos(4 * self.round_trip.0))
     }
@@ -183,9 +184,9 @@ impl Progress {
         self.round
     }
 
-    /// The peer answered something. After a long silence its pause ends: what it was sent
-    /// meanwhile is most likely lost, and waiting out a doubled pause would delay its healing. Where that
-    /// is much, it is asked at once.
+    /// Records a reply. After a long silence this resets the backoff: what was sent meanwhile is
+    /// probably lost, and waiting would delay the follower's recovery. A small probe is resent at
+    /// once; a large amount is first checked with an empty append.
     pub(super) fn heard(&mut self, now: Nanos, timeouts: &Timeouts) {
         if now.since(self.heard_at) > self.resend(timeouts) {
             self.stall_count = 0;
@@ -198,9 +199,8 @@ impl Progress {
         self.heard_at = self.heard_at.max(now);
     }
 
-    /// The peer answered what it was sent, and has taken nothing of it: its journal is full. It is
-    /// there, so the pause before the next try does not grow. Else it would be asked ever more seldom,
-    /// while others, who get through now and then, take what room there is.
+    /// Resets the backoff if the follower replied to a probe but stored nothing, because its journal is full.
+    /// Otherwise this group would retry ever less often, while other groups take the space that frees up.
     pub(super) fn took_nothing(&mut self, index: Index) {
         if index == self.matched && self.state == (State::Probe { sent: true }) {
             self.stall_count = 0;
@@ -212,8 +212,8 @@ impl Progress {
         self.round = self.round.max(round);
     }
 
-    /// The peer has everything through `index` durably. True if that is news. Answers come in any
-    /// order and more than once; each speaks for all below it.
+    /// Records that the follower matches durably through `index`. Returns whether the match index
+    /// advanced. Acknowledgements are cumulative, and may be reordered or duplicated.
     pub(super) fn maybe_match(&mut self, now: Nanos, index: Index) -> bool {
         self.is_contradicted &= index != self.matched;
         if index == self.matched || index < self.matched && !bugs::is_on(Bug::MatchIndexRegresses) {
@@ -232,8 +232,7 @@ impl Progress {
             let flight = self.in_flight.pop_front().expect("seen just now");
             self.in_flight_size -= flight.size;
         }
-        // An answer below `next - 1` may come from a heartbeat and says nothing about the place
-        // that is being probed.
+        // An acknowledgement below `next - 1` may come from a heartbeat, and does not answer the probe.
         if matches!(self.state, State::Probe { .. }) && index.next() >= self.next {
             self.state = State::Replicate;
             self.large_probe = None;
@@ -246,9 +245,8 @@ impl Progress {
         true
     }
 
-    /// The peer's log has no match at `prev_index`. True if that is an answer to what was sent;
-    /// then `next` moves down to `next`, but never to what the peer has already promised, unless it
-    /// insists that it does not have that.
+    /// Handles a rejection of `prev_index`; returns false if it is stale. Otherwise probing resumes
+    /// at `next`, but above the match index, unless the follower repeatedly rejects that index too.
     pub(super) fn maybe_refuse(&mut self, now: Nanos, prev_index: Index, next: Index) -> bool {
         let is_probed_there =
             matches!(self.state, State::Probe { .. }) && self.matched.next() == self.next;
@@ -257,15 +255,15 @@ impl Progress {
             return true;
         }
         if prev_index <= self.matched {
-            return false; // Overtaken by a later answer: it matches there by now.
+            return false; // Stale: the follower has since acknowledged that index.
         }
         let is_question = self.question().map(|last| last.index) == Some(prev_index);
         let is_answer = is_question || prev_index.next() == self.next;
         if matches!(self.state, State::Probe { .. }) && !is_answer {
-            return false; // An answer to an earlier probe, or to a window given up since.
+            return false; // It rejects an earlier probe, or a window that was abandoned.
         }
         if matches!(self.state, State::Referred { .. }) {
-            return false; // To what was sent before. What it lacks comes from elsewhere, or it says so.
+            return false; // It predates the referral, whose failure is reported separately.
         }
         self.become_probe(now);
         self.next = next.min(prev_index).max(self.matched.next());
@@ -273,10 +271,9 @@ impl Progress {
         true
     }
 
-    /// The peer refuses what it had promised. Once that may be a word that was long on its way; again,
-    /// and nothing matched between, it has started anew with a disk that did not keep what it had
-    /// said is stored, and nothing on it tells. Where it is believed that it has it, it would be sent
-    /// nothing below for as long as this leader leads.
+    /// Handles a rejection of the match index itself. The first may be a delayed message. A second, with no
+    /// acknowledgement in between, means that the follower restarted and its disk silently lost acknowledged
+    /// blocks. The match index is then reset, or this leader would never resend them.
     fn contradict(&mut self, now: Nanos, next: Index) {
         if !std::mem::replace(&mut self.is_contradicted, true) {
             self.become_probe(now);
@@ -287,21 +284,20 @@ impl Progress {
         self.forget(now, Index(next.min(self.matched).0 - 1));
     }
 
-    /// Whether the peer's disk has lost what it had said is stored, and nothing on it told so.
+    /// Whether the follower has lost acknowledged blocks without detecting the loss itself.
     #[must_use]
     pub fn has_broken_promise(&self) -> bool {
         self.has_broken_promise
     }
 
-    /// A new link to the peer stands: what was in flight on the old one counts as lost, and how often
-    /// silence met what was sent there says nothing of this one. Without that, a peer that starts again
-    /// within the span after which a word of it ends the pause would wait out the pause of its last life.
+    /// Handles a new connection: messages in flight count as lost, and the backoff is reset. Otherwise a
+    /// follower that restarts too quickly for `heard` to reset the backoff would have to wait it out.
     pub(super) fn reconnected(&mut self, now: Nanos) {
         self.become_probe(now);
         self.stall_count = 0;
     }
 
-    /// What is in flight counts as lost.
+    /// Treats all messages in flight as lost, and probes from the match index.
     pub(super) fn become_probe(&mut self, now: Nanos) {
         self.state = State::Probe { sent: false };
         self.next = self.matched.next();
@@ -312,9 +308,9 @@ impl Progress {
         self.assert_sound();
     }
 
-    /// The peer's disk has lost blocks that it had promised, and its log ends at `last`: what it has
-    /// is found out anew. A search that is lower already goes on there: a peer that says so again and
-    /// again would else never be found a place, where each step of the search needs a read.
+    /// Resets the match index of a follower that has lost acknowledged blocks, and whose log now
+    /// ends at `last`. Probing that is already below there continues. Otherwise repeated reports
+    /// could keep restarting a slow search, in which each step needs a disk read.
     pub(super) fn forget(&mut self, now: Nanos, last: Index) {
         let next = match self.state {
             State::Probe { .. } | State::CatchUp { probing: true } => self.next.min(last.next()),
@@ -329,13 +325,12 @@ impl Progress {
         self.assert_sound();
     }
 
-    /// How often the peer lost what it had promised.
     pub(super) fn forgotten_count(&self) -> u32 {
         self.forgotten_count
     }
 
-    /// Bytes the next message to it may have; none when it has to wait. The first block may be
-    /// larger when nothing is in flight.
+    /// The size limit for the next message; `None` if sending must wait. When nothing is in flight,
+    /// a single block may exceed the limit.
     pub(super) fn room(&self) -> Option<u64> {
         match self.state {
             State::Probe { sent: false } => Some(PROBE_SIZE_MAX),
@@ -351,13 +346,13 @@ impl Progress {
         }
     }
 
-    /// Whether the shard was asked for a chunk that it has not sent.
+    /// Whether the shard has yet to send a requested catch-up chunk.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         matches!(self.state, State::CatchUp { .. })
     }
 
-    /// Whether a chunk is on its way.
+    /// Whether a catch-up chunk is in flight.
     #[must_use]
     pub fn awaits_chunk(&self) -> bool {
         let mut sent = self.in_flight.iter().chain(&self.large_probe);
@@ -368,7 +363,7 @@ impl Progress {
         self.in_flight.is_empty()
     }
 
-    /// Blocks from `next` through `last`, of `size` bytes, were sent.
+    /// Records that the blocks from `next` through `last`, of `size` bytes, were sent.
     pub(super) fn sent(&mut self, now: Nanos, last: BlockId, size: u64) {
         let flight = Flight {
             last,
@@ -402,7 +397,7 @@ impl Progress {
         self.assert_sound();
     }
 
-    /// The shard was asked for the chunk at `next`.
+    /// Records that the shard was asked for a chunk starting at `next`.
     pub(super) fn become_catch_up(&mut self) {
         let probing = match self.state {
             State::Probe { sent } => {
@@ -416,7 +411,8 @@ impl Progress {
         self.state = State::CatchUp { probing };
     }
 
-    /// What was sent from `first` on never left: it is no longer in memory.
+    /// Rewinds to `first`, because the blocks from there on were no longer in memory and were not
+    /// sent. Returns whether to request a chunk now.
     pub(super) fn missed(&mut self, first: Index) -> bool {
         let probing = match self.state {
             State::CatchUp { .. } | State::Referred { .. } => return false,
@@ -436,15 +432,16 @@ impl Progress {
         true
     }
 
-    /// Whether a chunk has to wait, for it would overtake what is on its way, and be refused. It is wanted
-    /// again when the peer has taken some of that.
+    /// Whether a chunk must wait, because it could overtake ordinary appends in flight and be
+    /// rejected. If so, pauses sending until the next acknowledgement.
     pub(super) fn holds_back(&mut self) -> bool {
         let is_first = self.in_flight.iter().all(|flight| flight.is_chunk);
         self.is_held |= !is_first;
         !is_first
     }
 
-    /// What was sent behind the last chunk never left: it would overtake that, and be refused.
+    /// Rewinds to the end of the last chunk and pauses. The appends after it were withheld, because
+    /// they could overtake it and be rejected.
     pub(super) fn put_off(&mut self) {
         let mut newest_first = self.in_flight.iter().rev();
         if let Some(chunk) = newest_first.find(|flight| flight.is_chunk)
@@ -468,13 +465,13 @@ impl Progress {
         self.next = first;
     }
 
-    /// The shard sent a chunk through `last`.
+    /// Records that the shard sent a chunk ending at `last`.
     pub(super) fn caught_up(&mut self, now: Nanos, last: BlockId, size: u64) {
         let State::CatchUp { probing } = self.state else {
             return;
         };
         if last.index < self.next {
-            // Everything in it was acknowledged meanwhile, by way of heartbeats.
+            // Heartbeat replies have acknowledged the whole chunk in the meantime.
             self.large_probe = None;
             self.state = State::Replicate;
             return;
@@ -492,8 +489,8 @@ impl Progress {
         self.note_sent(now, flight);
     }
 
-    /// Whether the peer may be told to get what follows elsewhere: its log is known to match ours just
-    /// below `next`, unless what is on its way gets lost, which it would notice.
+    /// Whether the follower may be told to fetch from another replica. Its log must be known to
+    /// match through `next - 1`, apart from messages in flight, whose loss it would detect.
     #[must_use]
     pub fn may_be_referred(&self) -> bool {
         match self.state {
@@ -502,27 +499,26 @@ impl Progress {
         }
     }
 
-    /// The shard told the peer who has the blocks through `through`, instead of sending a chunk.
+    /// Records that the follower was told to fetch the blocks through `through` from another replica.
     pub(super) fn referred(&mut self, now: Nanos, through: Index) {
         assert!(self.may_be_referred(), "it would not know what they follow");
         self.moved_at = now;
         self.state = if through > self.matched {
             State::Referred { through }
         } else {
-            State::Replicate // It has them by now, as a heartbeat said.
+            State::Replicate // A heartbeat reply has already acknowledged those blocks.
         };
         self.assert_sound();
     }
 
-    /// The peer gets no more from whom it was referred to. What it has of it without having said so
-    /// is sent again.
+    /// Resumes probing after a referral. Fetched blocks that are not yet acknowledged are resent.
     pub(super) fn referral_ended(&mut self, now: Nanos) {
         if matches!(self.state, State::Referred { .. }) {
             self.become_probe(now);
         }
     }
 
-    /// The shard told the peer that the log begins behind `base`. It answers what it has.
+    /// Records that a snapshot through `base` was sent. It acts as a probe: the reply gives the match index.
     pub(super) fn restore_sent(&mut self, now: Nanos, base: Index) {
         if matches!(self.state, State::CatchUp { .. }) {
             self.become_probe(now);
@@ -532,8 +528,7 @@ impl Progress {
         }
     }
 
-    /// The shard could not read the chunk. It is asked again after a pause, for what a disk did
-    /// not give now it will hardly give within the same turn.
+    /// Retries a failed chunk read after the retransmission timeout; at once it would probably fail again.
     pub(super) fn catch_up_failed(&mut self, now: Nanos) {
         if matches!(self.state, State::CatchUp { .. }) {
             let next = self.next;
@@ -543,7 +538,7 @@ impl Progress {
         }
     }
 
-    /// When silence about what was sent means that it is lost; none with nothing sent.
+    /// The retransmission deadline; `None` if no reply is awaited.
     pub(super) fn deadline(&self, timeouts: &Timeouts) -> Option<Nanos> {
         let waits = match self.state {
             State::Probe { sent } => sent,
@@ -557,8 +552,8 @@ impl Progress {
         })
     }
 
-    /// The last block on its way, if that is much. Behind a slow link it takes its time, and to send it
-    /// again unasked would only make that longer. With little that costs less than to ask.
+    /// The last block in flight, if so much is in flight that an empty append should check for loss before it
+    /// is resent. Resending would further delay a slow link. For a small amount it is cheaper than checking.
     pub(super) fn question(&self) -> Option<BlockId> {
         match self.state {
             State::Probe { .. } => self.large_probe.map(|probe| probe.last),
@@ -569,7 +564,8 @@ impl Progress {
         }
     }
 
-    /// True if that moment has come. Goes back to probing then, unless there is a question first.
+    /// Returns whether the retransmission deadline has passed. If so, backs off and returns to
+    /// probing, unless `question` calls for an empty append first.
     pub(super) fn maybe_stall(&mut self, now: Nanos, timeouts: &Timeouts) -> bool {
         if self
             .deadline(timeouts)
@@ -584,7 +580,7 @@ impl Progress {
             return true;
         }
         match &mut self.state {
-            // The place is kept: perhaps only the answer about it is missing.
+            // Probe the same index again: perhaps only the reply was lost.
             State::Probe { sent } => {
                 *sent = false;
                 self.moved_at = now;

@@ -1,20 +1,20 @@
-//! Arithmetic of majorities. Pure: knows neither message nor node.
+//! Majority arithmetic for a single set of voters.
 
 use crate::id::Index;
 use crate::limits::VOTER_COUNT_MAX;
 
-/// How an election stands.
+/// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A majority said yes.
+    /// A majority granted its vote.
     Won,
-    /// So many said no that a majority of yes is out of reach.
+    /// Too many voters refused for a majority to be possible.
     Lost,
-    /// Too few have spoken.
+    /// The result depends on voters that have not replied.
     Open,
 }
 
-/// Voters that make a majority of `voter_count`.
+/// The size of a majority of `voter_count` voters.
 #[must_use]
 pub fn size(voter_count: usize) -> usize {
     assert!(voter_count > 0, "a group has voters");
@@ -36,14 +36,14 @@ pub fn reached<T: Copy + Ord>(values: &[T]) -> T {
     sorted[values.len() - quorum]
 }
 
-/// The highest index that a majority has durably; one index per voter. Whether it may be
-/// committed is the leader's question: only in its own term (thesis 3.6.2).
+/// The highest index that a majority has stored, given each voter's match index. The leader may
+/// commit it only if that block is from its own term (thesis 3.6.2).
 #[must_use]
 pub fn committed(acks: &[Index]) -> Index {
     reached(acks)
 }
 
-/// How an election stands; one vote per voter, none for those that have not spoken.
+/// The state of an election, given each voter's reply; `None` for a voter that has not replied.
 #[must_use]
 pub fn outcome(votes: &[Option<bool>]) -> Outcome {
     let quorum = size(votes.len());
@@ -52,7 +52,7 @@ pub fn outcome(votes: &[Option<bool>]) -> Outcome {
     if granted >= quorum {
         return Outcome::Won;
     }
-    // In an even group half the voters refusing is enough: the other half is no majority.
+    // With an even number of voters, refusals from half of them are enough to lose.
     if votes.len() - refused < quorum {
         Outcome::Lost
     } else {
@@ -64,7 +64,7 @@ pub fn outcome(votes: &[Option<bool>]) -> Outcome {
 mod tests {
     use super::*;
 
-    /// Every list of `count` digits below `base`.
+    /// Calls `check` with every list of `count` digits below `base`.
     fn each(count: usize, base: usize, mut check: impl FnMut(&[usize])) {
         let mut digits = vec![0; count];
         loop {
@@ -77,7 +77,7 @@ mod tests {
         }
     }
 
-    /// Tries every subset of voters that is a majority.
+    /// Computes the commit index by brute force, over every majority.
     fn committed_slowly(acks: &[Index]) -> Index {
         let count = acks.len();
         let majorities = (0u32..1 << count).filter(|set| 2 * set.count_ones() as usize > count);
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn committed_agrees_with_trying_every_majority() {
         for count in 1..=VOTER_COUNT_MAX {
-            // Only the order of indexes matters, and `count` of them have no more than `count`.
+            // Only the order of the indexes matters, so `count` distinct values cover all cases.
             each(count, count, |digits| {
                 let acks: Vec<_> = digits.iter().map(|digit| Index(*digit as u64)).collect();
                 assert_eq!(committed(&acks), committed_slowly(&acks), "{acks:?}");
@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    /// Plays out every way the silent voters may still vote.
+    /// Computes the outcome by brute force, over every way the remaining voters could vote.
     fn outcome_slowly(votes: &[Option<bool>]) -> Outcome {
         let open: Vec<_> = (0..votes.len()).filter(|i| votes[*i].is_none()).collect();
         let mut seen = [false; 2];

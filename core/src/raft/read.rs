@@ -1,9 +1,8 @@
-//! Reads that see every acknowledged write (ReadIndex, thesis 6.4), in rounds of heartbeats.
+//! Linearizable reads by ReadIndex (thesis 6.4): a round of heartbeats confirms that this node still leads.
 //!
-//! All reads of a turn share one round. A round's number is never used twice in a process, and a
-//! restarted node leads again only in a higher term, so an answer always belongs to exactly the
-//! round that was asked: reusing a caller's id for that would let a retry take an old round's
-//! answer for its own.
+//! All reads of a turn share one round. A process never reuses a round number, and a restarted node
+//! can only lead a higher term, so each reply identifies its round. The caller's read id would not
+//! do: a retried read could be confirmed by a reply to its earlier attempt.
 
 use std::collections::VecDeque;
 
@@ -16,7 +15,7 @@ use crate::limits::READ_PENDING_MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Batch {
     round: u64,
-    /// Commit index when the round began: every write acknowledged before it is at or below.
+    /// The commit index when the round began. It covers every write acknowledged before then.
     index: Index,
     ids: Vec<u64>,
 }
@@ -24,16 +23,16 @@ struct Batch {
 /// The pending reads of one leadership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reads {
-    /// Not in a round yet.
+    /// The ids of reads that wait for the next round.
     waiting: Vec<u64>,
-    /// Rounds without a quorum's answer, oldest first. Invariant: round and index go up.
+    /// Rounds that no quorum has acknowledged yet, oldest first. Rounds increase; indexes never decrease.
     batches: VecDeque<Batch>,
-    /// Reads in all of them.
+    /// The total number of reads in `waiting` and `batches`.
     count: usize,
 }
 
 impl Reads {
-    /// Takes a read for the next round; false when too many are pending.
+    /// Queues a read for the next round. Returns false if too many are pending.
     fn maybe_wait(&mut self, id: u64) -> bool {
         if self.count == READ_PENDING_MAX {
             return false;
@@ -47,8 +46,8 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
-    /// Puts all that wait into `round`. The caller asks a quorum to answer it, *after* this: an
-    /// answer to anything sent earlier may come from before a newer leader's first commit.
+    /// Moves all waiting reads into `round`. The heartbeats must be sent *after* this: a reply to
+    /// an earlier one could predate a newer leader's first commit.
     pub(super) fn begin(&mut self, round: u64, index: Index) {
         assert!(self.is_waiting(), "a round serves some read");
         if let Some(last) = self.batches.back() {
@@ -60,7 +59,7 @@ impl Reads {
         self.batches.push_back(Batch { round, index, ids });
     }
 
-    /// The oldest round's reads, if a quorum answered `round` or a later one.
+    /// Removes the oldest batch, if a quorum's acknowledgement of `round` confirms it.
     pub(super) fn take_ready(&mut self, round: u64) -> Option<(Index, Vec<u64>)> {
         if self.batches.front()?.round > round {
             return None;
@@ -70,7 +69,7 @@ impl Reads {
         Some((batch.index, batch.ids))
     }
 
-    /// Everything pending, for a leadership that ended.
+    /// Removes all pending reads, when the leader steps down.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = u64> + use<> {
         let Self {
             waiting, batches, ..
@@ -92,8 +91,8 @@ impl Reads {
 }
 
 impl Raft {
-    /// A linearizable read. It joins the round that begins at the end of this turn, and ends in
-    /// exactly one [`Output::ReadReady`] or [`Output::ReadFailed`].
+    /// Starts a linearizable read, which joins the next ReadIndex round. It produces exactly one
+    /// [`Output::ReadReady`] or [`Output::ReadFailed`].
     pub fn read(&mut self, now: Nanos, id: u64, out: &mut Outbox) {
         self.pass(now);
         let taken = match &mut self.role {
@@ -105,9 +104,8 @@ impl Raft {
         }
     }
 
-    /// Asks a quorum whether this node still leads, once for all reads that wait. Not before a
-    /// block of this term is committed: until then an older leader may have committed, and
-    /// acknowledged, more than this node knows (thesis 6.4).
+    /// Starts one round for all waiting reads, once a block of this term has committed. Until then
+    /// the commit index may be behind writes that an earlier leader acknowledged (thesis 6.4).
     pub(super) fn maybe_begin_round(&mut self, out: &mut Outbox) {
         let knows_commit = self.has_committed_own_term() || bugs::is_on(Bug::ReadBeforeOwnCommit);
         let RoleState::Leader(leader) = &mut self.role else {
@@ -121,7 +119,7 @@ impl Raft {
         }
         leader.reads.begin(self.round, self.commit);
         out.list.push(Output::BeatNow);
-        self.serve_reads(out); // Alone, a leader is its own quorum.
+        self.serve_reads(out); // A sole voter is its own quorum.
     }
 
     pub(super) fn serve_reads(&mut self, out: &mut Outbox) {

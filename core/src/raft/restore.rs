@@ -1,8 +1,8 @@
-//! A follower below the leader's start: what it lacks is gone for good, so it begins anew behind it
-//! (thesis 5.3, where a snapshot does this; here it is what a segment's head says).
+//! InstallSnapshot (thesis 5.1; paper 7), for a follower that needs blocks which the leader has trimmed.
 //!
-//! Knows headers only: the block that the log goes on behind, and when the checkpoint that says so
-//! is durable. Until then nothing of it counts: a crash would bring the old log back.
+//! The snapshot is the head of the leader's first segment, and the follower stores it as a checkpoint. Raft
+//! sees only the snapshot's last block, which becomes the log's base, and the checkpoint's LSN. The snapshot
+//! is not acknowledged until the checkpoint is durable, because a crash would restore the old log.
 
 use super::configuration::History;
 use super::{ConfigurationEntry, Outbox, Raft, RoleState, conflict, message};
@@ -10,19 +10,19 @@ use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn, Nanos, NodeId, Term};
 use crate::log::{Base, Tail};
 
-/// A new beginning that is not durable.
+/// A snapshot whose checkpoint is not yet durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Installing {
-    /// The run that holds its checkpoint.
+    /// The write batch that holds the checkpoint.
     pub(super) lsn: Lsn,
-    /// What was durable before it, as far as that still holds: what was not committed is void.
+    /// The durable index to report meanwhile: the end of the old log's durable, committed prefix.
     pub(super) durable: Index,
 }
 
 impl Raft {
-    /// A leader of `term` says that its log begins behind `base`, which is committed. True if this
-    /// log has not come that far: the caller puts a checkpoint there and calls [`Raft::install`].
-    /// Otherwise the leader is answered how far it has.
+    /// Handles a snapshot through the committed block `base`, from the leader of `term`. Returns
+    /// true if this log needs it; the caller then writes a checkpoint and calls [`Raft::install`].
+    /// If the log already has `base`, the leader gets an acknowledgement instead.
     pub fn offer(
         &mut self,
         now: Nanos,
@@ -47,7 +47,7 @@ impl Raft {
         if !self.maybe_follow(from, term, out) {
             return false;
         }
-        // What is committed here is what the leader has; below its start it may have no more.
+        // Committed blocks match the leader's log, so their terms need no check.
         let known = if base.index <= self.commit {
             Some(self.commit)
         } else {
@@ -63,15 +63,15 @@ impl Raft {
         known.is_none()
     }
 
-    /// The log goes on behind `base`, as the checkpoint in the run at `lsn` says. All it held is
-    /// void: what of it was committed the leader had, too, and has given up.
+    /// Replaces the log with a snapshot through `base`, whose checkpoint is in the write batch at
+    /// `lsn`. All blocks are discarded; the snapshot covers the committed ones.
     pub fn install(&mut self, from: NodeId, base: Base, lsn: Lsn, out: &mut Outbox) {
         assert!(self.is_fixed, "the snapshot needs a configuration");
         self.install_with(Some(from), base, self.history.latest().clone(), lsn, out);
     }
 
-    /// As [`Raft::install`], where nobody leads: this log lacks blocks up to `base`, and all others have
-    /// given them up. What stood behind them is told by [`Raft::restored`], and until then missed.
+    /// Like [`Raft::install`], without a leader: this log has a gap up to `base`, and all other replicas have
+    /// trimmed those blocks. The blocks after `base` count as missing until [`Raft::restored`] supplies them.
     pub fn install_alone(&mut self, base: Base, lsn: Lsn, out: &mut Outbox) {
         assert!(self.is_fixed, "the snapshot needs a configuration");
         self.install_with(None, base, self.history.latest().clone(), lsn, out);
@@ -111,7 +111,7 @@ impl Raft {
     }
 
     fn begin_behind(&mut self, base: Base, lsn: Lsn, out: &mut Outbox) {
-        // Blocks that were accepted and found no room were never copied, and will not be.
+        // Forget any accepted blocks that were not copied because the journal was full.
         let is_follower = matches!(self.role, RoleState::Follower { .. });
         assert!(is_follower, "only a follower begins anew");
         self.role = RoleState::Follower { appending: None };
@@ -129,12 +129,11 @@ impl Raft {
         self.advance_commit(base.index, out);
     }
 
-    /// The shard sent a peer where this log begins: behind `base`. Its answer tells from where on it
-    /// wants blocks.
+    /// Reports that a peer was sent a snapshot through `base`. Its reply shows where replication resumes.
     pub fn restore_sent(&mut self, now: Nanos, peer: NodeId, base: Index) {
         self.pass(now);
-        // If the restore is lost, the next probe finds out. A probe needs a block to send, and a fully
-        // trimmed log has none after `base`.
+        // If the snapshot is lost, the next probe detects that. A probe needs a block to send, and
+        // a fully trimmed log has none after `base`.
         let base = base.min(Index(self.tail.last_index().0.saturating_sub(1)));
         let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role
@@ -190,7 +189,6 @@ mod tests {
         }
     }
 
-    /// Whether this says that its sender has a block at `wanted`, durably.
     fn matches(message: &Message, wanted: Index) -> bool {
         matches!(message, Message::AppendAck { matched: true, index, .. } if *index == wanted)
     }
@@ -213,9 +211,9 @@ mod tests {
         };
         assert!(out.list.iter().any(is_told));
         assert_eq!(raft.last(), Index(3));
-        // Of an older leader nothing is taken.
+        // A snapshot from an older term is rejected.
         assert!(!raft.offer(NOW, LEADER, Term(4), &base(9, 4), &mut out));
-        // Nor of two leaders of a term.
+        // A snapshot from a second leader in the same term is rejected.
         assert!(!raft.offer(NOW, NodeId(3), Term(5), &base(9, 5), &mut out));
         assert_eq!(raft.faults().disagreement_count, 1);
     }
@@ -237,7 +235,7 @@ mod tests {
         };
         let accepted = raft.append_entries(NOW, LEADER, &request, &mut out);
         assert!(accepted.is_some());
-        // The journal is full, so they are not copied. Meanwhile the leader's start passes them.
+        // The journal is full, so the block is not copied. Meanwhile the leader trims past it.
         assert!(raft.offer(NOW, LEADER, Term(5), &base(9, 5), &mut out));
         raft.install(LEADER, base(9, 5), Lsn(8192), &mut out);
         assert_eq!((raft.last(), raft.commit()), (Index(9), Index(9)));
@@ -245,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_log_without_it_begins_anew_and_nothing_counts_before_that_is_durable() {
-        // Its third block is another: nothing of it is kept.
+        // Block 3 conflicts with the snapshot, so the whole log is discarded.
         let mut raft = follower(&[1, 1, 3, 3]);
         let mut out = outbox();
         assert!(raft.offer(NOW, LEADER, Term(5), &base(3, 4), &mut out));
@@ -253,7 +251,7 @@ mod tests {
         out.list.clear();
         raft.install(LEADER, base(3, 4), Lsn(8192), &mut out);
         assert_eq!((raft.last(), raft.commit()), (Index(3), Index(3)));
-        // Four blocks are on the disk, and not one of them is known to be the leader's.
+        // Four old blocks are on disk, but none is known to match the leader's log.
         assert_eq!(raft.durable(), Index(0));
         let waits = |output: &Output| match output {
             Output::Send { message, after, .. } => {
@@ -273,7 +271,7 @@ mod tests {
         raft.stored(NOW, Lsn(12_288), &mut out);
         assert_eq!(raft.durable(), Index(3));
         assert_eq!(raft.on_beat(NOW, LEADER, &beat, &mut out).durable, Index(3));
-        // The same again, late: it is here.
+        // A late duplicate of the snapshot is not installed again.
         assert!(!raft.offer(NOW, LEADER, Term(5), &base(3, 4), &mut out));
     }
 }

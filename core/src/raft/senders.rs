@@ -8,7 +8,6 @@ use crate::bugs::{self, Bug};
 use crate::id::NodeId;
 
 impl Raft {
-    /// Admits members only.
     pub(super) fn admits_member(&mut self, from: NodeId) -> bool {
         let is_member = self.membership().is_other(from);
         // Late messages from removed members are normal.

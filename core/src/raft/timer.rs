@@ -1,6 +1,4 @@
-//! When something is due: the times a shard measured, deadlines by name, and a little chance.
-//!
-//! Reads no clock: every moment is an argument.
+//! Timeouts, timers and random jitter. The caller supplies the time.
 
 use std::hash::{Hash, Hasher};
 
@@ -9,25 +7,25 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::id::Nanos;
 
-/// The timeout T and what goes with it, measured by the shard.
+/// Raft's timeouts, which the shard derives from measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timeouts {
-    /// T: silence of a leader, or of a quorum, that ends a leadership.
+    /// The election timeout: how long a follower waits for its leader, and a leader for a quorum.
     pub election: Nanos,
-    /// A voter that heard its leader this recently gives no vote to another: the shortest T of all
-    /// nodes, which heartbeats follow. A voter that was frozen has a long T of its own, and must
-    /// not keep the others from replacing a leader that they know to be silent.
+    /// A voter that heard its leader this recently refuses other candidates (thesis 4.2.3). It is
+    /// the shortest election timeout of the connected members. A voter that was paused has a long
+    /// timeout of its own, which must not keep the others from replacing a silent leader.
     pub patience: Nanos,
-    /// Elections begin up to this much later than T, each node by chance.
+    /// The maximum random jitter added to the election timeout.
     pub spread: Nanos,
-    /// Between two heartbeats of a leader: a fifth of T.
+    /// The heartbeat interval: a fifth of `patience`.
     pub heartbeat: Nanos,
-    /// Slow round trip (p99) to the nearest quorum; 0 when not yet measured.
+    /// The p99 round-trip time to the nearest quorum; 0 until measured.
     pub rtt: Nanos,
 }
 
 impl Timeouts {
-    /// Before anything is measured: elections after 150 to 300 ms.
+    /// The values used before any measurement: elections start after 150 to 300 ms.
     pub const DEFAULT: Self = Self {
         election: Nanos::from_millis(150),
         patience: Nanos::from_millis(150),
@@ -36,13 +34,13 @@ impl Timeouts {
         rtt: Nanos(0),
     };
 
-    /// Between the ranks of nodes that all saw their leader's process gone, so that the votes of
-    /// one are counted before the next one asks: a few round trips, and room for a slow disk.
+    /// The delay between successive candidates after their leader has failed. It allows a few round
+    /// trips and a disk write, so that one election can finish before the next starts.
     pub(super) fn rank_step(&self) -> Nanos {
         Nanos((3 * self.rtt.0).max(Nanos::from_millis(3).0))
     }
 
-    /// Silence after which what was sent counts as lost; longer for a peer behind a longer way.
+    /// The retransmission timeout. `Progress` extends it for a distant peer.
     pub(super) fn resend(&self) -> Nanos {
         Nanos((2 * self.heartbeat.0).max(4 * self.rtt.0))
     }
@@ -66,18 +64,17 @@ impl Default for Timeouts {
     }
 }
 
-/// What a node may wait for. What is due for a peer stands in its progress.
+/// A replica's timers. Retransmission deadlines are per peer, in `Progress`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// Begin an election (thesis 3.4), or begin it again.
+    /// Starts or retries an election (thesis 3.4).
     Election,
-    /// Give up a leadership transfer (thesis 3.10).
+    /// Aborts a leadership transfer (thesis 3.10).
     Transfer,
-    /// Ask the other voters what they know, in doubt.
+    /// Makes an unsure replica request state reports from its peers; see `doubt.rs`.
     Report,
 }
 
-/// Deadlines by timer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Timers {
     deadlines: [Option<Nanos>; 3],
@@ -88,7 +85,7 @@ impl Timers {
         self.deadlines[timer as usize] = Some(deadline);
     }
 
-    /// One that runs ends by then.
+    /// Brings a running timer's deadline forward to `latest`, if it is later.
     pub(super) fn hurry(&mut self, timer: Timer, latest: Nanos) {
         if let Some(deadline) = &mut self.deadlines[timer as usize] {
             *deadline = latest.min(*deadline);
@@ -131,7 +128,7 @@ impl Chance {
         self.0.next_u64()
     }
 
-    /// A span of at least zero and less than `bound`; zero for a bound of zero.
+    /// A random duration in `0..bound`, or zero if `bound` is zero.
     pub(super) fn below(&mut self, bound: Nanos) -> Nanos {
         let wide = u128::from(self.next()) * u128::from(bound.0);
         Nanos((wide >> 64) as u64)

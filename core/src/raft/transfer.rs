@@ -1,23 +1,21 @@
-//! Handing leadership over (thesis 3.10): stop proposing, wait until the target has everything,
-//! tell it to begin an election at once; give up after T.
-//!
-//! Knows no reason for it: the shard decides when and to whom. Off the data path.
+//! Leadership transfer (thesis 3.10). The leader stops proposing, waits for the target to catch up, and sends
+//! it TimeoutNow. It aborts after one election timeout. The shard decides when to transfer, and to whom.
 
 use super::timer::Timer;
 use super::{After, Loss, Message, Outbox, Output, Raft, RoleState, TransferRefusal};
 use crate::id::{Nanos, NodeId};
 
-/// A transfer going on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Handover {
     pub(super) to: NodeId,
-    /// The target was told.
+    /// Whether TimeoutNow has been sent.
     told: bool,
 }
 
 impl Raft {
-    /// Hands leadership to `to`. From now on nothing is proposed, until the target leads or T has
-    /// passed. Reads go on: each asks a quorum anyway, and that ends with the next leader's vote.
+    /// Starts a leadership transfer to `to`. Proposals are refused until the target leads or an
+    /// election timeout passes. Reads continue: each needs a quorum's confirmation, which fails
+    /// once a successor is elected.
     pub fn transfer(
         &mut self,
         now: Nanos,
@@ -52,8 +50,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Hands over to `to` instead, if the target of a transfer under way still lacks something: for a
-    /// leader who has to go, and does not mind to whom. The time it has stays the same.
+    /// Redirects a running transfer to `to`, unless TimeoutNow has been sent. The deadline is
+    /// unchanged. For a leader that must step down and accepts any successor.
     pub fn retarget(&mut self, to: NodeId, out: &mut Outbox) {
         let is_voter = self.voters().contains(&to);
         let RoleState::Leader(leader) = &mut self.role else {
@@ -70,7 +68,7 @@ impl Raft {
         }
     }
 
-    /// Tells the target to begin once it has everything: before that it could not win.
+    /// Sends TimeoutNow once the target has the whole log. Before that it might lose the election.
     pub(super) fn maybe_hand_over(&mut self, out: &mut Outbox) {
         let last = self.tail.last_index();
         let RoleState::Leader(leader) = &mut self.role else {
@@ -95,8 +93,8 @@ impl Raft {
         }
     }
 
-    /// The target did not take over in time. It may still do so later; that is an election like
-    /// any other, and terms keep it safe.
+    /// Aborts a transfer that has timed out; a leader that is leaving the group then steps down.
+    /// The target may still campaign later, which is as safe as any other election.
     pub(super) fn maybe_abort_handover(&mut self, out: &mut Outbox) {
         if self.timers.is_due(Timer::Transfer, self.now) {
             self.timers.stop(Timer::Transfer);
@@ -109,8 +107,8 @@ impl Raft {
         }
     }
 
-    /// Leads no more, at the shard's wish: it has reason to believe that others can, and this node
-    /// cannot. They find out by its silence.
+    /// Steps down without a successor, when the shard believes that another node could lead better.
+    /// The followers find out when their election timers fire.
     pub fn resign(&mut self, now: Nanos, out: &mut Outbox) {
         self.pass(now);
         assert!(self.is_leader(), "only a leader resigns");
@@ -129,7 +127,7 @@ impl Raft {
             && (self.may_campaign() || is_called_learner)
         {
             self.loss = Some(Loss::HandedOver(from));
-            // No pre-vote: the leader asked for it, and the others would shield that leader.
+            // Skip the pre-vote: voters that have just heard the leader would refuse it.
             self.become_candidate(true, out);
         }
     }

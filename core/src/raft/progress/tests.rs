@@ -1,4 +1,4 @@
-//! What a leader learns of a peer from its answers, and from their absence.
+//! Tests of how a follower's progress reacts to replies and timeouts.
 
 use super::*;
 use crate::id::Term;
@@ -57,7 +57,7 @@ fn who_insists_on_not_having_what_it_promised_is_believed() {
     progress.become_probe(Nanos(2));
     assert!(progress.maybe_refuse(Nanos(2), Index(5), Index(3)));
     assert_eq!((progress.matched(), progress.next()), (Index(5), Index(6)));
-    // It was an old word: what is said since is otherwise.
+    // A new acknowledgement shows that the rejection was a delayed message.
     progress.maybe_match(Nanos(3), Index(5));
     assert!(progress.maybe_refuse(Nanos(4), Index(5), Index(3)));
     assert!(!progress.has_broken_promise());
@@ -126,7 +126,7 @@ fn much_behind_a_slow_link_is_asked_about_and_not_sent_again() {
 fn much_that_is_lost_is_sent_again_once_the_peer_says_so() {
     let mut progress = replicating(1);
     progress.sent(Nanos(0), block(2), MEGABYTE);
-    // No later than what is little, which is sent again unasked.
+    // The timeout is the same as for a small message, which is resent without a check.
     let now = T.resend();
     assert!(progress.maybe_stall(now, &T));
     assert_eq!(progress.room(), None);
@@ -149,13 +149,13 @@ fn a_large_probe_is_asked_about_too() {
     let now = T.resend();
     assert!(progress.maybe_stall(now, &T));
     assert_eq!(progress.question(), Some(block(2)));
-    // A word after a long silence says nothing of the link that the probe is on.
+    // A reply after a long silence does not show that the large probe was lost.
     progress.heard(now.after(T.election), &T);
     assert_eq!(progress.room(), None);
     assert!(!progress.maybe_refuse(now, Index(7), Index(2)));
     assert!(progress.maybe_refuse(now, Index(2), Index(2)));
     assert_eq!(progress.room(), Some(PROBE_SIZE_MAX));
-    // One that has come and found no room is not on its way.
+    // A probe that arrived at a full journal is no longer in flight.
     let mut progress = probing();
     progress.took_nothing(Index(1));
     assert!(progress.maybe_stall(now, &T));
@@ -174,7 +174,7 @@ fn a_peer_that_says_again_that_it_lost_blocks_does_not_end_the_search() {
         progress.forget(now, Index(30));
         assert_eq!(progress.next(), Index(prev));
     }
-    // It has lost more by now.
+    // The follower has now lost even more blocks.
     progress.forget(now, Index(5));
     assert_eq!(progress.next(), Index(6));
     let mut progress = replicating(20);
@@ -190,7 +190,7 @@ fn a_new_link_does_not_inherit_the_pause_of_the_old_one() {
         assert!(progress.maybe_stall(deadline, &T));
         progress.sent(deadline, block(3), 100);
     }
-    // The peer answered a moment ago: a word of it does not end the pause.
+    // The follower was heard recently, so another reply does not reset the backoff.
     let now = progress.moved_at;
     progress.heard_at = now;
     progress.heard(now, &T);
@@ -199,7 +199,7 @@ fn a_new_link_does_not_inherit_the_pause_of_the_old_one() {
         Some(now.after(Nanos(T.resend().0 * 16)))
     );
     progress.reconnected(now);
-    // What it lacks cannot be read just now.
+    // The read of the blocks that the follower needs fails.
     progress.state = State::CatchUp { probing: true };
     progress.catch_up_failed(now);
     assert_eq!(progress.deadline(&T), Some(now.after(T.resend())));
@@ -224,7 +224,7 @@ fn a_peer_without_room_is_asked_again_at_the_same_pace() {
         assert_eq!(deadline.since(now), T.resend());
         assert!(progress.maybe_stall(deadline, &T));
         progress.sent(deadline, block(3), 100);
-        // An answer to something older says nothing of it.
+        // A reply to an older message does not reset the backoff.
         progress.took_nothing(Index(0));
         assert_eq!(progress.stall_count, 1);
         progress.took_nothing(Index(1));
@@ -232,7 +232,7 @@ fn a_peer_without_room_is_asked_again_at_the_same_pace() {
     }
 }
 
-/// Memory has lost what follows the third block, and the peer has that.
+/// A follower that has acknowledged block 3, when the later blocks are no longer in the leader's memory.
 fn missing() -> Progress {
     let mut progress = replicating(5);
     assert!(!progress.missed(Index(4)), "it would overtake the third");
