@@ -1,4 +1,4 @@
-//! One Raft and hand-made messages: what the tests of promises share.
+//! Helpers for tests that drive a single Raft replica with scripted messages.
 
 use ringwood_core::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
 use ringwood_core::log::{Base, Entry, HardState, Place, Tail};
@@ -24,7 +24,7 @@ pub(crate) fn entry(term: u64, lsn: u64, size: u32) -> Entry {
     }
 }
 
-/// What a Raft with blocks of these terms begins with.
+/// The initial state of node `me` among `count` voters, with a log whose blocks have these terms.
 pub(crate) fn beginning(
     group: u32,
     me: u64,
@@ -65,7 +65,7 @@ pub(crate) fn outbox(lsn: u64) -> Outbox {
     }
 }
 
-/// Steps one message with the open run at `lsn`.
+/// Delivers one message, with the open write batch at `lsn`, and returns the outputs.
 pub(crate) fn step(
     raft: &mut Raft,
     now: u64,
@@ -78,7 +78,7 @@ pub(crate) fn step(
     out.list
 }
 
-/// The blocks behind an index, with these terms.
+/// The ids of consecutive blocks after `index`, with these terms.
 pub(super) fn blocks_behind(index: u64, terms: &[u64]) -> Vec<BlockId> {
     let block = |(i, term): (usize, &u64)| BlockId {
         index: Index(index + 1 + i as u64),
@@ -173,7 +173,8 @@ pub(crate) fn granted(outputs: &[Output]) -> bool {
     })
 }
 
-/// Elects `raft`, node 1, with node 2's help; the run at `lsn` holds its vote and its no-op.
+/// Elects `raft`, which is node 1, with node 2's vote. Its own vote is in the write batch at `lsn`,
+/// and its no-op in the next.
 pub(crate) fn elect(raft: &mut Raft, lsn: u64) {
     let now = raft.deadline();
     let mut out = outbox(lsn);

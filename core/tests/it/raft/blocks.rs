@@ -1,4 +1,4 @@
-//! Promises about blocks and answers: each test is a bug somebody had.
+//! Tests of the rules for replication and acknowledgements. Each targets a known Raft implementation bug.
 
 use ringwood_core::id::{GroupId, Index, Lsn, Nanos, Term};
 use ringwood_core::limits::{PEER_WINDOW_SIZE, UNDECIDED_SIZE_MAX};
@@ -100,7 +100,7 @@ fn a_heartbeat_commits_only_what_is_known_to_match() {
     };
     let answer = raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(12288));
     assert_eq!((raft.commit(), answer.durable), (Index(1), Index(1)));
-    // What was known of one term's leader says nothing about the next one's.
+    // A match with one term's leader does not carry over to the next term's.
     let beat = Beat {
         term: Term(3),
         ..beat
@@ -181,7 +181,7 @@ fn a_turn_is_one_message_per_peer_and_the_window_holds_back_the_rest() {
     assert!(to_two.len() as u64 <= fit / 2 + 1, "in full frames");
     assert_eq!(replicates(&mut raft, now), []);
     step(&mut raft, now, 2, matched(1, 13), 8192);
-    // Two blocks and the ten before them were answered: room for three.
+    // The ten small blocks and two large ones are acknowledged, so three more fit in the window.
     let sent = replicates(&mut raft, now);
     assert_eq!(sent.last().unwrap().2, Index(11 + fit - 1 + 3));
 }
@@ -246,7 +246,7 @@ fn a_place_below_the_base_matches_for_it_is_committed() {
     };
     raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     assert_eq!(raft.commit(), Index(4));
-    // As after a restart from segments that hold three blocks.
+    // Simulate a restart with the first three blocks compacted into segments.
     let mut tail = raft.tail().clone();
     tail.release_through(Index(3));
     let config = Config {

@@ -56,7 +56,7 @@ fn change(raft: &mut Raft, voters: &[u64], learners: &[u64]) -> Result<(), Chang
     Ok(())
 }
 
-/// The leader's disk and these peers store the whole log.
+/// Makes the whole log durable on the leader and on `peers`.
 fn store_on(raft: &mut Raft, peers: &[u64]) {
     raft.stored(Nanos(0), Lsn(LSN), &mut outbox(LSN));
     for peer in peers {

@@ -1,4 +1,4 @@
-//! Blocks that a follower gets from another replica by its leader's word: when they count.
+//! Tests of `Raft::append_decided`: when a follower accepts committed blocks fetched from another replica.
 
 use ringwood_core::id::{Index, Lsn, Nanos, Term};
 use ringwood_core::raft::{After, AppendRequest, Beat, Output, Raft};
@@ -6,7 +6,7 @@ use ringwood_core::raft::{After, AppendRequest, Beat, Output, Raft};
 use super::alone::*;
 use super::host::node;
 
-/// As `append`, of blocks that another replica gave, decided through the last.
+/// Like `append`, for committed blocks fetched from another replica.
 fn take(
     raft: &mut Raft,
     term: u64,
@@ -32,7 +32,7 @@ fn take(
     (accepted.map(|accepted| accepted.skip), out.list)
 }
 
-/// A follower of node 1 in term 3, whose log is known to match that one's through the second block.
+/// A follower of node 1 in term 3, whose log is known to match the leader's through block 2.
 fn follower() -> Raft {
     let mut raft = raft(2, &[1, 1, 2, 2]);
     append(&mut raft, 3, (2, 1), &[], 4096);
@@ -58,7 +58,7 @@ fn they_stand_for_the_leaders_own_but_not_for_its_word_that_it_lives() {
         election,
         "it waits no longer for its leader"
     );
-    // The leader goes on where they end; and what is here already is only acknowledged.
+    // The leader continues after the fetched blocks. Blocks already present are only acknowledged.
     let (skip, outputs) = append(&mut raft, 3, (5, 3), &[3], 8192);
     assert_eq!((skip, ack(&outputs).1), (Some(0), Index(6)));
     let (skip, outputs) = take(&mut raft, 3, (4, 3), &[3], 8192);
@@ -72,7 +72,7 @@ fn they_are_nothing_to_who_does_not_follow_in_that_term() {
         assert_eq!(take(&mut raft, term, (2, 1), &[1, 1], 8192), (None, vec![]));
         assert_eq!((raft.last(), raft.term()), (Index(4), Term(3)));
     }
-    // Of a term whose leader has not spoken; a candidate; a leader.
+    // A follower without a known leader, a pre-candidate and a leader all ignore the blocks.
     let mut silent = raft(2, &[1, 1]);
     assert_eq!(take(&mut silent, 1, (0, 0), &[1, 1], 4096), (None, vec![]));
     let mut leader = raft(1, &[]);
@@ -91,12 +91,12 @@ fn they_must_follow_what_is_known_to_match() {
         let (skip, outputs) = take(&mut raft, 3, prev, &[3], 8192);
         assert_eq!((skip, outputs), (None, vec![]), "behind {prev:?}");
     }
-    // Nor may a claim that cannot be overrule what is known to match.
+    // Fetched blocks must not truncate blocks that are known to match the leader's log.
     let (skip, _) = take(&mut raft, 3, (1, 1), &[2, 3], 8192);
     assert_eq!(skip, None);
     assert_eq!((raft.last(), raft.commit()), (Index(4), Index(0)));
     assert_eq!(raft.faults().disagreement_count, 1);
-    // A heartbeat of the leader shows that nothing else has changed.
+    // A heartbeat commits only through block 2, so the verified prefix has not changed.
     let beat = Beat {
         term: Term(3),
         commit: Index(9),

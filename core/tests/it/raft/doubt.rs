@@ -1,4 +1,4 @@
-//! What a voter whose disk has lost something does not do, and what brings it back.
+//! Tests of unsure replicas, whose disks may have lost acknowledged state: their restrictions and recovery.
 
 use ringwood_core::id::{Index, Lsn, Nanos, Term};
 use ringwood_core::log::{Doubt, HardState};
@@ -17,10 +17,10 @@ const VOTE: Doubt = Doubt {
     vote: true,
     holes: false,
 };
-/// Of the questions of the second round.
+/// The request number of the second round of reports.
 const NUMBER: u64 = 7;
 
-/// Node 1 of `count`, with blocks of these terms; all others have answered once.
+/// An unsure node 1 among `count` voters, with blocks of these terms, after the first round of reports.
 fn doubting(count: u64, terms: &[u64], doubt: Doubt) -> Raft {
     let mut raft = just_doubting(count, terms, doubt);
     for from in 2..=count {
@@ -33,7 +33,7 @@ fn doubting(count: u64, terms: &[u64], doubt: Doubt) -> Raft {
     raft
 }
 
-/// As `doubting`; nobody has answered.
+/// Like `doubting`, before any report has arrived.
 fn just_doubting(count: u64, terms: &[u64], doubt: Doubt) -> Raft {
     let (config, hard, tail) = beginning(0, 1, count, terms);
     let number = NUMBER / 2;
@@ -57,7 +57,7 @@ fn hear(raft: &mut Raft, from: u64, report: Report, lsn: u64) -> Vec<Output> {
     step(raft, 1, from, Message::StateReport(report), lsn)
 }
 
-/// Whether it grants a vote asked for long after it heard anybody.
+/// Whether `raft` grants a vote that is requested long after it last heard a leader.
 fn grants(raft: &mut Raft, term: u64, last: (u64, u64)) -> bool {
     let request = vote_request(term, last, false, false);
     granted(&step(raft, 10 * T, 2, request, 1 << 20))
@@ -125,10 +125,10 @@ fn a_doubted_log_is_sure_again_with_what_its_leader_committed_in_its_term() {
     blocks_of(&mut raft, 2, (2, 1), &[2], 0, 4096);
     raft.stored(Nanos(1), Lsn(8192), &mut outbox(8192));
     assert_eq!(raft.doubt(), LOG, "the leader has not said how far it is");
-    // Committed, but of an older term: the leader's own may hold what was acknowledged before.
+    // The reported commit index is from an older term, so blocks above it may have been committed too.
     hear(&mut raft, 2, told(2, (3, 2), 2, true), 8192);
     assert_eq!(raft.doubt(), LOG);
-    // Of its term, but not all of it is here.
+    // The commit index is now from the leader's term, but this log has not reached it.
     hear(&mut raft, 2, told(2, (5, 2), 4, true), 8192);
     assert_eq!(raft.doubt(), LOG);
     blocks_of(&mut raft, 2, (3, 2), &[2, 2], 4, 8192);
@@ -140,8 +140,8 @@ fn a_doubted_log_is_sure_again_with_what_its_leader_committed_in_its_term() {
     assert!(grants(&mut raft, 3, (5, 2)));
 }
 
-/// What a voter said before its loss may decide something until all know of the loss: who answered
-/// before that may have more than it said.
+/// An acknowledgement from before the loss can commit a block until all voters know of the loss. A
+/// voter may therefore have more blocks than it reported in the first round.
 #[test]
 fn only_what_is_told_after_all_have_answered_counts() {
     let mut raft = just_doubting(3, &[1, 1], LOG);
@@ -150,8 +150,8 @@ fn only_what_is_told_after_all_have_answered_counts() {
         ..told(1, (last, 1), 2, false)
     };
     hear(&mut raft, 3, first(2), 4096);
-    // The leader had an acknowledgement of a third block, and the other one's came after its answer;
-    // then it lost its own copy, which was not durable.
+    // Scenario: node 1 acknowledged block 3 before losing it, and node 3 did so after its first
+    // report. The leader, node 2, then lost its own copy, which was not durable.
     let out = hear(&mut raft, 2, first(2), 4096);
     let asks = |output: &&Output| {
         matches!(output, Output::Send { message: Message::StateReport(report), .. }
@@ -184,7 +184,7 @@ fn an_answer_to_an_earlier_process_settles_nothing() {
 #[test]
 fn a_lost_vote_is_made_up_for_in_the_highest_term_of_all() {
     let mut raft = doubting(3, &[1, 1], VOTE);
-    // It may have promised itself to another: it follows nobody.
+    // The replica may have forgotten a vote in a later term, so it follows no leader.
     blocks_of(&mut raft, 4, (2, 1), &[4], 0, 4096);
     assert_eq!((raft.last(), raft.leader()), (Index(2), None));
     let beat = Beat {
@@ -197,7 +197,7 @@ fn a_lost_vote_is_made_up_for_in_the_highest_term_of_all() {
     assert_eq!((ack.round, ack.durable), (0, Index(0)));
     hear(&mut raft, 2, told(6, (3, 4), 2, false), 4096);
     assert_eq!(raft.doubt(), VOTE, "one is missing");
-    // Two of three are a quorum: a leader may have been elected by them alone.
+    // Two lost votes of three are a quorum, which may have elected a leader in a forgotten term.
     let doubts = Report {
         doubt: VOTE,
         ..told(3, (2, 1), 2, false)
@@ -217,7 +217,7 @@ fn a_lost_vote_is_made_up_for_in_the_highest_term_of_all() {
         "a vote may have been given there"
     );
     assert!(grants(&mut raft, 7, (9, 6)));
-    // Two of five are not, and need not wait for each other.
+    // Two lost votes of five are a minority, so neither replica waits for the other to recover.
     let mut raft = doubting(5, &[1, 1], VOTE);
     hear(
         &mut raft,
@@ -248,7 +248,7 @@ fn with_all_reports_a_doubter_helps_whoever_has_what_the_sure_ones_have() {
     assert!(!grants(&mut raft, 5, (5, 2)), "a term that was reported");
     assert!(!grants(&mut raft, 6, (4, 2)), "shorter than a sure one");
     assert!(grants(&mut raft, 7, (5, 2)));
-    // With two more in doubt they are a quorum, and nobody can say what was committed.
+    // Three unsure replicas of four are a quorum, so nobody knows what was committed.
     let mut raft = doubting(4, &[1, 1], LOG);
     reports(&mut raft);
     for from in [3, 4] {
@@ -282,7 +282,7 @@ fn what_fills_a_hole_counts_though_segments_took_what_was_before_it() {
     assert_eq!((raft.last(), raft.doubt()), (Index(5), Doubt::default()));
 }
 
-/// That the last of a row of missing blocks counts for nobody says nothing of those before it.
+/// Even if a gap's last block was never committed, its earlier blocks may have been.
 #[test]
 fn where_a_log_ends_that_gave_up_blocks_is_sure_if_nobody_can_have_the_first() {
     let holes = Doubt {
@@ -302,15 +302,15 @@ fn where_a_log_ends_that_gave_up_blocks_is_sure_if_nobody_can_have_the_first() {
         (has_given_up, raft.doubt())
     };
     let sure = Doubt::default();
-    // One has not reported.
+    // One voter has not reported.
     assert_eq!(gave_up(&[(2, sure), (2, sure)]), (false, holes));
-    // Three of four are a quorum, the asker among them; who has lost blocks may have had any.
+    // A quorum is three of four, including this replica. A voter that lost blocks may have had block 3.
     assert_eq!(gave_up(&[(2, sure), (2, sure), (3, sure)]), (true, sure));
     assert_eq!(gave_up(&[(2, sure), (3, sure), (3, sure)]), (true, LOG));
     assert_eq!(gave_up(&[(2, sure), (3, sure), (2, LOG)]), (true, LOG));
 }
 
-/// Two of three are in doubt of everything: nobody can know what they decided.
+/// Two of three replicas are unsure, so nobody can know what they committed.
 #[test]
 fn with_the_loss_accepted_the_newest_log_of_all_goes_on() {
     let both = Doubt { vote: true, ..LOG };
@@ -327,12 +327,12 @@ fn with_the_loss_accepted_the_newest_log_of_all_goes_on() {
         hear(&mut raft, 3, others[1], 8192);
         raft
     };
-    // Nobody has more. A vote may have been given in a term that nobody remembers.
+    // No log is newer. The term jumps, because a vote may have been cast in a term that nobody remembers.
     let sure = report((2, 1), Doubt::default());
     let raft = doubter(both, [report((1, 1), both), sure]);
     assert_eq!(raft.doubt(), Doubt::default());
     assert!(raft.term() > Term(1_000_000) && raft.hard_state().vote == Some(node(1)));
-    // Somebody has more, in doubt or not: that one is helped, and nobody else.
+    // Another log is newer, whether unsure or not. Only a candidate with such a log gets the vote.
     for longer in [LOG, Doubt::default()] {
         let others = [report((3, 1), longer), report((1, 1), LOG)];
         let mut raft = doubter(LOG, others);
@@ -340,7 +340,7 @@ fn with_the_loss_accepted_the_newest_log_of_all_goes_on() {
         assert!(!grants(&mut raft, 4, (2, 1)));
         assert!(grants(&mut raft, 5, (3, 1)));
     }
-    // A log that is being mended may turn out to be longer.
+    // A replica that is still filling a gap may turn out to have a longer log.
     let holes = Doubt { holes: true, ..LOG };
     let mut raft = doubter(LOG, [report((1, 1), holes), sure]);
     assert_eq!(raft.doubt(), LOG);
@@ -349,7 +349,7 @@ fn with_the_loss_accepted_the_newest_log_of_all_goes_on() {
     assert_eq!(raft.doubt(), Doubt::default());
 }
 
-/// Whoever is sure of himself has what was decided: there is nothing to accept.
+/// With only a minority unsure, the sure replicas have every committed block, so there is no loss to accept.
 #[test]
 fn one_in_doubt_does_not_go_on_by_itself_whatever_is_accepted() {
     let mut raft = doubting(3, &[1, 1], LOG);
@@ -373,7 +373,7 @@ fn a_leader_forgets_what_a_peer_had_that_lost_it() {
         is_reply: false,
         ..told(term, last, 0, false)
     };
-    // As long a log as was acknowledged, and the same one: nothing is lost that counts.
+    // The follower still has every block that it acknowledged, so its match index is kept.
     let out = hear(&mut raft, 2, ask((3, term), LOG), 8192);
     assert_eq!(has(&raft), Index(3));
     let is_answer = |output: &Output| {
@@ -381,13 +381,13 @@ fn a_leader_forgets_what_a_peer_had_that_lost_it() {
             if report.is_reply && report.is_leader && report.number == NUMBER)
     };
     assert!(out.iter().any(is_answer));
-    // Another block there; and a shorter log.
+    // The match index is reset if the follower's last block conflicts, or its log is shorter.
     for last in [(3, term - 1), (2, 1)] {
         step(&mut raft, 1, 2, matched(term, 3), 8192);
         hear(&mut raft, 2, ask(last, LOG), 8192);
         assert_eq!(has(&raft), Index(0));
         assert!(raft.progress(node(2)).expect("a peer").next() <= Index(last.0 + 1));
-        // Nothing may ever be appended again: what there is has to show where the logs part.
+        // The log may stay idle forever, so the leader must probe with an existing block.
         let mut out = outbox(8192);
         raft.flush(Nanos(1), &mut out);
         let is_probe =

@@ -1,5 +1,5 @@
-//! A node that is nothing but one Raft and a disk which forgets what it had not stored: as
-//! little shard as will do. Every call into Raft is followed by the check of its invariants.
+//! A minimal host for one Raft replica, with a disk that loses unsynced writes in a crash. Raft's
+//! invariants are checked after every call.
 
 use ringwood_core::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
 use ringwood_core::log::{Base, Doubt, Entry, HardState, Place, Tail};
@@ -12,7 +12,7 @@ use ringwood_core::raft::{
 
 use super::payload;
 
-/// What travels between hosts.
+/// A message between hosts.
 #[derive(Clone, Debug)]
 pub(crate) enum Wire {
     Message(Message),
@@ -25,14 +25,14 @@ pub(crate) enum Wire {
     },
     Beat(Beat),
     BeatAck(BeatAck),
-    /// The sender's log begins behind these blocks, which are committed.
+    /// InstallSnapshot. `prefix` holds the committed blocks that the sender has trimmed.
     Restore {
         term: Term,
         prefix: Vec<Entry>,
     },
 }
 
-/// What a host did, for transcripts and oracles.
+/// An action of a host, recorded for transcripts and the oracle.
 #[derive(Clone, Debug)]
 pub(crate) enum Did {
     Output(Output),
@@ -40,15 +40,15 @@ pub(crate) enum Did {
     Pushed { index: Index, entry: Entry },
 }
 
-/// What a run holds.
+/// A record in a write batch.
 #[derive(Clone, Debug)]
 enum Item {
     Hard(HardState),
     Doubt(Doubt),
     Block(Index, Entry),
-    /// The log begins anew behind these.
+    /// A snapshot that replaces the log with these blocks.
     Restore(Vec<Entry>),
-    /// A checkpoint: segments hold these.
+    /// A checkpoint that records that these blocks are in segments.
     Release(Vec<Entry>),
 }
 
@@ -58,7 +58,7 @@ struct Run {
     items: Vec<Item>,
 }
 
-/// What a crash leaves: hard state, checkpoint, blocks.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Durable {
     pub(crate) hard: HardState,
@@ -74,7 +74,7 @@ impl Durable {
         match item {
             Item::Hard(hard) => self.hard = hard,
             Item::Doubt(doubt) => self.doubt = doubt,
-            // A block replaces what stood at its index and all after, unless segments hold it.
+            // A block truncates the log at its index, unless that index is already in a segment.
             Item::Block(index, entry) if index > self.checkpoint => {
                 self.log.truncate(index.0 as usize - 1);
                 assert_eq!(self.log.len() as u64, index.0 - 1, "the journal has no gap");
@@ -94,7 +94,7 @@ impl Durable {
                 if through as u64 <= self.checkpoint.0 {
                     return;
                 }
-                // What the journal holds beyond stays, unless it is of another history.
+                // Keep the blocks after the checkpoint, unless the log conflicts with it.
                 let same = |a: &Entry, b: &Entry| (a.term, a.sum) == (b.term, b.sum);
                 let is_ours = self
                     .log
@@ -133,29 +133,28 @@ pub(crate) struct Host {
     pub(crate) timeouts: Timeouts,
     pub(crate) raft: Option<Raft>,
     pub(crate) durable: Durable,
-    /// The disk before each fault or deletion. Peers were right to count on it.
+    /// The disk's contents before each fault or deletion. They still count towards past quorums.
     pub(crate) lost_disks: Vec<Durable>,
     /// Membership changes are enabled, and `config.voters` are the founders.
     pub(crate) can_change: bool,
     sealed: Vec<Run>,
     open: Run,
     held: Vec<(Lsn, NodeId, Wire)>,
-    /// Committed entries by index, the first at index 1: what segments and journal can give.
+    /// The committed entries, from index 1. Stands in for reads from segments and the journal.
     pub(crate) committed: Vec<Entry>,
-    /// Blocks through here are given to nobody any more, once a checkpoint covers them.
+    /// The trim point. Once a checkpoint covers it, a follower that is behind it gets a snapshot.
     trimmed: Index,
-    /// New beginnings.
     pub(crate) restore_count: usize,
-    /// A beat is due this turn.
+    /// Whether to send a heartbeat at the end of this turn.
     pub(crate) beat_now: bool,
     pub(crate) did: Vec<Did>,
-    /// Replicate messages that the host pretends it cannot send from memory.
+    /// Makes the next non-empty `Replicate` fail, as if its blocks were no longer in memory.
     pub(crate) miss_next: bool,
-    /// Catch-up reads that fail.
+    /// Makes the next catch-up read fail.
     pub(crate) fail_next: bool,
 }
 
-/// What an election hangs on.
+/// The election state, which a pre-vote request must not change.
 fn standing(raft: &Raft) -> (HardState, Role, Option<NodeId>, Nanos) {
     (
         raft.hard_state(),
@@ -203,7 +202,7 @@ impl Host {
         host
     }
 
-    /// Starts from what is durable.
+    /// Starts Raft from the durable state.
     pub(crate) fn restart(&mut self, now: Nanos) {
         assert!(self.raft.is_none());
         let (hard, tail) = (self.durable.hard, self.durable.tail());
@@ -230,7 +229,7 @@ impl Host {
         self.raft = Some(raft);
     }
 
-    /// Loses everything not durable; `reached` of the runs on their way had reached the disk.
+    /// Loses all volatile state. The oldest `reached` of the write batches in flight survive.
     pub(crate) fn crash(&mut self, reached: usize) {
         self.raft = None;
         self.held.clear();
@@ -289,7 +288,6 @@ impl Host {
         self.sealed.len()
     }
 
-    /// Every call into Raft goes through here.
     pub(crate) fn call<R>(&mut self, act: impl FnOnce(&mut Raft, &mut Outbox) -> R) -> R {
         let raft = self.raft.as_mut().expect("the host is up");
         let mut out = Outbox {
@@ -366,13 +364,13 @@ impl Host {
         }
     }
 
-    /// An entry from the tail, or as a segment would give it.
+    /// The entry at `index`, from the tail or, if it was compacted, from `committed`.
     pub(crate) fn entry(&self, index: Index) -> Entry {
         let found = self.raft().tail().entry(index).copied();
         found.unwrap_or_else(|| self.committed[index.0 as usize - 1])
     }
 
-    /// One chunk of at most three blocks.
+    /// Sends a chunk of at most three blocks, or a snapshot if `next` has been trimmed.
     fn catch_up(&mut self, to: NodeId, next: Index) {
         if std::mem::take(&mut self.fail_next) {
             return self.call(|raft, _| raft.catch_up_failed(to));
@@ -408,7 +406,7 @@ impl Host {
         self.call(|raft, out| raft.caught_up(Nanos(0), to, id, size, out));
     }
 
-    /// Proposes a block told apart from others by `salt`.
+    /// Proposes a block whose checksum depends on `salt`. A salt of 0 makes a no-op.
     pub(crate) fn propose(&mut self, salt: u32) -> Index {
         self.propose_block(salt, None)
     }
@@ -457,13 +455,13 @@ impl Host {
         index
     }
 
-    /// Takes what `from` sent; blocks beyond `copy_max` find no room in the run.
+    /// Handles a message. At most `copy_max` of its blocks are stored, to simulate a full journal.
     pub(crate) fn receive(&mut self, now: Nanos, from: NodeId, wire: Wire, copy_max: usize) {
         match wire {
             Wire::Message(message) => {
                 let before = standing(self.raft());
                 self.call(|raft, out| raft.step(now, from, message, out));
-                // A node without a leader must not hold off one that could become it (9.6).
+                // A pre-vote must not delay the receiver's own election (thesis 9.6).
                 let binds = !matches!(message, Message::VoteRequest { pre: true, .. });
                 assert!(
                     binds || before == standing(self.raft()),
@@ -531,7 +529,7 @@ impl Host {
         }
     }
 
-    /// Begins anew behind `prefix`, if this log has not come that far.
+    /// Installs `prefix` as a snapshot, if this log needs it.
     fn restore(&mut self, now: Nanos, from: NodeId, term: Term, prefix: Vec<Entry>) {
         let last = prefix.last().expect("something is trimmed");
         let base = Base {
@@ -550,7 +548,7 @@ impl Host {
         }
     }
 
-    /// Closes the open run, as at the end of a turn or when it is full.
+    /// Submits the open write batch to the disk, as happens when a turn ends or the batch is full.
     pub(crate) fn seal(&mut self) {
         if !self.open.items.is_empty() {
             let next = Run {
@@ -561,7 +559,7 @@ impl Host {
         }
     }
 
-    /// The end of a turn.
+    /// Advances any membership change, flushes Raft, submits the write batch and sends a heartbeat if due.
     pub(crate) fn end_turn(&mut self, now: Nanos) {
         if self.can_change
             && let Some(configuration) = self.call(|raft, out| raft.advance_change(now, out))
@@ -593,7 +591,7 @@ impl Host {
         self.sealed.first().map_or(self.open.lsn, |run| run.lsn)
     }
 
-    /// The `count` oldest runs on their way become durable, at once.
+    /// Makes the `count` oldest write batches in flight durable.
     pub(crate) fn store(&mut self, now: Nanos, count: usize) {
         let before = self.durable.checkpoint;
         for run in self.sealed.drain(..count) {
@@ -621,13 +619,13 @@ impl Host {
         }
     }
 
-    /// Segments hold everything through `through`: a checkpoint says so behind what is on its way.
+    /// Adds a checkpoint to the open write batch, which moves the blocks through `through` to segments.
     pub(crate) fn release(&mut self, through: Index) {
         let prefix = self.committed[..through.0 as usize].to_vec();
         self.open.items.push(Item::Release(prefix));
     }
 
-    /// Gives nobody any more what segments hold through `through`, as soon as they do.
+    /// Trims the log through `through`. This takes effect once a durable checkpoint covers those blocks.
     pub(crate) fn trim(&mut self, through: Index) {
         self.trimmed = self.trimmed.max(through);
     }

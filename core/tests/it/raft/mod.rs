@@ -1,4 +1,4 @@
-//! Raft without a shard: scripts first, then promises one by one, then seeds.
+//! Tests of Raft without a shard: scripted scenarios, tests of single rules, and randomised simulations.
 
 mod alone;
 mod blocks;

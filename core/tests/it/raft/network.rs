@@ -1,9 +1,9 @@
-//! Seeds: N Rafts on a network that delays, drops, doubles, reorders and parts, on disks that
-//! forget what was not stored. First a phase in which anything may happen and only safety is
-//! asked, then everything heals and the group must come to life.
+//! Randomised tests of a Raft group. The network delays, drops, duplicates, reorders and
+//! partitions, and crashes lose unsynced writes. Safety is checked throughout. Then the faults
+//! stop, and the group must recover.
 //!
-//! A failing seed names itself; `RINGWOOD_SEED=n cargo test raft` plays that one alone, and
-//! `RINGWOOD_SEEDS=n` as many as wanted.
+//! A failure prints its seed. `RINGWOOD_SEED=n cargo test raft` replays that seed, and
+//! `RINGWOOD_SEEDS=n` sets the number of seeds.
 
 use super::host::node;
 use super::operator::{self, Coverage};
@@ -49,7 +49,7 @@ fn seeds_keep_every_promise_and_heal() {
         total.terms_max = total.terms_max.max(met.terms_max);
     }
     println!("{total:?}");
-    // Each of these must have happened often, or the seeds prove little.
+    // Coverage: the seeds prove little unless each of these events happened often.
     assert!(total.elections > SEED_COUNT as usize);
     assert!(total.truncations > 100);
     assert!(total.catch_ups > 100);
@@ -89,8 +89,8 @@ fn membership_changes_are_safe_and_finish() {
     );
 }
 
-/// How long five hosts on a quick network are without a leader, in microseconds, once theirs is
-/// `gone`; the median and the longest of 200 runs.
+/// The median and maximum failover time over 200 seeds, in microseconds, for five hosts on a fast
+/// network. `gone` makes the leader fail.
 fn gap_micros(gone: impl Fn(&mut World, usize)) -> (u64, u64) {
     let gap = |seed| {
         let mut random = Random::new(seed);

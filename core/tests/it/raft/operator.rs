@@ -105,7 +105,7 @@ impl Operator {
             .run_until(self.world.now + timeouts * self.world.options.timeout);
     }
 
-    /// Waits for delayed messages, then for a leader and sure members, or until that is overdue.
+    /// Lets delayed messages arrive, then waits for a leader and for all members to recover, or times out.
     fn wait_for_recovery(&mut self) {
         self.wait(12);
         // A candidate whose requests were lost may wait 3 s for replies.
@@ -208,7 +208,7 @@ impl Operator {
         self.note("leader removals", departs);
     }
 
-    /// Loses the end of a log, the term and vote, or both.
+    /// Restarts a node with a disk that has lost the end of its log, its term and vote, or both.
     fn damage(&mut self, node: NodeId) {
         self.world.crash(slot(node));
         let mut disk = self.host(node).durable.clone();
@@ -240,8 +240,8 @@ impl Operator {
         self.world.restart(slot(node));
     }
 
-    /// Segments survive, and so does the last copy of a configuration among its voters: Raft cannot
-    /// recover a group whose members have all forgotten who they are.
+    /// How many blocks must survive `damage`: those in segments, and the last copy of a configuration among
+    /// its voters. Raft cannot recover a group whose members have all lost its configuration.
     fn lowest_cut(&self, node: NodeId) -> usize {
         let disk = &self.host(node).durable;
         let entries = payload::configurations_after(Index(0), &disk.log);
@@ -341,7 +341,7 @@ impl Operator {
             self.possible().iter().any(is_blocked),
             "an unsure minority recovers by itself"
         );
-        // Whatever the newest log holds must survive.
+        // After the loss is accepted, every committed block that the newest log still holds must survive.
         let logs = members.iter().map(|node| &self.host(*node).durable.log);
         let newest = logs.max_by_key(|log| log_end(log)).unwrap();
         let committed = &self.world.oracle.committed;
@@ -402,7 +402,7 @@ impl Operator {
         let members = self.committed().configuration.members().to_vec();
         for host in 0..self.world.hosts.len() {
             if !members.contains(&self.world.hosts[host].me()) {
-                // As after many failed elections. It then answers a delayed heartbeat.
+                // Raise the removed node's term, as failed elections would, and send it a late heartbeat.
                 self.world.crash(host);
                 self.world.hosts[host].durable.hard.term.0 += beat.term.0 + 1;
                 self.world.restart(host);

@@ -1,5 +1,5 @@
-//! What must hold between nodes, checked after every event against the hosts' disks, not against
-//! what the hosts believe.
+//! Checks Raft's safety properties across nodes after every event. It inspects the hosts' disks
+//! rather than trusting Raft's view of what is durable.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::payload;
 #[derive(Default)]
 pub(crate) struct Oracle {
     leaders: BTreeMap<Term, NodeId>,
-    /// Sum by index and term. Sums chain, so one per pair is log matching.
+    /// Checksums by index and term. They are chained, so one checksum per key implies Log Matching.
     blocks: BTreeMap<(Index, Term), u32>,
-    /// Every index ever committed anywhere, the first at index 1; set once.
+    /// The term and checksum of every block that any node has committed, from index 1.
     pub(crate) committed: Vec<(Term, u32)>,
     /// Every configuration ever proposed.
     pub(crate) configurations: BTreeMap<(Term, Index), ConfigurationEntry>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// What a read must see.
+    /// For each pending read, the commit index when it began, which its result must reach.
     reads: BTreeMap<u64, usize>,
     pub(crate) read_ready_count: usize,
 }
@@ -29,7 +29,7 @@ fn identity(entry: &Entry) -> (Term, u32) {
     (entry.term, entry.sum)
 }
 
-/// Whether the selected disks, lost ones included, are a quorum; and how many hosts have one.
+/// Whether the hosts with a selected disk, current or lost, form a quorum; and how many they are.
 fn count_disks(
     hosts: &[Host],
     entry: &ConfigurationEntry,
@@ -54,7 +54,6 @@ impl Oracle {
         assert!(self.reads.insert(id, self.committed.len()).is_none());
     }
 
-    /// Judges what `hosts[who]` did in one event.
     pub(crate) fn observe(&mut self, hosts: &[Host], who: usize, did: &[Did]) {
         let host = &hosts[who];
         if host.can_change
@@ -73,7 +72,8 @@ impl Oracle {
         for (position, deed) in did.iter().enumerate() {
             match deed {
                 Did::Output(output) => {
-                    // Blocks appended later in this event did not yet affect the quorum.
+                    // Use the configuration at the time of this output: ignore blocks appended
+                    // later in the same event.
                     let last = did[position..].iter().find_map(|later| match later {
                         Did::Pushed { index, .. } => Some(Index(index.0 - 1)),
                         _ => None,
@@ -128,7 +128,7 @@ impl Oracle {
         }
     }
 
-    /// A new leader has every committed block.
+    /// Checks Leader Completeness: a new leader has every committed block.
     fn assert_complete(&self, host: &Host) {
         let raft = host.raft();
         assert!(
@@ -170,7 +170,7 @@ impl Oracle {
         }
     }
 
-    /// No promise leaves before what it rests on is on disk.
+    /// Checks that the term, vote or blocks that a message vouches for are durable when it is sent.
     fn observe_send(&mut self, host: &Host, to: NodeId, wire: &Wire) {
         let hard = host.durable.hard;
         let (me, raft) = (host.me(), host.raft());
@@ -206,7 +206,7 @@ impl Oracle {
                 ..
             }) => {
                 assert!(hard.term >= term, "a term is durable before its acks leave");
-                // Since then the log may have moved on in a later term; see follower.rs.
+                // While the acknowledgement was held, a later term's leader may have truncated the block.
                 assert!(
                     term != raft.term() || has_durably(index),
                     "{index} acked, not durable"

@@ -17,7 +17,7 @@ pub(crate) fn decode(count: u32) -> Option<Configuration> {
     })
 }
 
-/// The nodes in the lowest byte.
+/// Decodes the set of nodes in the lowest byte of `bits`.
 pub(crate) fn nodes(bits: u32) -> Vec<NodeId> {
     (1..8)
         .filter(|id| bits >> id & 1 == 1)
@@ -49,7 +49,7 @@ pub(crate) fn configurations_after(previous: Index, entries: &[Entry]) -> Vec<Co
         .collect()
 }
 
-/// The oracles' own definition of a quorum.
+/// The quorum rule, implemented independently of Raft for the oracles.
 pub(crate) fn is_quorum(configuration: &Configuration, selects: impl Fn(NodeId) -> bool) -> bool {
     [configuration.voters(), configuration.outgoing()]
         .iter()

@@ -1,22 +1,23 @@
-//! Scripts: commands and the transcript of what they caused, as text in `tests/scripts`.
+//! Runs the scenarios in `tests/scripts`, and compares their transcripts with the recorded ones.
 //!
-//! `RINGWOOD_REWRITE=1 cargo test raft` writes the transcripts anew; read the diff. The first line
-//! of a script says what it shows. Then blocks: commands, `----`, transcript, an empty line.
+//! `RINGWOOD_REWRITE=1 cargo test raft` updates the transcripts; review the diff. A script starts with a `#`
+//! line that describes it. Each section has commands, `----`, the transcript and an empty line.
 //!
 //! ```text
-//! nodes COUNT [GROUP]     all start, empty          log N: 1 1 2    N restarts with these terms
-//! timeout N               N's timer fires next      wait 10ms       all timers that are due fire
-//! deliver [A B]           what is on its way        drop [A B]      lose it
-//! store N                 N's disk is done          settle          deliver and store until quiet
-//! beat N                  a heartbeat leaves        propose N COUNT
-//! read N ID               transfer N TO             retarget N TO
-//! refused N PEER          connected N PEER
-//! crash N | restart N     isolate N | heal          full N          N's next copy has room for one
-//! status                  logs                      pass 10ms       time passes, nothing fires
-//! run 10ms                timers fire, leaders beat, all is delivered and stored at once
-//! tick N                  fires what is due at N    quiet | loud    without, with messages
-//! release N INDEX         N's segments hold all through INDEX
-//! trim N INDEX            and N gives nobody what lies there any more
+//! nodes COUNT [GROUP]   start empty nodes              log N: 1 1 2     restart N with blocks of these terms
+//! crash N | restart N   stop or start N                isolate N | heal cut N off, or reconnect all nodes
+//! deliver [A B]         deliver messages [from A to B] drop [A B]       drop them instead
+//! store N               complete N's disk writes       settle           deliver and store until idle
+//! pass 10ms             advance time, fire no timers   wait 10ms        advance time, fire timers
+//! tick N                fire N's due timers            timeout N        advance to N's next timer, fire it
+//! propose N COUNT       propose blocks                 read N ID        start a linearizable read
+//! transfer N TO         transfer leadership            retarget N TO    redirect that transfer
+//! refused N PEER        PEER refuses N's connection    connected N PEER N reconnects to PEER
+//! beat N                send a heartbeat               full N           N's next append stores one block
+//! status | logs         print every node's state, log  quiet | loud     hide or show messages
+//! run 10ms              advance time with timers and heartbeats, delivering and storing at once
+//! release N INDEX       move N's blocks through INDEX to segments
+//! trim N INDEX          also trim them, so that a follower that lacks them gets a snapshot
 //! ```
 
 use std::fmt::Write as _;
@@ -38,7 +39,6 @@ struct Stage {
     full: Vec<usize>,
     oracle: Oracle,
     text: String,
-    /// Messages are not written out.
     quiet: bool,
 }
 
@@ -155,7 +155,7 @@ impl Stage {
             .collect();
     }
 
-    /// Equal terms make equal blocks, so that logs match as they must.
+    /// Restarts a host with blocks of these terms. Checksums depend only on the terms, so Log Matching holds.
     fn preset(&mut self, host: usize, terms: &[u64]) {
         let mut sum = 0;
         let block = |term: &u64| {
@@ -448,7 +448,7 @@ fn wire_text(wire: &Wire) -> String {
     }
 }
 
-/// Plays a script; what it should read if all is as it was.
+/// Runs a script, and returns its text with the transcripts that this run produced.
 fn play(script: &str) -> String {
     let mut stage = Stage::default();
     let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Promises about terms and votes: each test is a bug somebody had.
+//! Tests of the rules for terms and votes. Each targets a known Raft implementation bug.
 
 use std::collections::BTreeSet;
 
@@ -266,15 +266,15 @@ fn a_candidate_counts_its_own_vote_only_when_durable() {
     raft.tick(Nanos(0), &mut outbox(8192));
     raft.stored(Nanos(0), Lsn(8192), &mut outbox(8192));
     assert_eq!(raft.role(), Role::Candidate);
-    // A disk slower than T does not make it begin again.
+    // A disk slower than the election timeout does not restart the election.
     raft.tick(raft.deadline(), &mut outbox(8192));
     assert_eq!((raft.role(), raft.term()), (Role::Candidate, Term(1)));
     raft.stored(Nanos(0), Lsn(12288), &mut outbox(12288));
     assert_eq!(raft.role(), Role::Leader);
 }
 
-/// With disks that took longer than T, candidates gave up just before the votes came, and voters stood
-/// themselves before their votes had left: ten terms passed until somebody led.
+/// Regression test. With disks slower than the election timeout, candidates gave up just before the votes
+/// arrived, and voters campaigned before their votes were sent. Electing a leader took ten terms.
 #[test]
 fn votes_are_waited_for_as_long_as_disks_take() {
     let second = Nanos::from_millis(1_000);
@@ -310,8 +310,8 @@ fn votes_are_waited_for_as_long_as_disks_take() {
     assert!(voter.deadline().since(second).0 >= T);
 }
 
-/// After a partition the first round trips measure the partition: whoever lost its leader then waited
-/// ten times that for the next try, though the others answered in a millisecond again.
+/// Regression test. The first round-trip samples after a partition include its duration. A node without a
+/// leader waited ten times that long to retry, although its peers were replying within a millisecond again.
 #[test]
 fn nobody_waits_for_as_long_as_the_way_once_was() {
     let timeouts = |ms| Timeouts {
@@ -327,14 +327,14 @@ fn nobody_waits_for_as_long_as_the_way_once_was() {
     raft.set_timeouts(timeouts(150));
     let left = raft.deadline().0 - began;
     assert!(left < 400_000_000, "{left}");
-    // Nor is it put off by what is measured next.
+    // A later increase of the timeout does not postpone the running timer.
     let deadline = raft.deadline();
     raft.set_timeouts(timeouts(3_000));
     assert_eq!(raft.deadline(), deadline);
 }
 
-/// Two candidates of three voters, and the third is gone: neither wins nor loses. On long ways both
-/// waited for exactly as long as votes are waited for at most, and began again at the same moment.
+/// Regression test. With one of three voters down, two candidates can neither win nor lose. On slow
+/// links both waited exactly the maximum time for votes, and so kept retrying at the same moment.
 #[test]
 fn candidates_part_however_long_votes_are_waited_for() {
     let mut raft = raft(1, &[]);

@@ -1,4 +1,4 @@
-//! A virtual network of hosts and all that can go wrong on it, from one seed.
+//! A simulated network of hosts with fault injection, deterministic for a given seed.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Random {
     }
 }
 
-/// The faults of one seed.
+/// The cluster size, timing and fault rates of one seed.
 #[derive(Debug)]
 pub(crate) struct Options {
     pub(crate) host_count: u64,
@@ -123,7 +123,7 @@ pub(crate) enum Event {
     Chaos,
 }
 
-/// Things that some seed must have met, or the seeds prove little.
+/// Coverage counters, which show that the seeds reached the interesting cases.
 #[derive(Debug, Default)]
 pub(crate) struct Met {
     pub(crate) elections: usize,
@@ -153,9 +153,9 @@ pub(crate) struct World {
     pub(crate) lives: Vec<u64>,
     pub(crate) store_pending: Vec<bool>,
     pub(crate) turn_open: Vec<bool>,
-    /// `cut[from][to]`
+    /// `cut[from][to]` is true if messages in that direction are dropped.
     pub(crate) cut: Vec<Vec<bool>>,
-    /// `links[from][to]`
+    /// Indexed by sender, then receiver.
     pub(crate) links: Vec<Vec<Link>>,
     pub(crate) queue: BTreeMap<(u64, u64), Event>,
     pub(crate) sequence: u64,
@@ -272,7 +272,7 @@ impl World {
                     self.hosts[to].receive(now, from, wire, copy_max);
                     self.after_input(to);
                 } else if self.random.percent(50) {
-                    // The connection closes, and a redial finds nobody.
+                    // The connection closes, and the sender's attempt to reconnect is refused.
                     let host = from.0 as usize - 1;
                     let delay = self.random.below(5 * MILLI);
                     let (peer, life) = (node(to as u64 + 1), self.lives[host]);
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    /// Turns end at once or a little later, so that some gather many inputs.
+    /// Ends the host's turn now or slightly later, so that some turns batch several inputs.
     pub(crate) fn after_input(&mut self, host: usize) {
         if self.random.percent(self.options.turn_percent) {
             self.end_turn(host);
@@ -339,7 +339,7 @@ impl World {
         self.settle(host);
     }
 
-    /// Judges what a host did, and lets it have its effects.
+    /// Checks a host's actions with the oracle, then routes its messages and schedules its disk writes.
     pub(crate) fn settle(&mut self, host: usize) {
         let did = std::mem::take(&mut self.hosts[host].did);
         self.oracle.observe(&self.hosts, host, &did);
@@ -383,7 +383,7 @@ impl World {
         for _ in 0..=usize::from(double) {
             let mut delay = MILLI / 20 + self.random.below(self.options.delay_max);
             if lossy && self.random.percent(self.options.late_percent) {
-                delay += self.random.below(8 * self.options.timeout); // Out of another term.
+                delay += self.random.below(8 * self.options.timeout); // May arrive in a later term.
             }
             let generation = self.hosts[from].lost_disks.len();
             let (from, wire) = (node(from as u64 + 1), wire.clone());
@@ -421,7 +421,7 @@ impl World {
         }
     }
 
-    /// What clients and operators do.
+    /// Gives the leader random proposals, reads and leadership transfers.
     pub(crate) fn load(&mut self, leader: usize) {
         let now = Nanos(self.now);
         for _ in 0..self.random.below(4) {
@@ -470,7 +470,7 @@ impl World {
         let shape = self.random.below(6);
         let mut side: Vec<_> = (0..count).map(|_| self.random.percent(50)).collect();
         if let (true, Some(leader)) = (shape > 3, self.leaders().pop()) {
-            // The leader with a minority: its blocks of these moments are to be cut.
+            // Leave the leader in a minority, so that its next blocks are later truncated.
             side.fill(false);
             side[leader] = true;
             side[(leader + 1) % count] |= count > 4;
@@ -481,14 +481,14 @@ impl World {
                 self.cut[from][to] = match shape {
                     0 => false,
                     1 => from == lone || to == lone,
-                    2 => self.random.percent(20), // Each direction for itself.
+                    2 => self.random.percent(20), // Each direction fails independently.
                     _ => side[from] != side[to],
                 };
             }
         }
     }
 
-    /// Rare things that are nobody's fault.
+    /// Injects one rare but legal event, such as a cache miss, a reconnection or a compaction.
     pub(crate) fn mischief(&mut self, host: usize) {
         let now = Nanos(self.now);
         let peer = node(1 + self.random.below(self.options.host_count));
@@ -501,7 +501,7 @@ impl World {
             1 => self.hosts[host].fail_next = true,
             2 => self.hosts[host].seal(),
             3 => self.hosts[host].call(|raft, _| raft.on_peer_connected(peer)),
-            // A redial may be refused although the peer lives, by a full backlog for example.
+            // A live peer can refuse a connection, for example if its listen backlog is full.
             4 => self.hosts[host].call(|raft, out| raft.on_peer_refused(now, peer, out)),
             5 => {
                 let committed = self.hosts[host].committed.len() as u64;
@@ -513,12 +513,12 @@ impl World {
                 }
             }
             6 => self.read(host),
-            // Or it may not have been the peer's address any more.
+            // A false refusal from the leader, as if its address had changed.
             7 => {
                 let leader = leader.unwrap_or(peer);
                 self.hosts[host].call(|raft, out| raft.on_peer_refused(now, leader, out));
             }
-            // A word of the leader from long ago, or a transfer it gave up since.
+            // A delayed TimeoutNow, or one from a transfer that the leader has since aborted.
             _ => {
                 let message = Message::TimeoutNow {
                     term: self.hosts[host].raft().term(),
@@ -552,13 +552,14 @@ impl World {
         }
     }
 
-    /// With a minority dead the others elect, whoever had the newest log and the highest term.
+    /// Crashes a minority, and checks that the rest elect a leader, whichever nodes had the newest
+    /// log and the highest term.
     fn elect_without_some(&mut self, span: u64) {
         let dead_max = (self.hosts.len() as u64 - 1) / 2;
         let dead_count = self.random.below(dead_max + 1);
         for _ in 0..dead_count {
             let any = self.random.below(self.hosts.len() as u64) as usize;
-            // Best those that the others would miss most.
+            // Prefer to crash the leader, which is the hardest case.
             let host = self.leaders().pop().unwrap_or(any);
             if self.is_up(host) {
                 self.crash(host);
@@ -574,7 +575,7 @@ impl World {
         }
     }
 
-    /// With all well there is one leader, everybody follows it and has all it has.
+    /// Ends all faults, and checks that the group elects one leader, serves a read and fully replicates.
     pub(crate) fn come_alive(&mut self) {
         let span = self.options.timeout + self.options.spread;
         self.heal();
