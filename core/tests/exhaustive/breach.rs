@@ -1,4 +1,4 @@
-//! What went wrong in a step, where the states before and after it do not show that by themselves.
+//! Safety violations that are detected during a step, and cannot be seen in the resulting state alone.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use ringwood_core::raft::Faults;
 pub(crate) enum Breach {
     /// An assertion of Raft, of its invariants, or of the model failed.
     Invariant(Arc<str>),
-    /// Raft saw what it rules out.
+    /// Raft counted a protocol violation by a peer.
     Fault(Faults),
-    /// A second vote left in one term, or one in a term given up.
+    /// A node voted for two candidates in one term, or voted in an older term than before.
     TwoVotes,
-    /// A vote, or what rests on it, left before it was durable.
+    /// A vote, or a message that depends on it, was sent before the vote was durable.
     VoteNotDurable,
     /// Blocks were acknowledged before they were durable.
     AckNotDurable,
     /// A term had a second leader, perhaps long after the first.
     TwoLeaders(Term),
-    /// Nobody can have become leader of this term by the votes that nodes gave.
+    /// A node became leader of this term without a quorum of votes.
     NoQuorum(Term),
-    /// A block was committed that no quorum has durably.
+    /// A block was committed before it was durable on a quorum.
     CommitNotDurable(Index),
-    /// A read saw blocks through here only, and more were committed when it was asked for.
+    /// A read returned this index, although more was committed when the read began.
     StaleRead(Index),
 }
 

@@ -1,19 +1,18 @@
-//! The searches: where each begins, what may happen in it, and how many states it must see.
+//! The searches to run: each has a start state, bounds and a minimum number of states.
 
 use super::cluster::Budget;
 use super::search::Bounds;
 use super::starts::Start;
 
-/// One search.
 pub(crate) struct Case {
     pub(crate) name: &'static str,
     pub(crate) start: Start,
     pub(crate) bounds: Bounds,
-    /// States within the bounds, at least: what a search that came to its end must have seen.
+    /// The minimum number of states if the search completes. Detects a model that has shrunk by accident.
     pub(crate) states_min: usize,
 }
 
-/// Nothing may happen but deliveries and what timers do to leaders.
+/// An empty budget. It allows only message delivery and loss, disk completions, and the unbudgeted timeouts.
 pub(crate) const NOTHING: Budget = Budget {
     elections: 0,
     proposals: 0,

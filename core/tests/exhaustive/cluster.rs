@@ -1,7 +1,5 @@
-//! A state of the whole group: nodes, what is on its way between them, what must never be
-//! contradicted, and which faults are still to come. And the rules that relate nodes to each other.
-//!
-//! Decides nothing about what happens next; that is `search`.
+//! The model's global state, and the safety properties that span nodes. The state consists of the nodes, the
+//! messages in flight, the history of leaders and commits, and the remaining budget of events.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,7 +15,7 @@ use super::node::{Node, configuration_in};
 use super::payload::is_quorum;
 use super::wire::{Block, NODE_COUNT, Wire, digest};
 
-/// Which node takes whose place, in every order of three.
+/// All permutations of three nodes. Element `i` is the new position of node `i`.
 pub(crate) const ORDERS: [[usize; NODE_COUNT]; 6] = [
     [0, 1, 2],
     [0, 2, 1],
@@ -27,16 +25,16 @@ pub(crate) const ORDERS: [[usize; NODE_COUNT]; 6] = [
     [2, 1, 0],
 ];
 
-/// The name that a node has after the nodes were put into an order.
+/// The id of `node` under the permutation `order`.
 pub(crate) fn name(order: &[usize; NODE_COUNT], node: NodeId) -> NodeId {
     NodeId(order[node.0 as usize - 1] as u64 + 1)
 }
 
-/// A node that many states share.
+/// A node state that many cluster states share.
 #[derive(Clone)]
 pub(crate) struct Shared {
     node: Arc<Node>,
-    /// Of the node under each order's names.
+    /// The node's hash under each permutation of ids.
     digests: [u64; ORDERS.len()],
 }
 
@@ -52,7 +50,7 @@ impl Shared {
         }
     }
 
-    /// Stands for the node in comparisons.
+    /// The hash that identifies this node state.
     pub(crate) fn digest(&self) -> u64 {
         self.digests[0]
     }
@@ -66,12 +64,12 @@ impl Deref for Shared {
     }
 }
 
-/// How often what may still happen.
+/// How many more times each kind of event may happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
     /// Election timeouts of followers and candidates.
     pub(crate) elections: u8,
-    /// Clients' blocks.
+    /// Blocks proposed by clients.
     pub(crate) proposals: u8,
     pub(crate) crashes: u8,
     pub(crate) duplicates: u8,
@@ -79,42 +77,40 @@ pub(crate) struct Budget {
     pub(crate) beats: u8,
     pub(crate) resends: u8,
     pub(crate) reads: u8,
-    /// Messages of whose blocks not all find room.
+    /// Appends of which the follower stores only a part, as if its journal were full.
     pub(crate) shortages: u8,
-    /// Disks that lose something.
+    /// Disk faults that lose a block or a vote.
     pub(crate) damages: u8,
-    /// Rounds of questions by voters in doubt.
+    /// Times that a replica which lost data requests state reports from its peers.
     pub(crate) asks: u8,
     /// Membership changes.
     pub(crate) changes: u8,
     /// Times that an operator accepts data loss.
     pub(crate) accepts: u8,
-    /// Bursts whose vote messages arrive late; see `changes`.
+    /// Times that vote messages are held back for a later step. Used only by `changes.rs`.
     pub(crate) delays: u8,
 }
 
-/// What was true once and must stay so.
+/// Past events that later states must not contradict.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
-    /// Who led which term, ascending.
+    /// The leader of each term, sorted by term.
     pub(crate) leaders: Vec<(Term, NodeId)>,
-    /// Every block ever committed anywhere, the first at index 1, each with the term whose leader
-    /// committed it.
+    /// Every block that any node has committed, from index 1, with the term in which it was committed.
     pub(crate) committed: Vec<(Block, Term)>,
 }
 
-/// What names nodes besides the nodes themselves, in some order of them.
+/// The state outside the nodes that contains node ids. Breaks ties between permutations.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rest {
     wires: Vec<(NodeId, NodeId, u64)>,
     leaders: Vec<(Term, NodeId)>,
 }
 
-/// A state of the group.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Shared>,
-    /// In order, the same message as often as it is on its way.
+    /// The messages in flight, sorted by key. A duplicated message appears twice.
     pub(crate) wires: Vec<Wire>,
     pub(crate) history: History,
     pub(crate) left: Budget,
@@ -122,7 +118,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes that never ran.
+    /// A cluster of new, empty nodes.
     pub(crate) fn new(left: Budget, can_change: bool) -> Self {
         let ids = 1..=NODE_COUNT as u64 + u64::from(can_change);
         Self {
@@ -140,15 +136,13 @@ impl Cluster {
         &self.nodes[id.0 as usize - 1]
     }
 
-    /// Puts a message on its way; one that is there already is not there twice by being sent
-    /// twice, only by the network's doing.
+    /// Adds a message, unless an identical one is in flight. Only `double` creates duplicates.
     pub(crate) fn send(&mut self, wire: Wire) {
         if let Err(place) = self.place(&wire) {
             self.wires.insert(place, wire);
         }
     }
 
-    /// The network makes two of one.
     pub(crate) fn double(&mut self, wire: &Wire) {
         let (Ok(place) | Err(place)) = self.place(wire);
         self.wires.insert(place, wire.clone());
@@ -164,7 +158,8 @@ impl Cluster {
             .binary_search_by(|other| other.key().cmp(&wire.key()))
     }
 
-    /// `id` leads `term` now. Of nodes that voted in later terms since, nothing is known.
+    /// Records that `id` leads `term`, and checks that it is the only leader and had a quorum. A
+    /// node that has since voted in a later term is assumed to have voted for it.
     pub(crate) fn note_leader(&mut self, term: Term, id: NodeId) {
         let may_have_voted = |voter| {
             let told = self.node(voter).promised;
@@ -186,7 +181,7 @@ impl Cluster {
         }
     }
 
-    /// Takes over what `id` committed beyond what is known; a quorum's disks must have it.
+    /// Adds the blocks that `id` has newly committed to the history, and checks that a quorum stores them.
     pub(crate) fn note_commits(&mut self, id: NodeId) {
         let node = self.node(id).clone();
         let known = self.history.committed.len();
@@ -200,12 +195,12 @@ impl Cluster {
         }
     }
 
-    /// A quorum of the configuration at position `i` has the committed blocks through there.
+    /// Whether the committed blocks through position `i` are on the disks of a quorum of their configuration.
     fn is_on_quorum(&self, i: usize) -> bool {
         let committed = &self.history.committed[..=i];
         let has =
             |log: &[Block]| log.len() > i && committed.iter().zip(log).all(|((a, _), b)| a == b);
-        // What a disk has lost it had when it was counted.
+        // Blocks that a disk lost later still count: it had them when they were committed.
         let has_all = |node: &Shared| has(&node.disk.log) || node.had.iter().any(|log| has(log));
         let mut configuration = configuration_in(committed.iter().map(|(block, _)| *block));
         if committed[i].0.record_count <= 1 && configuration.is_joint() {
@@ -233,9 +228,9 @@ impl Cluster {
             .any(|id| self.node(*id).disk.log.starts_with(&committed))
     }
 
-    // ---- the rules
+    // ---- safety properties (thesis figure 3.2; paper figure 3)
 
-    /// At most one leader a term, among all that lead now; over time `note_leader` sees to it.
+    /// Election Safety: each term has at most one leader. `note_leader` checks this against past leaders.
     pub(crate) fn has_one_leader_a_term(&self) -> bool {
         let leads = |node: &&Shared| node.raft.is_leader();
         let mut terms: Vec<_> = self.nodes.iter().filter(leads).collect();
@@ -249,8 +244,7 @@ impl Cluster {
             )
     }
 
-    /// Two logs, in memory or on disk, that have a block of one term at one index are equal up to
-    /// there.
+    /// Log Matching: two logs, in memory or on disk, with the same term at an index are equal up to there.
     pub(crate) fn has_matching_logs(&self) -> bool {
         let mut logs: Vec<Vec<Block>> = Vec::new();
         for node in &self.nodes {
@@ -264,7 +258,7 @@ impl Cluster {
         (1..logs.len()).all(|i| logs[..i].iter().all(|other| matches(&logs[i], other)))
     }
 
-    /// A leader has every block that was committed in its term or an earlier one.
+    /// Leader Completeness: a leader has every block that was committed in its term or an earlier one.
     pub(crate) fn has_complete_leaders(&self) -> bool {
         let leaders = self.nodes.iter().filter(|node| node.raft.is_leader());
         leaders.into_iter().all(|leader| {
@@ -275,7 +269,7 @@ impl Cluster {
         })
     }
 
-    /// All that nodes call committed is one sequence.
+    /// State Machine Safety: all nodes commit the same sequence of blocks.
     pub(crate) fn has_one_history(&self) -> bool {
         self.nodes.iter().all(|node| {
             let count = node.raft.commit().0 as usize;
@@ -286,18 +280,19 @@ impl Cluster {
         })
     }
 
-    /// What was ever committed is on most disks, whatever crashed since.
+    /// Every committed block is on a quorum of disks, even after crashes.
     pub(crate) fn has_durable_history(&self) -> bool {
         let last = self.history.committed.len().checked_sub(1);
         last.is_none_or(|last| self.is_on_quorum(last))
             && !matches!(self.breach, Some(Breach::CommitNotDurable(_)))
     }
 
-    /// What a node told a candidate is on its disk, or of a term that it left since.
+    /// Each node's disk holds the last vote that it sent, or a later term.
     pub(crate) fn remembers_votes(&self) -> bool {
         let kept = |node: &Shared| {
             let (disk, promised) = (node.disk.hard, node.promised);
-            // Lost, and known to be; or barred by a vote for itself.
+            // Two exceptions: the node knows that it lost its vote, or it has recovered by voting
+            // for itself in that term, which prevents a second vote.
             let is_barred = disk.term == promised.term && disk.vote == Some(node.me);
             disk.term > promised.term
                 || disk == promised
@@ -311,13 +306,12 @@ impl Cluster {
 
     // ---- symmetry
 
-    /// The order that stands for all states which differ only in the nodes' names: that of the
-    /// least digests.
+    /// The permutation that gives the canonical form of this state: the one with the smallest node hashes.
     pub(crate) fn canonical_order(&self) -> usize {
         let all = 0..ORDERS.len();
         all.min_by(|a, b| {
             self.digests(*a).cmp(&self.digests(*b)).then_with(|| {
-                // Nodes that look alike are told apart by what they send each other and did.
+                // Break ties by the messages in flight and the past leaders.
                 if a == b {
                     return Ordering::Equal;
                 }
@@ -349,7 +343,7 @@ impl Cluster {
         }
     }
 
-    /// The same state with the nodes in another order; `rename` gives a node under its names there.
+    /// This state with its node ids permuted by `ORDERS[order]`. `rename` permutes the ids inside one node.
     pub(crate) fn reordered(
         &self,
         order: usize,

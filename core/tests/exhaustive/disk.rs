@@ -1,30 +1,30 @@
-//! What a crash leaves of a node, and what a disk may lose. Knows no Raft.
+//! A node's durable state, and the disk faults that can damage it.
 
 use ringwood_core::id::{Index, Lsn};
 use ringwood_core::log::{Base, Doubt, HardState, Tail};
 
 use super::wire::Block;
 
-/// What a disk loses, and is known to have lost.
+/// What a disk fault destroys. The node detects the loss when it restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Loss {
     /// The last block.
     Block,
-    /// The term, as far as no block tells it, and the vote.
+    /// The vote, and the term, which falls back to that of the last block.
     Vote,
 }
 
-/// What a crash leaves.
+/// The state that survives a crash.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Disk {
     pub(crate) hard: HardState,
-    /// The first at index 1.
+    /// The blocks, from index 1.
     pub(crate) log: Vec<Block>,
-    /// What it may have lost of both.
+    /// Which of `hard` and `log` may have lost data.
     pub(crate) doubt: Doubt,
     /// Membership changes are enabled.
     pub(crate) can_change: bool,
-    /// Starts in doubt.
+    /// How often the node has started unsure. Gives each start's report requests new numbers.
     pub(super) start_count: u64,
 }
 

@@ -1,15 +1,17 @@
-//! Every state of three or four nodes within bounds: the shipped Raft inside a model checker.
+//! Model checking of the production Raft code, on three or four nodes within bounds.
 //!
 //! ```text
 //! cargo test --release -p ringwood-core --test exhaustive                    ten million states
-//! cargo test --release -p ringwood-core --test exhaustive -- --ignored       twice as far
+//! cargo test --release -p ringwood-core --test exhaustive -- --ignored       twice as many
 //! RINGWOOD_CASE=transfer cargo test --release -p ringwood-core --test exhaustive
-//! RINGWOOD_BUG=ReadWithoutQuorum cargo test --release -p ringwood-core --features bugs,sim --test exhaustive
+//! RINGWOOD_BUG=ReadQuorumTooSmall \
+//!     cargo test --release -p ringwood-core --features bugs,sim --test exhaustive
 //! ```
-//! The last puts a bug in on purpose (`core/src/bugs.rs`), and must fail.
-//! A search that comes to its end within its steps has seen every state within its bounds; any
-//! other has seen the nearest. States that differ only in the nodes' names are one, so in a path
-//! the names may change between two states; `RINGWOOD_NAMES=kept` leaves them.
+//! The last command injects a bug (`core/src/bugs.rs`), and must fail.
+//!
+//! Searches are breadth-first. One that ends within its step limit has seen every state within its bounds;
+//! otherwise it has seen those nearest the start. States that differ only in node ids are merged, so ids can
+//! change between the steps of a counterexample. `RINGWOOD_NAMES=kept` turns that off.
 
 mod breach;
 mod cases;
@@ -38,21 +40,21 @@ use cases::{CASES, Case};
 use mark::{MARKS, Mark};
 use search::Search;
 
-/// Steps of each search: seconds in a debug build, two or three minutes for all in release.
+/// The step limit of each search. All searches take seconds in a debug build, and 2 to 3 minutes in release.
 const STEPS: usize = if cfg!(debug_assertions) {
     50_000
 } else {
     7_000_000
 };
 
-/// Distinct states that they come to at least. Fewer, and the model has shrunk.
+/// The minimum number of distinct states over all searches. Detects a model that has shrunk by accident.
 const STATES_MIN: usize = if cfg!(debug_assertions) {
     200_000
 } else {
     10_000_000
 };
 
-/// What the searches saw together.
+/// The totals of all searches.
 #[derive(Default)]
 struct Sum {
     state_count: usize,
@@ -104,7 +106,7 @@ fn search_all(step_count: usize, states_min: usize) {
     }
 }
 
-/// States that some search must come to.
+/// The `sometimes` properties, each of which at least one search must reach.
 fn goals() -> impl Iterator<Item = &'static str> {
     let properties = Search::new(CASES[0].bounds).properties().into_iter();
     properties
@@ -163,7 +165,7 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
     sum.state_count += state_count;
 }
 
-/// Past the test harness, which keeps what passing tests print to itself.
+/// Prints directly to stderr, because the test harness hides the output of passing tests.
 fn say(line: &str) {
     writeln!(stderr(), "{line}").expect("standard error");
 }

@@ -1,6 +1,6 @@
-//! Things that may happen to a node in a search, so that it can be seen whether they did.
+//! Coverage marks, which show that the searches reach the interesting cases.
 
-/// Things that a search must have met, or it proved little.
+/// An event in one node's step that some search must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mark {
     Elected,

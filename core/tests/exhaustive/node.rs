@@ -1,5 +1,5 @@
-//! One node between two steps: the Raft that ships, a disk, and what is on its way to it or waits for
-//! it. What a step is stands in `turn`. Knows no other node.
+//! The state of one node between steps: the production Raft, a disk, the writes in flight and the
+//! messages that wait for them. `turn` executes a step.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,40 +17,40 @@ use super::payload;
 use super::turn::{Host, Turn};
 use super::wire::{Block, Body, NODE_COUNT};
 
-/// What may happen to a node.
+/// An event at one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Input {
-    /// A message arrives. Of blocks in it so many find room, all of them if nothing is said.
+    /// A message arrives. `room`, if set, limits how many of its blocks the node can store.
     Receive {
         from: NodeId,
         body: Arc<Body>,
         room: Option<usize>,
     },
-    /// The oldest run on its way to the disk is durable.
+    /// The oldest write batch in flight becomes durable.
     Store,
-    /// Nothing was heard for long enough to begin an election, or begin it again.
+    /// The election timer fires.
     Election,
-    /// The leader was heard T ago; this node's own election is not due yet.
+    /// A follower's contact with its leader expires, so it may grant votes. It does not campaign yet.
     Silence,
-    /// A leader hears nothing of what it sent.
+    /// A leader's retransmission timer fires.
     Resend,
-    /// A leader hears no quorum for T.
+    /// A leader has not heard from a quorum for an election timeout.
     QuorumSilent,
-    /// A transfer took too long.
+    /// A leadership transfer times out.
     HandoverOver,
     /// A leader's heartbeat is due.
     Beat,
     /// A client appends.
     Propose,
-    /// A client reads what is committed, when so many blocks are, as somebody may know.
+    /// A client starts a linearizable read. `known` is the highest index committed anywhere at that time.
     Read { known: u64 },
     /// An operator moves leadership.
     Transfer { to: NodeId },
-    /// Power is lost, and comes back; so many of the runs on their way had reached the disk.
+    /// The node loses power and restarts. The oldest `reached_count` write batches in flight survive.
     Crash { reached_count: usize },
-    /// A node whose disk was done stops and begins again, and the disk has lost something.
+    /// The node completes its writes and restarts, and its disk has lost data.
     Damage { loss: Loss },
-    /// A voter in doubt asks the others.
+    /// A replica that lost data requests state reports from its peers.
     Ask,
     /// An operator asks for these members, as bit sets.
     Change { voters: u32, learners: u32 },
@@ -58,38 +58,37 @@ pub(crate) enum Input {
     AcceptLoss,
 }
 
-/// A node between two steps.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Node {
     pub(crate) me: NodeId,
     pub(crate) raft: Raft,
     pub(crate) disk: Disk,
-    /// On their way to the disk, oldest first: run `i` has lsn `i + 1`, and all below is durable.
+    /// The write batches in flight, oldest first. Batch `i` has LSN `i + 1`; LSN 0 is durable.
     pub(super) runs: Vec<Vec<Item>>,
-    /// Messages that wait for the run at their lsn.
+    /// Messages that are held until the write batch at their LSN is durable.
     pub(super) held: Vec<(Lsn, NodeId, Body)>,
-    /// Highest term this node has told a candidate its vote in, and to whom. No disk has this: it
-    /// is what others may build on.
+    /// The latest vote that this node has sent, which others may rely on. Only the checker uses it,
+    /// so it survives crashes.
     pub(crate) promised: HardState,
-    /// The highest it had told another candidate when it stood for election itself.
+    /// While `promised` is a vote for this node itself: its last vote for another candidate.
     pub(super) promised_before: HardState,
-    /// What the disk had each time before it lost something: others were right to count on it.
+    /// The disk's log before each loss of a block. These copies still count towards past quorums.
     pub(crate) had: Vec<Vec<Block>>,
 }
 
-/// What a step did besides.
+/// The effects of a step, apart from the node's new state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Did {
-    /// In the order in which they left.
+    /// The messages sent, in order.
     pub(crate) sent: Vec<(NodeId, Body)>,
-    /// Became leader in this term.
+    /// The term in which the node became leader, if it did.
     pub(crate) leads: Option<Term>,
     pub(crate) marks: Vec<Mark>,
     pub(crate) breach: Option<Breach>,
 }
 
 impl Node {
-    /// A node that never ran.
+    /// A new node with an empty disk.
     pub(crate) fn new(id: NodeId, can_change: bool) -> Self {
         let disk = Disk {
             can_change,
@@ -109,7 +108,7 @@ impl Node {
         node
     }
 
-    /// What follows from `input`; none if that is impossible now or changes nothing.
+    /// The node's next state and effects; `None` if `input` does not apply or changes nothing.
     pub(crate) fn step(&self, input: &Input, host: Host) -> Option<(Self, Did)> {
         if !self.takes(input) {
             return None;
@@ -150,7 +149,7 @@ impl Node {
         self.runs.len()
     }
 
-    /// The log as this node has it in memory, by blocks.
+    /// The blocks of the in-memory log.
     pub(crate) fn log(&self) -> impl ExactSizeIterator<Item = Block> {
         let tail = self.raft.tail();
         (1..tail.last_index().0 as usize + 1).map(|index| {
@@ -161,7 +160,7 @@ impl Node {
         })
     }
 
-    /// The same node in a group whose nodes are called otherwise.
+    /// A copy with the node ids permuted by `name`.
     pub(crate) fn renamed(&self, name: impl Fn(NodeId) -> NodeId + Copy) -> Self {
         let hard = |hard: HardState| HardState {
             vote: hard.vote.map(name),
@@ -212,7 +211,7 @@ impl fmt::Debug for Node {
     }
 }
 
-/// A Raft as it starts from a disk, whose first flush is stored.
+/// Starts Raft from `disk`, with the recovered state marked durable.
 pub(super) fn raft(id: NodeId, disk: &Disk) -> Raft {
     let config = Config {
         group: GroupId(0),

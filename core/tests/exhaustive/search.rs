@@ -1,7 +1,7 @@
-//! The search: what may happen next in a state of the group, and what must be true of each.
+//! The stateright model: the actions possible in each state, and the properties that must hold.
 //!
-//! A stateright model. The order of messages, timers, disks and crashes is the search's to choose;
-//! every decision is the shipped Raft's.
+//! The checker chooses the order of messages, timers, disk writes and crashes. The production Raft
+//! code makes every protocol decision.
 
 use stateright::{Model, Property};
 
@@ -15,25 +15,25 @@ use super::table::Table;
 use super::turn::Host;
 use super::wire::{Body, NODE_COUNT, Wire, digest};
 
-/// How far a search goes.
+/// The limits of a search's state space.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// Highest term.
+    /// The highest term that a node may reach.
     pub(crate) term_max: u64,
-    /// Blocks in a log.
+    /// The most blocks in a log.
     pub(crate) last_max: usize,
-    /// Messages on their way at a time.
+    /// The most messages in flight.
     pub(crate) wires_max: usize,
-    /// Runs of one node on their way to its disk; at 0 each is durable at once.
+    /// The most write batches in flight per node. If 0, writes are durable at once.
     pub(crate) runs_max: usize,
     pub(crate) budget: Budget,
 }
 
-/// One thing that happens.
+/// A transition of the model.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
     Deliver(Wire),
-    /// So many of its blocks find room.
+    /// Delivers an append, of which the follower can store only this many blocks.
     DeliverShort(Wire, usize),
     Drop(Wire),
     Duplicate(Wire),
@@ -42,11 +42,11 @@ pub(crate) enum Action {
     AcceptLoss,
 }
 
-/// A group within bounds, from some states on.
+/// The model: start states, bounds and cached node steps.
 pub(crate) struct Search {
     pub(crate) bounds: Bounds,
     pub(crate) starts: Vec<Cluster>,
-    /// States that differ only in the nodes' names are one.
+    /// Enables symmetry reduction, which merges states that differ only in node ids.
     pub(crate) merges_names: bool,
     pub(crate) table: Table,
 }
@@ -64,7 +64,7 @@ impl Search {
         }
     }
 
-    /// What follows from an action, under the names as they are; none if nothing does.
+    /// The state after `action`, without symmetry reduction; `None` if the action has no effect.
     pub(crate) fn follow(&self, state: &Cluster, action: &Action) -> Option<Cluster> {
         let mut next = state.clone();
         match action {
@@ -140,7 +140,7 @@ impl Search {
         Some(())
     }
 
-    /// The one state that stands for all which differ only in the nodes' names.
+    /// The canonical form of `state`, shared by all states that differ from it only in node ids.
     pub(crate) fn merged(&self, state: Cluster) -> Cluster {
         // Configurations name nodes, so there is no symmetry to use.
         if !self.merges_names || state.nodes[0].disk.can_change {
@@ -224,9 +224,9 @@ impl Model for Search {
 
     fn actions(&self, state: &Cluster, actions: &mut Vec<Action>) {
         if state.breach.is_some() {
-            return; // What follows from a broken state proves nothing.
+            return; // Do not explore beyond a violation.
         }
-        // A step sends each other node something.
+        // Leave room for the next step to send one message to every other node.
         let is_full = state.wires.len() + state.nodes.len() - 1 > self.bounds.wires_max;
         let mut previous = None;
         for wire in &state.wires {
@@ -241,7 +241,7 @@ impl Model for Search {
                 let rooms = 0..blocks.len();
                 actions.extend(rooms.map(|room| Action::DeliverShort(wire.clone(), room)));
             }
-            // What is never delivered is lost. Losing it visibly only makes room for others.
+            // Never delivering a message already models its loss. A drop is needed only to make room.
             if is_full {
                 actions.push(Action::Drop(wire.clone()));
             }

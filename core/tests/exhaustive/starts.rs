@@ -1,5 +1,5 @@
-//! States that searches begin in, each reached by the model's own steps from nodes that never ran:
-//! from there few steps lead to where protocols break, and a search can take them all.
+//! The start states of the searches. Each is built from empty nodes by the model's own steps, and
+//! lies close enough to a risky situation for a bounded search to cover it.
 
 use ringwood_core::id::NodeId;
 
@@ -11,15 +11,15 @@ use super::search::{Action, Search};
 /// Where a search begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Start {
-    /// Nodes that never ran.
+    /// New nodes with empty disks.
     Fresh,
     /// Node 1 leads term 1, its no-op is committed everywhere.
     Led,
-    /// Node 1 leads term 1 and has two blocks that nobody else has; 2 was elected by 3 in term 2
-    /// and has a block that nobody else has.
+    /// Node 1 leads term 1, with two unreplicated blocks. Node 2 has won term 2 with node 3's vote,
+    /// and has one unreplicated block.
     Parted,
-    /// Figure 8 (c) of the Raft paper, a few messages earlier: 1 leads term 3 and is about to copy
-    /// a block of term 1 to 3, while 2 has one of term 2 at the same index and knows of term 3.
+    /// Shortly before figure 8 (c) of the Raft paper. Node 1 leads term 3, and is about to replicate a block
+    /// of term 1 to node 3. Node 2 has a block of term 2 at that index, and knows of term 3.
     Figure8,
     /// As `Led`, and node 4 is a learner that has caught up.
     Learner,
@@ -32,7 +32,7 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    /// The state, with `left` still to happen.
+    /// Builds the start state, with `left` as its budget.
     pub(crate) fn state(self, search: &Search, left: Budget) -> Cluster {
         let plenty = Budget {
             elections: 9,
@@ -83,7 +83,7 @@ impl Start {
                 script.propose_alone(1);
                 script.elect(2, 3);
                 script.at(1, Input::QuorumSilent);
-                // Refused for its term, it learns the newer one; then it asks again.
+                // Node 1's first pre-vote is refused, which teaches it term 2. Its second attempt wins.
                 script.at(1, Input::Election);
                 script.hear(&[1, 3], |_| false);
                 script.elect(1, 3);
@@ -98,7 +98,7 @@ impl Start {
     }
 }
 
-/// One schedule, step by step, under the nodes' names as they are.
+/// Builds a state by a fixed sequence of steps, without symmetry reduction.
 struct Script<'s> {
     search: &'s Search,
     state: Cluster,
@@ -111,7 +111,8 @@ impl Script<'_> {
         self.state = next.unwrap_or_else(|| panic!("{action:?} does nothing in\n{:?}", self.state));
     }
 
-    /// Delivers and stores among `ids` until nothing is left or `is_done`; then all else is lost.
+    /// Delivers messages and completes writes among `ids`, until none remain or `is_done` holds.
+    /// Then drops all other messages.
     fn hear(&mut self, ids: &[u64], is_done: impl Fn(&Cluster) -> bool) {
         loop {
             for id in ids {
@@ -160,7 +161,7 @@ impl Script<'_> {
         self.hear(&[id], |_| false);
     }
 
-    /// `id` is elected with the vote of `voter`, and nothing that it says as leader arrives.
+    /// Elects `id` with the vote of `voter`, and drops the messages that it sends as leader.
     fn elect(&mut self, id: u64, voter: u64) {
         for id in [id, voter] {
             let silence = Action::At(NodeId(id), Input::Silence);

@@ -1,4 +1,4 @@
-//! That merging states which differ only in the nodes' names loses none and makes none up.
+//! Tests that symmetry reduction (merging states that differ only in node ids) neither loses nor adds states.
 
 use std::collections::HashSet;
 
@@ -10,7 +10,7 @@ use super::search::{Bounds, Search};
 use super::starts::Start;
 use super::wire::digest;
 
-/// Small enough to be walked under all names.
+/// Bounds small enough to explore without symmetry reduction.
 const BOUNDS: Bounds = Bounds {
     wires_max: 2,
     budget: Budget {
@@ -21,7 +21,7 @@ const BOUNDS: Bounds = Bounds {
     ..CASES[0].bounds
 };
 
-/// Every state within bounds, by its digest under the names that stand for all.
+/// Explores all states within `BOUNDS`. Returns their number, and the hashes of their canonical forms.
 fn walk(merges_names: bool) -> (usize, HashSet<u64>) {
     let mut search = Search::new(BOUNDS);
     let start = Start::Fresh.state(&search, BOUNDS.budget);
@@ -49,7 +49,7 @@ fn merging_names_loses_no_state() {
     let (merged_count, merged) = walk(true);
     assert_eq!(named.len(), merged_count);
     assert_eq!(named, merged);
-    // Nearly every state has six names.
+    // Nearly every state has six distinct permutations.
     assert!(
         named_count > 5 * merged_count,
         "{named_count} {merged_count}"

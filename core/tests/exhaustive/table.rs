@@ -1,7 +1,7 @@
-//! Every node and every step of a node met so far, each worked out once.
+//! A cache of node states and node steps.
 //!
-//! A group's states are many, its nodes' are few: what a node makes of an input does not depend on
-//! the rest, so Raft is asked once and remembered. Knows nothing of groups.
+//! There are far fewer node states than cluster states, and a step depends only on the node and its
+//! input. Raft therefore runs once for each such pair.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,10 +18,10 @@ use super::node::{Input, Node};
 use super::turn::Host;
 use super::wire::Wire;
 
-/// Locks, so that threads seldom meet.
+/// The number of separately locked parts, to reduce contention.
 const PART_COUNT: usize = 64;
 
-/// What an input makes of a node.
+/// The result of one input to one node.
 pub(crate) struct Step {
     pub(crate) node: Shared,
     pub(crate) sent: Vec<Wire>,
@@ -32,21 +32,21 @@ pub(crate) struct Step {
 #[derive(Default)]
 struct Part {
     nodes: HashMap<u64, Shared>,
-    /// By the node's digest and the input's; none where the input changes nothing.
+    /// Keyed by the hashes of the node and the input. `None` if the input changes nothing.
     steps: HashMap<(u64, u64), Option<Arc<Step>>>,
 }
 
-/// The switch that `RINGWOOD_BUG` names, if it names one.
+/// The bug that `RINGWOOD_BUG` names, if it is set.
 #[cfg(feature = "bugs")]
 fn bug_asked_for() -> Option<Bug> {
     let name = std::env::var("RINGWOOD_BUG").ok()?;
     Some(Bug::named(&name).expect("a switch of that name"))
 }
 
-/// Nodes and their steps.
+/// The cache, shared by the checker's threads.
 pub(crate) struct Table {
     host: Host,
-    /// Put into every node.
+    /// The bug to inject into every node.
     #[cfg(feature = "bugs")]
     pub(crate) bug: Option<Bug>,
     parts: Vec<Mutex<Part>>,
@@ -64,7 +64,7 @@ impl Table {
         }
     }
 
-    /// What `input`, whose digest is `input_digest`, makes of a node; none if nothing.
+    /// Applies `input` to `node`, or returns the cached result; `None` if nothing changes.
     pub(crate) fn step(
         &self,
         node: &Shared,
@@ -101,7 +101,7 @@ impl Table {
         step
     }
 
-    /// The node under the names of an order; `digest` is that of the result.
+    /// `node` with its ids permuted by `ORDERS[order]`. `digest` is the result's hash, used as the cache key.
     pub(crate) fn renamed(&self, node: &Shared, order: usize, digest: u64) -> Shared {
         let known = self
             .part(digest)
@@ -126,13 +126,13 @@ impl Table {
         &self.parts[digest as usize % PART_COUNT]
     }
 
-    /// Distinct nodes met, names and all.
+    /// The number of distinct node states, without symmetry reduction.
     pub(crate) fn node_count(&self) -> usize {
         let parts = self.parts.iter().map(|part| part.lock().expect("sound"));
         parts.map(|part| part.nodes.len()).sum()
     }
 
-    /// In how many different steps of a node a thing happened.
+    /// The number of distinct node steps that reached `mark`.
     pub(crate) fn met(&self, mark: Mark) -> u64 {
         self.marks[mark as usize].load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! A step of one node: one input and the turn that it ends, which is a flush, one run sealed, and the
-//! messages that may leave; as little shard around Raft as will do.
+//! Executes one step of a node as a minimal shard would: it handles one input, flushes Raft,
+//! submits a write batch and sends the messages that are ready.
 //!
-//! Every call into Raft is followed by the check of its invariants, every promise that leaves is
-//! compared with the disk.
+//! Raft's invariants are checked after every call, and each vote or acknowledgement is checked
+//! against the disk when it is sent.
 
 use ringwood_core::id::{Index, Lsn, NodeId, Term};
 use ringwood_core::log::{Entry, HardState};
@@ -19,17 +19,16 @@ use super::node::{Did, Input, Node, raft};
 use super::payload;
 use super::wire::{Block, Body};
 
-/// What the host around Raft is like.
+/// Options for the simulated host.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Host {
-    /// Runs are durable within the step that made them.
+    /// Whether writes become durable within the step that issues them.
     pub(crate) prompt_disk: bool,
-    /// A heartbeat that Raft asks for leaves with the turn. Otherwise the next one by the clock
-    /// tells the same.
+    /// Whether `Output::BeatNow` sends a heartbeat in the same step. If not, only `Input::Beat` sends one.
     pub(crate) prompt_beat: bool,
 }
 
-/// A step while it is done.
+/// A step in progress.
 pub(super) struct Turn {
     pub(super) node: Node,
     open: Vec<Item>,
@@ -73,10 +72,10 @@ impl Turn {
             }
             Input::Beat => self.beat_now = true,
             Input::Propose => self.propose(true),
-            // Its number is what it must see at least, so nothing else need be remembered of it.
+            // The read's id is the lowest index that it may return, so the model needs no other state for it.
             Input::Read { known } => self.call(|raft, out| raft.read(NOW, *known, out)),
             Input::Transfer { to } => {
-                // Refused while another transfer goes on; then nothing changes.
+                // A refusal, such as during another transfer, changes nothing.
                 let _ = self.call(|raft, out| raft.transfer(NOW, *to, out));
             }
             Input::Crash { reached_count } => self.crash(*reached_count),
@@ -171,7 +170,7 @@ impl Turn {
                 self.propose(false);
             }
             Output::Committed { .. } => self.did.marks.push(Mark::Committed),
-            // The next heartbeat by the clock, which is `Input::Beat`, tells the same.
+            // Ignoring this only delays the heartbeat: `Input::Beat` sends the same one.
             Output::BeatNow => self.beat_now |= self.host.prompt_beat,
             Output::SteppedDown { .. } => self.did.marks.push(Mark::SteppedDown),
             Output::Truncated { .. } => self.did.marks.push(Mark::Truncated),
@@ -302,11 +301,11 @@ impl Turn {
         self.release_held();
     }
 
-    /// The oldest run is durable. Raft hears of it before messages that waited for it leave.
+    /// Makes the oldest write batch durable. Raft is told before the messages that waited for it are sent.
     fn store(&mut self) {
         let run = self.node.runs.remove(0);
         run.into_iter().for_each(|item| self.node.disk.take(item));
-        // Where the next run lies: places are counted from the oldest that is not durable.
+        // LSNs count from the batch just stored, which is 1, until `lower_places` renumbers them.
         let mut out = Outbox {
             lsn: Lsn(self.node.runs.len() as u64 + 2),
             list: Vec::new(),
@@ -370,8 +369,8 @@ impl Turn {
                 let term = disk.log.last().map_or(Term(0), |last| last.term);
                 disk.hard = HardState { term, vote: None };
                 disk.doubt.vote = true;
-                // Its candidacy is over: had it led, a quorum would know of the term. What it told
-                // others before may still be on its way to them.
+                // The node's vote for itself no longer matters: had it won, a quorum would know the
+                // term. Its earlier vote for another candidate may still be in flight.
                 if self.node.promised.vote == Some(self.node.me) {
                     self.node.promised = std::mem::take(&mut self.node.promised_before);
                 }
@@ -394,7 +393,7 @@ impl Turn {
         self.did.sent.push((to, body));
     }
 
-    /// No promise leaves before what it rests on is on disk.
+    /// Checks that the term, vote or blocks that a message vouches for are durable when it is sent.
     fn broken_by(&mut self, to: NodeId, body: &Body) -> Option<Breach> {
         let Node {
             me,
@@ -468,7 +467,7 @@ impl Turn {
                 if !matched {
                     self.did.marks.push(Mark::Refused);
                 }
-                // In a later term the log may have moved on since.
+                // While the acknowledgement was held, a later term's leader may have truncated the block.
                 let kept = disk.hard.term >= term
                     && (!matched || term != raft.term() || has_durably(index));
                 (!kept).then_some(Breach::AckNotDurable)

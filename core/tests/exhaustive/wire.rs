@@ -1,7 +1,7 @@
-//! What is on its way between nodes: whole messages, each told apart by its content alone.
+//! The model's messages and blocks.
 //!
-//! Knows no order: a network may deliver in any. Blocks are told apart by index, term and record
-//! count; the rest of them is the same for all.
+//! A message is identified by its endpoints and content, and messages may be delivered in any
+//! order. A block is identified by its index, term and record count.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -30,8 +30,8 @@ impl Block {
         }
     }
 
-    /// A client's block fills a probe, so that probes carry one block and logs come to part in the
-    /// middle of what a leader has.
+    /// The block's header. A client's block fills a whole probe, so that a follower can receive
+    /// only part of the leader's log.
     pub(crate) fn entry(self, lsn: Lsn, first_offset: Offset) -> Entry {
         Entry {
             term: self.term,
@@ -80,13 +80,13 @@ pub(crate) enum Body {
     BeatAck(BeatAck),
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Wire {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) body: Arc<Body>,
-    /// Of `body`, so that comparing many of them is cheap.
+    /// The hash of `body`, which makes comparisons cheap.
     pub(crate) digest: u64,
 }
 
@@ -101,7 +101,7 @@ impl Wire {
         }
     }
 
-    /// By which messages stand in order and are compared.
+    /// The key by which messages are sorted and compared.
     pub(crate) fn key(&self) -> (NodeId, NodeId, u64) {
         (self.from, self.to, self.digest)
     }
@@ -177,7 +177,7 @@ impl fmt::Debug for Wire {
     }
 }
 
-/// 64 bits for any content, the same in every run.
+/// A 64-bit hash that is the same in every run.
 pub(crate) fn digest(content: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
