@@ -78,7 +78,7 @@ impl Engine {
             return epoll(None);
         }
         let uring = uring::Engine::new(setup).and_then(|engine| {
-            // SAFETY: passed on from the caller.
+            // SAFETY: the caller's guarantee covers this call.
             unsafe { engine.register_pool(pool) }.map(|()| engine)
         });
         match uring {

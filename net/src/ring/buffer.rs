@@ -1,10 +1,9 @@
-//! Memory the kernel writes into: the provided receive buffers, lent out one by one, and aligned
-//! memory for direct reads.
+//! Buffers that the kernel writes into: the pool of provided receive buffers, and aligned memory
+//! for direct reads.
 //!
-//! Knows no operation and no connection. Hop "bytes in": a received slice is used where the kernel
-//! put it, until the one copy into the run.
+//! Received bytes are used in place, until their single copy into a write batch.
 
-#![allow(unsafe_code)] // Memory shared with the kernel has no safe spelling.
+#![allow(unsafe_code)] // Memory shared with the kernel needs raw pointers.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::Cell;
@@ -19,10 +18,10 @@ use io_uring::types::BufRingEntry;
 use memmap2::{MmapMut, MmapRaw};
 use ringwood_core::limits::SECTOR_SIZE;
 
-/// Most buffers of one pool: the kernel's limit for a buffer ring.
+/// Maximum number of buffers in a pool: the kernel's limit for a buffer ring.
 pub const BUFFER_COUNT_MAX: u16 = 1 << 15;
 
-/// Zeroed memory aligned to `SECTOR_SIZE`, of a size that is a multiple of it: fit for direct I/O.
+/// Zeroed memory for direct I/O. Its address and size are multiples of `SECTOR_SIZE`.
 ///
 /// Each disk read allocates one, so it uses the heap: a mapping would add two system calls.
 pub struct AlignedBuffer {
@@ -37,7 +36,7 @@ unsafe impl Send for AlignedBuffer {}
 unsafe impl Sync for AlignedBuffer {}
 
 impl AlignedBuffer {
-    /// Memory for at least `size` bytes, rounded up to whole sectors.
+    /// Allocates `size` bytes, rounded up to whole sectors.
     ///
     /// # Panics
     /// If `size` is zero or the machine has no memory left.
@@ -62,23 +61,23 @@ impl AlignedBuffer {
         self.size
     }
 
-    /// Its bytes, to read.
+    /// The whole buffer, for reading.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         // SAFETY: the memory is ours, initialised (zeroed) and `size` bytes long.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.size) }
     }
 
-    /// Its bytes, to write.
+    /// The whole buffer, for writing.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        // SAFETY: as above, and the exclusive reference keeps everyone else away.
+        // SAFETY: as in `as_slice`, and `&mut self` excludes any other access.
         unsafe { std::slice::from_raw_parts_mut(self.memory.as_ptr(), self.size) }
     }
 
-    /// The first `size` bytes, shared from now on; no copy.
+    /// Converts the first `size` bytes into `Bytes` without copying.
     ///
     /// # Panics
-    /// If the buffer has fewer.
+    /// If `size` exceeds the buffer's size.
     #[must_use]
     pub fn into_bytes(self, size: usize) -> Bytes {
         assert!(size <= self.size, "more bytes than the buffer has");
@@ -161,12 +160,12 @@ impl Pool {
         self.count
     }
 
-    /// Where its first buffer begins, and its size: for who receives into that without the ring.
+    /// Address and size of the first buffer, for a receive that bypasses the buffer ring.
     pub(super) fn first(&self) -> (*mut u8, u32) {
         (self.buffer(0), self.size)
     }
 
-    /// Bytes of each buffer.
+    /// Size of each buffer, in bytes.
     pub(super) fn size(&self) -> u32 {
         self.size
     }
@@ -188,14 +187,14 @@ impl Pool {
             return (-libc::ENOBUFS, None);
         }
         let entries = self.entries.as_ptr().cast::<BufRingEntry>();
-        // SAFETY: the index is below `count`, and no kernel uses the entries.
+        // SAFETY: the index is below `count`, and with epoll the kernel never accesses the entries.
         let id = unsafe { (*entries.add(usize::from(head & (self.count - 1)))).bid() };
         let result = receive(self.buffer(id), self.size as usize);
         self.head.set(head.wrapping_add(u16::from(result > 0)));
         (result, (result > 0).then_some(id))
     }
 
-    /// The kernel has taken buffer `id` from the ring and put `size` bytes into it.
+    /// Leases out buffer `id`, which the kernel took from the ring and filled with `size` bytes.
     pub(super) fn lease(self: &Rc<Self>, id: u16, size: u32) -> Lease {
         assert!(
             id < self.count,
@@ -228,8 +227,8 @@ impl Pool {
         let tail = self.tail.get();
         let entries = self.entries.as_mut_ptr().cast::<BufRingEntry>();
         // SAFETY: the index is below `count`, the number of entries allocated. The kernel does not
-        // read the entry before the tail says so. `resv` of entry 0 is the ring's tail: the three
-        // setters leave it alone.
+        // read the entry until the tail is advanced. The tail overlays `resv` of entry 0, which the
+        // three setters do not touch.
         unsafe {
             let entry = &mut *entries.add(usize::from(tail & (self.count - 1)));
             entry.set_addr(self.buffer(id) as u64);
@@ -247,8 +246,9 @@ impl Pool {
     }
 }
 
-/// Received bytes, where the kernel put them. Dropping it gives the buffer back to receive into;
-/// whoever keeps many of them starves all receives of the ring, so keep them for a turn or copy.
+/// Received bytes, still in their receive buffer. Dropping the lease returns the buffer to the
+/// pool. Holding many leases starves all receives of the ring, so copy any data needed beyond this
+/// turn.
 pub struct Lease {
     pool: Rc<Pool>,
     id: u16,
@@ -280,8 +280,8 @@ impl fmt::Debug for Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         #[cfg(debug_assertions)]
-        // SAFETY: the buffer is still out of the ring and no reference into it is left. Poison
-        // makes a slice that outlived its lease show in every test.
+        // SAFETY: the buffer is still out of the ring and no reference into it is left. Poisoning
+        // it lets tests detect a slice that outlived its lease.
         unsafe {
             self.pool
                 .buffer(self.id)

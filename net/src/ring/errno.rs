@@ -1,13 +1,12 @@
-//! What an errno of a completion means, per kind of operation.
+//! Maps a completion's errno to an `IoError`.
 //!
-//! The same number says different things of a socket, a file and a buffer pool; here it gets the
-//! meaning the caller acts on. The mapping depends only on the kind of operation, not on its
-//! state.
+//! One errno can mean different things for different operations: `ENOBUFS` is an empty buffer pool
+//! for a receive, but a lack of kernel memory for a send.
 
 use libc::c_int;
 use ringwood_core::shard::Shortage;
 
-/// What an operation was doing, as far as its errors' meaning depends on it.
+/// The kind of an operation, which determines how its errno is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     /// Accepting connections.
@@ -22,7 +21,7 @@ pub enum Family {
     File,
 }
 
-/// Why an operation failed. State of the world after it: see each variant.
+/// Why an operation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IoError {
     /// The operation was cancelled by its owner. A send or write may have been done in part.
@@ -32,33 +31,33 @@ pub enum IoError {
     /// once leases have been dropped.
     #[error("no receive buffer is free; receive again when leases have been dropped")]
     NoBuffers,
-    /// The disk, or the quota on it, is full. Nothing past what was there before is durable.
+    /// The disk or its quota is full. None of the operation's data can be assumed durable.
     #[error("no space left: the disk or its quota is full")]
     DiskFull,
-    /// The device failed. What it holds of this operation is unknown: never retry as if nothing
-    /// had happened.
+    /// The device failed. How much of the operation reached it is unknown, so a plain retry is
+    /// unsafe.
     #[error("the device reports an input/output error")]
     Device,
-    /// The file system turned, or was mounted, read-only; usually after an error of its own.
+    /// The file system is read-only, usually because it was remounted after an error.
     #[error("the file system is read-only")]
     ReadOnly,
-    /// The kernel refuses size, position or memory of a file operation: not aligned for direct
-    /// I/O, or an operation the file system does not offer.
+    /// The kernel rejected a file operation: its size, offset or buffer is not aligned for direct
+    /// I/O, or the file system does not support it.
     #[error("the file system refuses the operation as invalid (alignment for direct I/O?)")]
     Invalid,
-    /// A write or send moved no byte and gave no reason.
+    /// A write or send transferred no bytes and reported no error.
     #[error("the operation transferred no bytes and reported no error")]
     Stuck,
-    /// Nobody listens at that address.
+    /// Nothing is listening at the address.
     #[error("connection refused")]
     Refused,
     /// The peer is gone, or this side has shut the stream down. What it received is unknown.
     #[error("connection lost: reset by the peer, or closed")]
     Reset,
-    /// There is no way to that address at present.
+    /// The network or host is unreachable.
     #[error("unreachable: no route, or the network or host is down")]
     Unreachable,
-    /// The peer does not answer; the transport gave up.
+    /// TCP timed out waiting for the peer.
     #[error("timed out: the peer does not answer")]
     TimedOut,
     /// The local address is taken, or no port is left to connect from.
@@ -71,13 +70,14 @@ pub enum IoError {
     /// listener's queue; accept again later.
     #[error("out of file descriptors: raise the limit on open files (ulimit -n, LimitNOFILE)")]
     NoDescriptors,
-    /// The kernel has no memory for it now.
+    /// The kernel is out of memory.
     #[error("the kernel is out of memory")]
     NoMemory,
-    /// Not permitted: a privileged port, a firewall rule, a missing right on the file.
+    /// Permission was denied, for example for a privileged port, by a firewall rule or by a file's
+    /// mode.
     #[error("permission denied")]
     Denied,
-    /// Anything else, by number.
+    /// Any other errno.
     #[error("{}", std::io::Error::from_raw_os_error(*.0))]
     Other(c_int),
 }
@@ -93,7 +93,7 @@ impl IoError {
             // A listener that was shut down.
             (Family::Accept, libc::EINVAL) => Self::Cancelled,
             (Family::File, libc::EINVAL | libc::EOPNOTSUPP) => Self::Invalid,
-            // A loopback connect that finds no port, and the real thing.
+            // For a connect, this errno means that no ephemeral port is left.
             (Family::Connect, libc::EADDRNOTAVAIL) => Self::AddressInUse,
             (_, libc::ENOSPC | libc::EDQUOT) => Self::DiskFull,
             (_, libc::EIO | libc::EREMOTEIO | libc::EILSEQ) => Self::Device,
@@ -125,8 +125,8 @@ impl IoError {
         }
     }
 
-    /// What there is no more of just now, if that is why; nothing of the operation was done, or none
-    /// of it counts.
+    /// The exhausted resource, if that caused the error. The operation then counts as not
+    /// performed.
     #[must_use]
     pub fn shortage(self) -> Option<Shortage> {
         match self {
@@ -137,7 +137,8 @@ impl IoError {
         }
     }
 
-    /// Whether the peer, or the way to it, is to blame: the connection is over, the node is well.
+    /// Whether the peer or the network caused the error. The connection is lost, but this node is
+    /// healthy.
     #[must_use]
     pub fn is_peers(self) -> bool {
         matches!(

@@ -1,17 +1,17 @@
-//! The operations in flight: each is owned here from its start to its last completion, whatever
-//! its caller, its socket or its ring's owner do meanwhile.
+//! The table of in-flight operations. It owns each operation until its last completion, even if the
+//! caller drops the socket or file meanwhile.
 //!
-//! A completion names its operation by user data: slot and generation. A slot is used again, a
-//! generation is not (before 2^32 uses), so a name that is out of date is told from a live one.
+//! An operation's `user_data` holds its slot and the slot's generation. The generation grows with
+//! each reuse (and wraps after 2^32), so a stale id does not match a live operation.
 
 use super::Token;
 use super::op::Operation;
 
-/// Most operations in flight: a bound against a bug, far above what connections can cause.
+/// Limit on in-flight operations. It only catches bugs: connections cannot come close to it.
 const FLIGHT_COUNT_MAX: usize = 1 << 20;
 
-/// Names an operation of one ring, for `Ring::cancel`. Out of date once its last completion was
-/// delivered; then it names nothing, for ever.
+/// Identifies an operation of one ring, for `Ring::cancel`. After the operation's last completion
+/// has been delivered, the id matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OperationId {
     slot: u32,
@@ -34,7 +34,7 @@ impl OperationId {
 pub(super) struct Flight {
     pub(super) token: Token,
     pub(super) operation: Operation,
-    /// Its owner asked for an end: do not continue it.
+    /// Cancellation was requested, so the operation must not be resubmitted.
     pub(super) cancelled: bool,
 }
 
@@ -43,7 +43,7 @@ struct Slot {
     flight: Option<Flight>,
 }
 
-/// The slab.
+/// A slab of in-flight operations.
 #[derive(Default)]
 pub(super) struct Flights {
     slots: Vec<Slot>,
@@ -90,7 +90,7 @@ impl Flights {
             .filter(|_| slot.generation == id.generation)
     }
 
-    /// Its last completion is here: the kernel has let go of all it owns.
+    /// Removes an operation after its last completion, when the kernel no longer uses its memory.
     pub(super) fn remove(&mut self, id: OperationId) -> Flight {
         let slot = &mut self.slots[id.slot as usize];
         assert_eq!(slot.generation, id.generation, "an operation ends once");
@@ -101,7 +101,6 @@ impl Flights {
         flight
     }
 
-    /// Every operation in flight.
     pub(super) fn ids(&self) -> impl Iterator<Item = (OperationId, &Flight)> {
         self.slots.iter().zip(0..).filter_map(|(at, slot)| {
             let id = OperationId {
@@ -112,12 +111,12 @@ impl Flights {
         })
     }
 
-    /// Operations in flight whose caller waits for an outcome.
+    /// Number of in-flight operations started by callers, without the ring's internal ones.
     pub(super) fn caller_count(&self) -> usize {
         self.callers
     }
 
-    /// All operations in flight, the ring's own included.
+    /// Number of in-flight operations, including the ring's internal ones.
     pub(super) fn count(&self) -> usize {
         self.slots.len() - self.free.len()
     }

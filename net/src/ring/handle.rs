@@ -1,9 +1,9 @@
-//! `Socket` and `File`: descriptors that stay open while any operation of a ring uses them.
+//! Reference-counted `Socket` and `File` handles, which stay open while any operation uses them.
 //!
-//! Why not plain descriptors: an operation names its file by number when the kernel takes it up,
-//! which is later than when it was asked for. Were the number closed in between, the kernel would
-//! give it to the next file opened, and the operation would write there. So each operation holds a
-//! clone of the handle, and the descriptor closes with the last of them.
+//! The kernel resolves a descriptor number some time after the operation was queued. If the
+//! descriptor were closed in between, the number could be reused and the operation would write to
+//! another file. So each operation holds a clone of the handle, and the last clone closes the
+//! descriptor.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -28,32 +28,32 @@ pub struct Socket {
 #[derive(Debug)]
 struct SocketShared {
     fd: OwnedFd,
-    /// Set by `Ring::close`: what is in flight is not continued.
+    /// Set by `Ring::close`, so that in-flight operations are not resubmitted.
     closing: AtomicBool,
 }
 
-/// Longest election timeout: who is silent for as long has been given up by everybody.
+/// `TCP_USER_TIMEOUT` of outgoing connections. It equals the longest election timeout, after which
+/// every node already treats a silent peer as failed.
 const SILENCE_MS: u32 = 3_000;
 
-/// A dialled link that is silent is asked this often whether the other side is there: a lane
-/// without traffic would not notice a machine that is gone.
+/// Keepalive period of outgoing connections. Without it, an idle lane would not detect a dead peer.
 const PEER_PROBE: Duration = Duration::from_secs(1);
 
-/// The same for accepted connections, of which there are thousands.
+/// Idle time before the first keepalive probe of an accepted connection. It is longer, because
+/// there can be thousands of them.
 const CALLER_PROBE: Duration = Duration::from_secs(10);
 
 /// User timeout of accepted connections. The kernel counts it from the last packet received, so it must
 /// exceed `CALLER_PROBE`: otherwise the first unanswered keepalive probe resets the connection.
 const CALLER_SILENCE_MS: u32 = 20_000;
 
-/// Connections a listener holds that have not been accepted.
 const LISTEN_BACKLOG: i32 = 1024;
 
 impl Socket {
-    /// An unconnected TCP socket fit for `address`, for `Ring::connect`.
+    /// Creates an unconnected TCP socket of `address`'s family, for `Ring::connect`.
     ///
     /// # Errors
-    /// `NoDescriptors`, `NoMemory`, or `Other` where the address family is not there.
+    /// `NoDescriptors`, `NoMemory`, or `Other` if the address family is unsupported.
     pub fn stream(address: SocketAddr) -> Result<Self, IoError> {
         let fd = rustix::net::socket_with(
             family_of(address),
@@ -79,7 +79,7 @@ impl Socket {
                 SocketFlags::CLOEXEC,
                 None,
             )?;
-            // A restarted node must not wait for its last life's connections to expire.
+            // A restarted node must not have to wait for its old connections to leave TIME_WAIT.
             sockopt::set_socket_reuseaddr(&fd, true)?;
             rustix::net::bind(&fd, &address)?;
             rustix::net::listen(&fd, LISTEN_BACKLOG)?;
@@ -90,24 +90,24 @@ impl Socket {
         Ok(listener)
     }
 
-    /// Makes a dialled socket fit for frames between nodes.
+    /// Sets the TCP options of an outgoing connection.
     ///
-    /// Small frames leave at once: turns gather what belongs together, Nagle would only add his
-    /// delay on top. And a connection is given up when the other side acknowledges nothing for
-    /// `SILENCE_MS`: the kernel itself would try for minutes, with ever longer pauses, and find
-    /// a healed network only at the end of one.
+    /// Nagle's algorithm is disabled: each turn already batches its frames, so it would only add
+    /// delay. The connection is dropped if the peer acknowledges nothing for `SILENCE_MS`. By
+    /// default, TCP would retransmit for minutes with exponential backoff, and notice a healed
+    /// network late.
     ///
     /// # Errors
-    /// `Reset` where the connection is over.
+    /// `Reset` if the connection is closed.
     pub fn tune(&self) -> Result<(), IoError> {
         self.tune_with(PEER_PROBE, SILENCE_MS)
     }
 
-    /// The same for a listener, with a longer timeout. Accepted connections inherit it, which saves
-    /// five system calls for each.
+    /// Like `tune`, for a listener and with a longer timeout. Accepted connections inherit the
+    /// options, which saves five system calls for each.
     ///
     /// # Errors
-    /// `Other` where it is not an internet socket.
+    /// `Other` if this is not a TCP socket.
     pub fn tune_listener(&self) -> Result<(), IoError> {
         self.tune_with(CALLER_PROBE, CALLER_SILENCE_MS)
     }
@@ -125,17 +125,17 @@ impl Socket {
     /// The address this side is bound to.
     ///
     /// # Errors
-    /// `Other` where the socket is not an internet socket.
+    /// `Other` if this is not an IP socket.
     pub fn local_address(&self) -> Result<SocketAddr, IoError> {
         rustix::net::getsockname(&self.shared.fd)
             .and_then(SocketAddr::try_from)
             .map_err(|errno| meaning(Family::Accept, errno))
     }
 
-    /// The address of the other side.
+    /// The peer's address.
     ///
     /// # Errors
-    /// `Reset` where there is no other side (any more).
+    /// `Reset` if the socket is not connected.
     pub fn peer_address(&self) -> Result<SocketAddr, IoError> {
         let address = rustix::net::getpeername(&self.shared.fd)
             .map_err(|errno| meaning(Family::Connect, errno))?
@@ -143,19 +143,19 @@ impl Socket {
         SocketAddr::try_from(address).map_err(|errno| meaning(Family::Connect, errno))
     }
 
-    /// Whether bytes have come that no receive has taken yet.
+    /// Whether the kernel's receive queue holds unread bytes.
     #[must_use]
     pub fn has_unread(&self) -> bool {
         rustix::io::ioctl_fionread(&self.shared.fd).is_ok_and(|size| size > 0)
     }
 
-    /// Says "no more from this side" once all sent bytes have gone out; receiving goes on.
+    /// Half-closes the connection: sends FIN after the queued data. Receiving continues.
     ///
-    /// A plain system call: io_uring always hands a shutdown to a worker thread, at ten times
-    /// the cost of the call itself.
+    /// This is a direct system call, because io_uring always runs a shutdown on a worker thread, at
+    /// ten times the cost.
     ///
     /// # Errors
-    /// `Reset` where the connection is already over.
+    /// `Reset` if the connection is already closed.
     pub fn finish(&self) -> Result<(), IoError> {
         rustix::net::shutdown(&self.shared.fd, Shutdown::Write)
             .map_err(|errno| meaning(Family::Send, errno))
@@ -164,7 +164,7 @@ impl Socket {
     /// Marks the socket as closing and wakes whatever waits on it.
     pub(super) fn close(&self) {
         self.shared.closing.store(true, Ordering::Relaxed);
-        // An error means that it was not connected, or is not any more: then nothing waits.
+        // This fails only if the socket is not connected, and then no operation waits on it.
         let _ = rustix::net::shutdown(&self.shared.fd, Shutdown::Both);
     }
 
@@ -187,8 +187,8 @@ impl Socket {
 }
 
 impl From<OwnedFd> for Socket {
-    /// Takes over a stream socket. It is made blocking: io_uring waits by itself, and would
-    /// answer EAGAIN for a socket that asks not to wait.
+    /// Takes ownership of a stream socket and makes it blocking. io_uring polls for readiness
+    /// itself, but would return EAGAIN for a non-blocking socket.
     fn from(fd: OwnedFd) -> Self {
         rustix::io::ioctl_fionbio(&fd, false).expect("a socket can be made blocking");
         Self::adopt(fd)
@@ -230,7 +230,7 @@ impl File {
         self.shared.direct
     }
 
-    /// Whether anybody else, an operation in flight perhaps, has this very open file.
+    /// Whether another clone of this handle exists, for example in an in-flight operation.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         Arc::strong_count(&self.shared) > 1

@@ -1,20 +1,20 @@
-//! `Ring`: a safe interface to one thread's io_uring, or to its epoll substitute. The only place of the workspace with `unsafe`.
+//! `Ring`: a safe interface to one thread's io_uring, or to its epoll substitute. This module holds
+//! all of the workspace's `unsafe` code.
 //!
-//! An operation is asked for with what it needs, owned: sockets and files by handle, bytes by
-//! reference count. It is answered with one `Completion` (accept and receive: with several, the
-//! last says so), whatever happens: short counts are continued inside, a cancelled operation ends
-//! with `IoError::Cancelled` or with what it had come to. Nothing it owns is let go before the
-//! kernel has said its last word on it.
+//! An operation owns its resources (socket and file handles, reference-counted buffers) until the
+//! kernel's last completion for it. Each operation yields exactly one `Completion`, except accept
+//! and receive, which yield several and mark the last. Short reads, writes and sends are
+//! resubmitted internally. A cancelled operation ends with `IoError::Cancelled`, or with its result
+//! if it finished first.
 //!
-//! One `submit_and_wait` a turn moves everything: the turn's submissions go, completions come.
-//! Knows no frame, no journal and no peer. Hops "bytes in", "replicate" and "store".
+//! The event loop calls `submit_and_wait` once per turn, to submit operations and reap completions.
 //!
 //! ```text
 //!  turn --- send, write, read.. ---> flight (owns) ---> engine: submission queue --> kernel
 //!       <-- Completion{token,..} --- op: step      <---         completion queue <--
 //! ```
 
-#![allow(unsafe_code)] // Pushing an entry is a promise about memory; `launch` keeps it.
+#![allow(unsafe_code)] // Submissions hold raw pointers; `push` explains why they stay valid.
 
 mod backend;
 mod buffer;
@@ -63,60 +63,62 @@ use regions::Regions;
 use vectored::Vectored;
 use waker::Alarm;
 
-/// Lists kept for the next send or write.
+/// Maximum number of `Vectored` lists cached for reuse by sends and writes.
 const SPARE_COUNT_MAX: usize = 64;
 
-/// A drop waits this long for the kernel to let go of what is in flight, then leaks it.
+/// How long `drop` waits for in-flight operations to end before it leaks their memory.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Looks at the queue between two looks at the clock while spinning.
+/// Polls of the completion queue between two clock reads while spinning.
 const LOOK_COUNT: u32 = 32;
 
-/// While spinning, the core is offered to others this often.
+/// Interval between `sched_yield` calls while spinning.
 const YIELD_NS: u64 = 2_000;
 
-/// An offer that takes longer than this was accepted.
+/// A yield that takes longer than this let another thread run.
 const HANDED_NS: u64 = 1_500;
 
-/// An offer that takes longer than this, and brings nothing: somebody else needs the core.
+/// A yield that takes longer than this and brings no completion means that the core is contended.
 const CONTENDED_NS: u64 = 5_000;
 
-/// A caller's name for an operation, given back with each of its completions. Need not be unique.
+/// A value chosen by the caller and returned with each of an operation's completions. Need not be
+/// unique.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
 impl Token {
-    /// Comes with `Outcome::Woken`, which no operation asked for.
+    /// The token of `Outcome::Woken`, which belongs to no operation.
     pub const WAKER: Self = Self(u64::MAX);
 }
 
-/// What became of an operation.
+/// A result of an operation.
 #[derive(Debug)]
 pub struct Completion {
-    /// The caller's name for the operation.
+    /// The token that the operation was started with.
     pub token: Token,
-    /// More completions of the operation follow. Where an accept or a receive says `false`, it is
-    /// over, and is asked for anew if its socket is still wanted.
+    /// Whether more completions of the operation follow. After `false`, an accept or receive has
+    /// ended, and the caller must start a new one to continue.
     pub more: bool,
-    /// What it came to.
+    /// The outcome, or why the operation failed.
     pub result: Result<Outcome, IoError>,
 }
 
 /// How to set up a ring.
 #[derive(Clone, Debug)]
 pub struct RingOptions {
-    /// The queues.
+    /// Queue sizes and disabled optimisations.
     pub setup: RingSetup,
-    /// Receive buffers; a power of two up to `BUFFER_COUNT_MAX`.
+    /// Number of receive buffers; a power of two up to `BUFFER_COUNT_MAX`.
     pub buffer_count: u16,
-    /// Bytes of each.
+    /// Size of each receive buffer, in bytes.
     pub buffer_size: u32,
-    /// Whether to look before sleeping.
+    /// Whether to poll for completions before sleeping.
     pub spin: SpinMode,
 }
 
 impl Default for RingOptions {
-    /// 4 MiB of receive buffers, of the size up to which a multishot receive pays.
+    /// 4 MiB of receive buffers, each of the largest size at which multishot receive is still a
+    /// gain.
     fn default() -> Self {
         Self {
             setup: RingSetup {
@@ -133,14 +135,14 @@ impl Default for RingOptions {
 
 /// One thread's io_uring and all operations in flight on it.
 ///
-/// Neither `Send` nor `Sync`: the kernel completes only for the thread that set it up. Dropping it
-/// cancels what is in flight and waits for the kernel to let go.
+/// Neither `Send` nor `Sync`: the kernel delivers completions only to the thread that created the
+/// ring. Dropping it cancels all in-flight operations and waits for them to end.
 pub struct Ring {
-    // In this order they are dropped: first the kernel's side, then what it worked on.
+    // Field order matters: the engine must be dropped before the memory that the kernel uses.
     engine: Engine,
     flights: Flights,
     pool: Rc<Pool>,
-    /// Buffers for one receive each, where they are not shared.
+    /// One buffer per receive, used without `Lever::SharedReceiveBuffers`.
     own_buffers: Vec<Rc<Pool>>,
     alarm: Arc<Alarm>,
     spin: Spin,
@@ -155,22 +157,22 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// An io_uring for the calling thread.
+    /// Creates an io_uring for the calling thread.
     ///
     /// # Errors
-    /// `RingError`, whose text says what to do about it.
+    /// `RingError`, whose message names a fix where one is known.
     pub fn new(options: &RingOptions) -> Result<Self, RingError> {
         Self::with_backend(options, IoBackend::IoUring)
     }
 
-    /// A ring for the calling thread. [`Probe::backend`] tells which backend it got.
+    /// Creates a ring for the calling thread. [`Probe::backend`] reports the backend in use.
     ///
     /// # Errors
-    /// `RingError`, whose text says what to do about it.
+    /// `RingError`, whose message names a fix where one is known.
     pub fn with_backend(options: &RingOptions, backend: IoBackend) -> Result<Self, RingError> {
         let pool = Pool::new(options.buffer_count, options.buffer_size);
-        // SAFETY: `pool` and `engine` go into the ring, which drops the engine first; where
-        // operations are still running then, `drop` makes the pool leak its memory.
+        // SAFETY: `pool` and `engine` move into the ring, which drops the engine first. If
+        // operations are still running then, `drop` leaks the pool.
         let engine = unsafe { Engine::new(backend, &options.setup, &pool)? };
         let spin = match (&engine, options.spin) {
             // Each poll would be a system call, and would take the core from the worker threads.
@@ -198,19 +200,19 @@ impl Ring {
         Ok(ring)
     }
 
-    /// What of io_uring is used, and what is not and why.
+    /// The backend and optimisations in use, and why any others are not.
     #[must_use]
     pub fn probe(&self) -> &Probe {
         self.engine.probe()
     }
 
-    /// Ends this ring's wait from another thread.
+    /// Returns a handle with which another thread can wake this ring.
     #[must_use]
     pub fn waker(&self) -> Waker {
         self.alarm.waker()
     }
 
-    /// Operations asked for whose last completion has not been delivered.
+    /// Number of operations whose last completion has not been delivered.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.flights.caller_count()
@@ -233,8 +235,8 @@ impl Ring {
         }
     }
 
-    /// Hands all operations to the kernel, waits up to `timeout` (`None`: for ever; zero: not at
-    /// all) for at least one completion, and appends what there is to `completions`; how many.
+    /// Submits all queued operations and waits up to `timeout` (`None`: no limit) for at least one
+    /// completion. Appends all available completions to `completions` and returns their number.
     ///
     /// # Errors
     /// `RingError`: the ring can no longer be used, and what is in flight is unknown.
@@ -254,7 +256,8 @@ impl Ring {
             if count > 0 || left == Some(Duration::ZERO) {
                 return Ok(count);
             }
-            // Only the ring's own business came, or the time is over: the next pass will tell.
+            // Only internal operations completed, or the timeout expired. The next iteration checks
+            // which.
             now = clock::now();
         }
     }
@@ -283,7 +286,7 @@ impl Ring {
         self.alarm.is_notified() || self.engine.ready() > 0
     }
 
-    /// Looks for news, up to `span_ns` and `timeout`; whether there are any.
+    /// Spins for at most `span_ns` and `timeout`. Returns whether a completion or wake-up arrived.
     fn look(
         &mut self,
         started: Nanos,
@@ -292,7 +295,8 @@ impl Ring {
     ) -> Result<bool, RingError> {
         let limit_ns = timeout.map_or(u64::MAX, nanos).min(span_ns);
         let mut offered_at = started;
-        // Where the answer came from this very core the last time, it needs the core first.
+        // If the last completion came from a thread on this core, yield first so that it can run
+        // again.
         let mut offers = self.spin.offers_first();
         let (end, now) = loop {
             if offers {
@@ -327,7 +331,8 @@ impl Ring {
         Ok(matches!(end, SpinEnd::Hit | SpinEnd::Handed))
     }
 
-    /// As `has_news`, after letting the kernel post what it has; a system call only if it has.
+    /// Like `has_news`, but first runs the kernel's pending task work. Makes a system call only if
+    /// there is any.
     fn has_taskrun_news(&mut self) -> Result<bool, RingError> {
         if self.engine.has_taskrun() {
             self.engine.submit_and_wait(0, None)?;
@@ -415,7 +420,7 @@ impl Ring {
         id
     }
 
-    /// Pushes the next entry of an operation the kernel is not working on.
+    /// Queues an operation's next entry. The kernel must not be working on the operation.
     fn push(&mut self, id: OperationId) {
         let flight = self
             .flights
@@ -428,7 +433,7 @@ impl Ring {
         unsafe { self.engine.push(&mut flight.operation, id.user_data()) };
     }
 
-    /// Cancels everything and waits until the kernel has let go; whether it has.
+    /// Cancels all operations and waits for them to end. Returns false on timeout or ring failure.
     fn drain(&mut self) -> bool {
         let ids: Vec<OperationId> = self.flights.ids().map(|(id, _)| id).collect();
         for id in ids {
@@ -442,7 +447,8 @@ impl Ring {
                 return false;
             }
             self.collect(&mut ended);
-            // Leases go back at once, sockets close: nobody is left to have them.
+            // No caller will see these completions. Dropping them returns leases and closes
+            // sockets.
             ended.clear();
         }
         true
@@ -452,7 +458,7 @@ impl Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         if !self.drain() {
-            // Better to lose the memory than to let the kernel write where others live by now.
+            // Leak the memory: the kernel may still write to it, so it must never be reused.
             std::mem::forget(std::mem::take(&mut self.flights));
             self.pool.abandon();
         }
@@ -461,7 +467,8 @@ impl Drop for Ring {
 
 fn accepted(result: i32) -> Result<Outcome, IoError> {
     op::count(Family::Accept, result)?;
-    // SAFETY: a completion of an accept that is not an error is a new descriptor, told once.
+    // SAFETY: a successful accept returns a new descriptor, and each completion is handled only
+    // once.
     let fd = unsafe { OwnedFd::from_raw_fd(result) };
     Ok(Outcome::Accepted(Socket::adopt(fd)))
 }

@@ -1,7 +1,5 @@
-//! The operations: what each owns, the entry it hands to the kernel, and what a completion makes
-//! of it. A short send, write or read is continued here, so that its caller sees one completion.
-//!
-//! Knows no slab and no queue. Hops "bytes in", "replicate" and "store".
+//! Operations: the resources each owns, its submission queue entry, and the handling of its
+//! completions. A short send, write or read is resubmitted, so that the caller sees one completion.
 
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
@@ -21,26 +19,26 @@ use super::uring::BUFFER_GROUP;
 use super::vectored::Vectored;
 use super::waker::Alarm;
 
-/// When a write is done.
+/// What the completion of a write guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
-    /// When the device has taken it; a power cut may take it back.
+    /// The write has finished, but a power loss may undo it.
     Plain,
-    /// When it is durable: one write with `RWF_DSYNC`.
+    /// The data is durable, by one write with `RWF_DSYNC`.
     Durable,
-    /// When it is durable: a plain write and, once that has completed, an fdatasync of the file.
-    /// Quicker than `Durable` on some drives; `disk::Calibration` knows.
+    /// The data is durable, by a plain write followed by `fdatasync`. This is faster than `Durable`
+    /// on some drives; `disk::Calibration` measures which.
     DurableBySync,
-    /// The same, piece by piece: for much that nobody waits for. A disk takes writes in turn, so behind
-    /// one of megabytes those that somebody does wait for would stand for long.
+    /// Like `DurableBySync`, but written one piece at a time, for large background writes. A single
+    /// write of several megabytes would delay the latency-sensitive writes queued behind it.
     DurableInPieces,
 }
 
-/// Bytes of a piece.
+/// Size of one piece of a `WriteMode::DurableInPieces` write, in bytes.
 pub(crate) const PIECE_SIZE: usize = 512 << 10;
 
 impl WriteMode {
-    /// Most bytes that the kernel is given at once.
+    /// Maximum number of bytes per submission.
     pub(super) fn size_max(self) -> usize {
         match self {
             Self::Plain | Self::Durable | Self::DurableBySync => usize::MAX,
@@ -62,40 +60,41 @@ impl WriteMode {
     }
 }
 
-/// What an operation came to.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum Outcome {
-    /// A connection; there may be more.
+    /// A connection was accepted; more may follow.
     Accepted(Socket),
-    /// The connection stands.
+    /// The connection is established.
     Connected,
     /// Bytes from the peer; there may be more.
     Received(Lease),
-    /// The peer will send no more. The last word of a receive.
+    /// The peer closed its side of the stream. This is the receive's last completion.
     Ended,
-    /// All bytes of a send, this many, are the kernel's. That says nothing of the peer.
+    /// The whole send, of this many bytes, was handed to the kernel. The peer may not have received
+    /// it.
     Sent(u64),
-    /// All bytes of a write, this many, are where its `WriteMode` says.
+    /// The whole write, of this many bytes, has finished with the guarantee of its `WriteMode`.
     Written(u64),
     /// All writes that completed before the sync was asked for are durable.
     Synced,
-    /// What was read; fewer bytes than asked for where the file ended.
+    /// The bytes read; fewer than requested if the file ended.
     Read(Bytes),
     /// A `Waker` of this ring was used since the last turn.
     Woken,
 }
 
-/// What becomes of an operation after a completion.
+/// What the ring does with an operation after a completion.
 pub(super) enum Step {
-    /// A result, and more to come.
+    /// Deliver this result; more follow.
     More(Result<Outcome, IoError>),
-    /// A result, and no more.
+    /// Deliver this final result.
     Done(Result<Outcome, IoError>),
-    /// Nothing to tell yet: push its entry again.
+    /// Deliver nothing, and resubmit the operation.
     Again,
-    /// Nothing to tell yet, and the entry goes on by itself.
+    /// Deliver nothing; the multishot entry stays armed.
     Wait,
-    /// No more, and nobody to tell.
+    /// Deliver nothing, and remove the operation.
     Quiet,
 }
 
@@ -144,9 +143,9 @@ pub(super) struct Write {
     pub(super) position: u64,
     pub(super) mode: WriteMode,
     pub(super) data: Box<Vectored>,
-    /// The kernel's number for the region that all of it lies in, if it knows that.
+    /// Index of the registered buffer that contains all of `data`, if there is one.
     pub(super) region: Option<u16>,
-    /// All is written, and is being synced.
+    /// All data is written, and the `fdatasync` is in progress.
     pub(super) syncing: bool,
 }
 
@@ -159,11 +158,12 @@ pub(super) struct Read {
     pub(super) done: usize,
 }
 
-/// What a cancellation is aimed at.
+/// The target of a cancellation.
 pub(super) enum Cancelled {
     /// One operation, by its user data.
     One(u64),
-    /// All of a socket, which stays open until the kernel has looked.
+    /// All operations on a socket. The handle keeps the descriptor open until the cancellation
+    /// completes.
     Socket(Socket),
 }
 
@@ -184,7 +184,8 @@ impl Operation {
                 match mode {
                     ReceiveMode::Multishot => opcode::RecvMulti::new(fd, BUFFER_GROUP).build(),
                     ReceiveMode::Once => {
-                        // As many bytes as the buffer takes that the kernel picks.
+                        // With length 0, the kernel uses the full size of the buffer that it
+                        // selects.
                         let entry = opcode::Recv::new(fd, std::ptr::null_mut(), 0);
                         let entry = entry.buf_group(BUFFER_GROUP).build();
                         entry.flags(squeue::Flags::BUFFER_SELECT)
@@ -209,7 +210,7 @@ impl Operation {
         }
     }
 
-    /// Takes in a completion. `cancelled`: its owner asked for an end, so nothing is continued.
+    /// Handles a completion. If `cancelled`, the operation is not resubmitted.
     pub(super) fn step(&mut self, result: i32, more: bool, cancelled: bool) -> Step {
         let cancelled = cancelled || self.socket().is_some_and(Socket::is_closing);
         match self {
@@ -247,12 +248,12 @@ impl Operation {
         }
     }
 
-    /// Whether somebody waits for its outcome.
+    /// Whether a caller started this operation, as opposed to the ring itself.
     pub(super) fn is_callers(&self) -> bool {
         !matches!(self, Self::Cancel { .. } | Self::Alarm { .. })
     }
 
-    /// The list to be used again, of an operation that is over.
+    /// Takes the buffer list of a finished send or write, for reuse.
     pub(super) fn into_spare(self) -> Option<Box<Vectored>> {
         match self {
             Self::Send { data, .. } | Self::Write(Write { data, .. }) => Some(data),
@@ -261,7 +262,7 @@ impl Operation {
     }
 }
 
-/// What a receive's or an accept's completion says, once what came with it has been taken.
+/// The step after a completion of an accept or receive, which may be multishot.
 pub(super) fn step_shots(more: bool, result: Result<Outcome, IoError>) -> Step {
     match more {
         true => Step::More(result),
@@ -282,7 +283,7 @@ enum Progress {
 
 fn advance(family: Family, data: &mut Vectored, result: i32, cancelled: bool) -> Progress {
     match count(family, result) {
-        // A signal meant for a worker thread; nothing was moved.
+        // A signal interrupted the worker thread before it transferred anything. Retry.
         Err(_) if result == -libc::EINTR && !cancelled => Progress::Part,
         Err(error) => Progress::Failed(error),
         Ok(0) => Progress::Failed(if cancelled {
@@ -302,7 +303,7 @@ fn advance(family: Family, data: &mut Vectored, result: i32, cancelled: bool) ->
 }
 
 fn send_entry(fd: Fd, data: &mut Vectored) -> Entry {
-    // WAITALL: the kernel itself waits for room and goes on, short of an error.
+    // With MSG_WAITALL, the kernel itself retries short sends until all is sent or an error occurs.
     let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
     match data.fill_window(usize::MAX) {
         [only] => {
@@ -381,7 +382,8 @@ impl Write {
             }
             Progress::All if cancelled => Step::Done(Err(IoError::Cancelled)),
             Progress::All => {
-                // Only now: a sync may overtake a write that is still in flight.
+                // Sync only after the write has completed, because a sync can overtake an in-flight
+                // write.
                 self.syncing = true;
                 Step::Again
             }
@@ -417,8 +419,8 @@ impl Read {
             Ok(count) => count,
         };
         self.done += count;
-        // A direct read that ends within a sector ended with the file; asking for the rest would
-        // be refused as not aligned.
+        // A direct read that stops within a sector has reached the end of the file. Reading on from
+        // there would fail as unaligned.
         let ended = count == 0 || (self.file.is_direct() && !self.done.is_multiple_of(SECTOR_SIZE));
         if self.done >= self.size || ended {
             let buffer = self

@@ -1,7 +1,5 @@
-//! What of io_uring this kernel gives us, which of it is used, and why the rest is not.
-//!
-//! Sets a ring up with the best flags the kernel takes, and says in one line what to do where it
-//! takes none. Knows no operation.
+//! Feature detection: creates an io_uring with the best flags that the kernel accepts, and records
+//! which optimisations are unused and why. If that fails, the error names a fix.
 
 use std::fmt;
 use std::io;
@@ -11,31 +9,31 @@ use io_uring::{IoUring, opcode};
 
 use super::IoBackend;
 
-/// Something that makes the ring cheaper and that it can do without.
+/// An optional io_uring optimisation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lever {
     /// Completions do not interrupt the thread. Linux 5.19; `DeferTaskrun` makes it needless.
     CoopTaskrun,
     /// One thread submits: the kernel skips locking. Linux 6.0.
     SingleIssuer,
-    /// Completions are worked off when the thread waits, in one batch. Linux 6.1.
+    /// Completion work is deferred until the thread waits, and then runs in one batch. Linux 6.1.
     DeferTaskrun,
-    /// Received bytes go to buffers that all sockets share, which are taken when bytes come. Linux 5.19.
-    /// Without it each receive holds one of its own meanwhile.
+    /// All sockets share a ring of provided buffers, and take one only when data arrives. Linux
+    /// 5.19. Without it, each pending receive holds its own buffer.
     SharedReceiveBuffers,
-    /// A receive is asked for once, and goes on until its stream ends. Linux 6.0; it needs
+    /// A receive is submitted once and stays armed until the stream ends. Linux 6.0; it needs
     /// `SharedReceiveBuffers`.
     MultishotReceive,
-    /// What a turn wants done goes with one system call, and not with one each.
+    /// All operations of a turn are submitted with one system call, instead of one each.
     BatchedSubmission,
-    /// The kernel is told once of the memory that is written from, and does not look for its pages each
-    /// time. Linux 6.15, and all of it counts as locked.
+    /// Write buffers are registered once, so the kernel need not pin their pages for each write.
+    /// Linux 6.15. They count against the locked memory limit.
     RegisteredBuffers,
 }
 
 impl Lever {
-    /// Every lever, the setup flags first and of those the newest first: the order in which they
-    /// are given up.
+    /// All levers. The setup flags come first, newest first, which is the order in which setup
+    /// drops them.
     pub const ALL: [Self; 7] = [
         Self::DeferTaskrun,
         Self::SingleIssuer,
@@ -64,9 +62,9 @@ impl FromStr for Lever {
 /// Whether a lever is used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// It is.
+    /// The lever is in use.
     Used,
-    /// It is not, because.
+    /// The lever is not in use, for this reason.
     Unused(String),
 }
 
@@ -131,7 +129,7 @@ impl Probe {
         self.levers.push((lever, state));
     }
 
-    /// A lever that was noted as used is not, after all.
+    /// Marks a lever that was recorded as used as unused.
     pub(super) fn give_up(&mut self, lever: Lever, why: String) {
         self.levers.retain(|(at, _)| *at != lever);
         self.note(lever, Use::Unused(why));
@@ -158,7 +156,8 @@ impl fmt::Display for Probe {
     }
 }
 
-/// Why there is no ring, or why it can no longer be used. Each says what to do about it.
+/// Why a ring could not be created or is no longer usable. The message names a fix where one is
+/// known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// EPERM: the administrator, or a container's seccomp profile, forbids io_uring.
@@ -178,7 +177,7 @@ pub enum RingError {
          io_uring_enter and io_uring_register"
     )]
     Missing,
-    /// The kernel lacks an operation there is no doing without.
+    /// The kernel lacks a required operation or feature.
     #[error("this kernel's io_uring lacks {what}; fix: run on Linux 6.1 or later")]
     TooOld {
         /// What is lacking.
@@ -196,7 +195,8 @@ pub enum RingError {
     /// EMFILE, ENFILE.
     #[error("no file descriptor is left for io_uring; fix: raise ulimit -n (LimitNOFILE=)")]
     Descriptors,
-    /// The kernel dropped completions: what is in flight is unknown, so nothing may go on.
+    /// The kernel dropped completions. The state of in-flight operations is unknown, so the ring
+    /// must stop.
     #[error("the kernel ran out of memory and dropped io_uring completions; restart the node")]
     Lost,
     /// Anything else.
@@ -204,7 +204,7 @@ pub enum RingError {
     Other {
         /// What was being done.
         call: &'static str,
-        /// The kernel's word.
+        /// The error number.
         errno: i32,
     },
 }
@@ -254,18 +254,19 @@ fn read_sysctl() -> Option<u8> {
         .ok()
 }
 
-/// Size of a ring, and what it shall do without.
+/// A ring's queue sizes and disabled optimisations.
 #[derive(Clone, Debug)]
 pub struct RingSetup {
     /// Entries of the submission queue; a power of two.
     pub submission_count: u32,
-    /// Entries of the completion queue; a power of two, at least as many.
+    /// Entries of the completion queue; a power of two, at least `submission_count`.
     pub completion_count: u32,
-    /// Levers left alone, to measure what they are worth.
+    /// Optimisations to disable, to measure their effect.
     pub without: Vec<Lever>,
 }
 
-/// Sets up a ring with every lever the kernel takes, checks that it has all it must have.
+/// Creates an io_uring with every setup flag that the kernel accepts, and checks for required
+/// features.
 pub(super) fn set_up(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     assert!(setup.submission_count.is_power_of_two() && setup.completion_count.is_power_of_two());
     assert!(setup.completion_count >= setup.submission_count);
@@ -294,7 +295,7 @@ pub(super) fn set_up(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
         }
         match build(setup, &flags) {
             Ok(uring) => break uring,
-            // The newest flag is the likeliest not to be known; then the next.
+            // Retry without the newest flag, which is the most likely to be unsupported.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) && !flags.is_empty() => {
                 probe.note(
                     flags.remove(0),
@@ -333,13 +334,14 @@ fn build(setup: &RingSetup, flags: &[Lever]) -> io::Result<IoUring> {
         builder.setup_coop_taskrun();
     }
     if has(Lever::DeferTaskrun) || has(Lever::CoopTaskrun) {
-        // Pending completions show in memory, so that spinning needs no system call to see them.
+        // Pending task work sets a flag in shared memory, so that spinning can see it without a
+        // system call.
         builder.setup_taskrun_flag();
     }
     builder.build(setup.submission_count)
 }
 
-/// The operations and features there is no doing without.
+/// Checks that the kernel supports all required operations and features.
 fn check_needs(uring: &IoUring) -> Result<(), RingError> {
     let mut known = io_uring::Probe::new();
     uring
@@ -358,7 +360,8 @@ fn check_needs(uring: &IoUring) -> Result<(), RingError> {
         (opcode::Fsync::CODE, "fsync"),
         (opcode::PollAdd::CODE, "poll"),
         (opcode::AsyncCancel2::CODE, "cancel"),
-        // Multishot receive has no number of its own; it came with this one, in 6.0.
+        // Multishot receive has no opcode to probe. It arrived in Linux 6.0, together with
+        // `SendZc`.
         (opcode::SendZc::CODE, "multishot receive (Linux 6.0)"),
     ];
     let params = uring.params();

@@ -1,7 +1,5 @@
-//! Memory that the kernel was told of: it has the pages of what is written from there, and need not look for
-//! them each time.
-//!
-//! Knows numbers, not what lies there. What is written from elsewhere is written all the same.
+//! Registered buffers: memory regions whose pages the kernel pins once, instead of for each write.
+//! Writes from other memory still work, as ordinary writes.
 
 use ringwood_core::log::arena::Region;
 
@@ -9,10 +7,10 @@ use super::backend::Engine;
 use super::vectored::Vectored;
 use super::{Lever, Ring};
 
-/// Regions that a ring takes: a shard has some ten.
+/// Maximum number of registered regions per ring. A shard has about ten.
 const REGION_COUNT_MAX: u16 = 64;
 
-/// Those that the kernel knows, by its numbers.
+/// The registered regions, in the order of the kernel's buffer indexes.
 #[derive(Debug, Default)]
 pub(super) struct Regions {
     list: Vec<Region>,
@@ -23,7 +21,7 @@ impl Regions {
         self.list.len()
     }
 
-    /// The number of the region that all of a write lies in.
+    /// The index of the region that contains all of `data`, if any.
     pub(super) fn find(&self, data: &Vectored) -> Option<u16> {
         let at = self.list.iter().position(|region| data.lies_in(region))?;
         u16::try_from(at).ok()
@@ -40,10 +38,12 @@ impl Ring {
         }
     }
 
-    /// Tells the kernel of all memory that will be written from, of which it may know some. It must stay
-    /// where it is while the ring lives: what comes to lie there later would not be what is written. Where the
-    /// kernel takes no more, for want of memory that may be locked, that is written as without; once it
-    /// is said why.
+    /// Registers the memory that writes will come from, skipping regions that are already
+    /// registered. The regions must stay mapped while the ring lives: after a remapping, the kernel
+    /// would write the old pages.
+    ///
+    /// If registration fails, for example at the locked memory limit, the remaining regions use
+    /// ordinary writes. The reason is returned only the first time.
     pub fn register(&mut self, regions: impl Iterator<Item = Region> + Clone) -> Option<String> {
         match regions.clone().count() > self.regions.count() {
             true => regions

@@ -1,5 +1,5 @@
-//! What a ring can be asked for. Each call starts an operation (or asks for the end of one); its
-//! outcome comes as a `Completion` with the caller's token.
+//! The methods that start and cancel operations. Each result arrives as a `Completion` with the
+//! caller's token.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -13,11 +13,11 @@ use super::op::{Cancelled, Operation, Read, ReceiveMode, Write, WriteMode};
 use super::vectored::{self, Vectored};
 use super::{Lever, Ring, Token};
 
-/// Most bytes of one read.
+/// Maximum size of one read, in bytes.
 pub const READ_SIZE_MAX: usize = 1 << 30;
 
 impl Ring {
-    /// Accepts connections, `Accepted` each, until it fails or is cancelled.
+    /// Accepts connections until an error or cancellation. Each yields `Accepted`.
     pub fn accept(&mut self, token: Token, listener: &Socket) -> OperationId {
         self.launch(
             token,
@@ -27,7 +27,7 @@ impl Ring {
         )
     }
 
-    /// Connects a socket of `Socket::stream` to `address`: `Connected`.
+    /// Connects a socket from `Socket::stream` to `address`. Completes with `Connected`.
     pub fn connect(&mut self, token: Token, socket: &Socket, address: SocketAddr) -> OperationId {
         let address = Box::new(address.into());
         self.launch(
@@ -39,8 +39,10 @@ impl Ring {
         )
     }
 
-    /// Receives whatever comes, `Received` each, until the peer ends (`Ended`), an error, or a
-    /// cancellation; without `Lever::MultishotReceive` only once. `IoError::NoBuffers` loses nothing: receive again once leases were dropped.
+    /// Receives until the end of the stream (`Ended`), an error or a cancellation, yielding
+    /// `Received` for each buffer. Without `Lever::MultishotReceive`, it receives only once.
+    ///
+    /// `IoError::NoBuffers` loses no data: receive again after dropping some leases.
     pub fn receive(&mut self, token: Token, socket: &Socket) -> OperationId {
         if !self.probe().uses(Lever::MultishotReceive) {
             return self.receive_once(token, socket);
@@ -65,7 +67,7 @@ impl Ring {
         )
     }
 
-    /// A buffer that nobody has.
+    /// Returns an unused private receive buffer, allocating one if necessary.
     fn own_buffer(&mut self) -> Rc<Pool> {
         let mut buffers = self.own_buffers.iter();
         if let Some(free) = buffers.find(|buffer| Rc::strong_count(buffer) == 1) {
@@ -76,8 +78,8 @@ impl Ring {
         buffer
     }
 
-    /// Sends all of `buffers`, in order: `Sent`. Two sends of one socket at a time may mix: ask
-    /// for the next when the last has completed.
+    /// Sends all of `buffers` in order, and completes with `Sent`. Concurrent sends on one socket
+    /// may interleave, so start the next only after this one has completed.
     ///
     /// # Panics
     /// If there is nothing to send, or more than `VECTORED_SIZE_MAX`.
@@ -97,8 +99,8 @@ impl Ring {
         )
     }
 
-    /// Writes all of `buffers`, back to back, from `position` on: `Written`. For a direct file
-    /// the position and each buffer's address and size are multiples of `SECTOR_SIZE`.
+    /// Writes all of `buffers` contiguously at `position`, and completes with `Written`. For direct
+    /// I/O, the position and each buffer's address and size must be multiples of `SECTOR_SIZE`.
     ///
     /// # Panics
     /// If there is nothing to write, or more than `VECTORED_SIZE_MAX`, or a direct write is not
@@ -128,14 +130,14 @@ impl Ring {
         self.launch(token, Operation::Write(write))
     }
 
-    /// Makes durable what has been written to `file`, that is, whose `Written` was delivered
-    /// before this call: `Synced`. A write in flight meanwhile may or may not be included.
+    /// Syncs `file`, and completes with `Synced`. This covers every write whose `Written` was
+    /// delivered before this call. Writes still in flight may or may not be covered.
     pub fn sync(&mut self, token: Token, file: &File) -> OperationId {
         self.launch(token, Operation::Sync { file: file.clone() })
     }
 
-    /// Reads `size` bytes from `position` on: `Read`, with fewer bytes where the file ends. For a
-    /// direct file the position is a multiple of `SECTOR_SIZE`; the size need not be.
+    /// Reads `size` bytes at `position`, or up to the end of the file, and completes with `Read`.
+    /// For direct I/O, the position must be a multiple of `SECTOR_SIZE`; the size need not be.
     ///
     /// # Panics
     /// If `size` is 0 or above `READ_SIZE_MAX`, or a direct read is not aligned.
@@ -159,8 +161,9 @@ impl Ring {
         )
     }
 
-    /// Asks for an early end of one operation. Its last completion comes all the same: cancelled,
-    /// or with what it had come to. False where it has already been delivered.
+    /// Requests cancellation of an operation. Its last completion still arrives, with `Cancelled`
+    /// or with its result if it finished first. Returns false if that completion was already
+    /// delivered.
     pub fn cancel(&mut self, id: OperationId) -> bool {
         let Some(flight) = self.flights.find(id) else {
             return false;
@@ -173,8 +176,8 @@ impl Ring {
         true
     }
 
-    /// As `cancel`, for all operations named `token`; how many there were. Looks at every
-    /// operation in flight: for rare occasions.
+    /// Cancels all operations with `token` and returns their number. It scans every in-flight
+    /// operation, so avoid it on hot paths.
     pub fn cancel_all(&mut self, token: Token) -> usize {
         let ids: Vec<OperationId> = self
             .flights
@@ -185,9 +188,9 @@ impl Ring {
         ids.into_iter().filter(|id| self.cancel(*id)).count()
     }
 
-    /// Ends a connection or a listener now: shuts it down, and ends all operations in flight on
-    /// it, whose last completions still come. Its descriptor closes with the last handle. For a
-    /// gentle end, `Socket::finish` first and wait for the peer's `Ended`.
+    /// Shuts down a connection or listener and cancels its operations, whose last completions still
+    /// arrive. The descriptor closes with the last handle. For a graceful close, first call
+    /// `Socket::finish` and wait for `Ended`.
     pub fn close(&mut self, socket: &Socket) {
         socket.close();
         let what = Cancelled::Socket(socket.clone());

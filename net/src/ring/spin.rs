@@ -1,24 +1,21 @@
-//! `Spin`: how long to look for completions before going to sleep.
+//! Adaptive spinning: decides how long to poll for completions before sleeping.
 //!
-//! A sleep and its wake-up cost tens of microseconds a hop on a virtual machine, a look at the
-//! completion ring's memory costs nanoseconds: where the answer comes soon, looking is quicker.
-//! Where it does not, looking burns a core that a client, a peer or a broker on the same machine
-//! needs. So the budget is learned, bounded, and paid for. Pure: time comes in, spans go out.
+//! On a virtual machine, a sleep and wake-up cost tens of microseconds, while a poll of the
+//! completion queue costs nanoseconds. Spinning lowers latency if a completion arrives soon.
+//! Otherwise it wastes a core that other processes may need. The policy does no I/O: the caller
+//! supplies the time and reports how each spin ended (`SpinEnd`).
 //!
-//! - *hit*: something came while spinning. *handed*: it came while the core was offered to others
-//!   (`sched_yield`) and taken: the one who answers lives on this core, so the next spin begins
-//!   with the offer. *miss*: the span ended. *contended*: the offer was taken, nothing came.
-//! - While hits are frequent the span is a small multiple of how long they took. Otherwise a
-//!   *trial* of the longest span is made now and then, ever more seldom while trials fail.
-//! - Spinning is paid from credit. A miss costs its span; time earns (`WASTE_SHARE`), and so does
-//!   a hit, as the sleep it saved would have cost processor time too. So spinning burns no more
-//!   than it saves and a sixteenth of a core; an idle shard wastes under half a percent.
-//! - After contention there is a quiet time, `QUIET_SHARE` times as long as the core was away: who
-//!   yields to a busy process loses its whole time slice, 3 ms, where a sleeper that wakes is
-//!   served at once. So on a loaded machine sleeping is both kinder and quicker.
+//! - While hits are frequent, the spin lasts three times their average delay. Otherwise there is an
+//!   occasional *trial* spin of the maximum length, with exponential backoff while trials miss.
+//! - Spinning needs credit. A miss costs its duration. Elapsed time earns credit (`WASTE_SHARE`),
+//!   and so does a hit, because it saved the CPU cost of a sleep. So spinning wastes at most what
+//!   it saves plus 1/16 of a core, and an idle shard wastes under 0.5 %.
+//! - After contention, spinning pauses for `QUIET_SHARE` times the time lost. A thread that yields
+//!   to a busy process waits a whole time slice (3 ms), while a sleeper is scheduled as soon as it
+//!   wakes. So on a loaded machine, sleeping is both cheaper and faster.
 //!
-//! Measured (2 virtual cores, loopback TCP, 256 bytes, both ends with a ring; median round trip,
-//! processor time of both ends a round; `examples/round_trip.rs`):
+//! Median round trip, and CPU time of both ends per round trip (2 virtual cores, loopback TCP, 256
+//! bytes, a ring at each end; `examples/round_trip.rs`):
 //!
 //! | | asleep | adaptive |
 //! | --- | --- | --- |
@@ -29,35 +26,36 @@ use std::time::Duration;
 
 use ringwood_core::id::Nanos;
 
-/// The longest span that adaptive spinning learns to; a sleep and wake-up cost about as much.
+/// The default limit of an adaptive spin. A sleep and wake-up take about as long.
 pub const SPIN_LIMIT: Duration = Duration::from_micros(50);
 
-/// At most one part in this many of the time may be spent on spins that found nothing.
+/// Credit accrues at 1/`WASTE_SHARE` of elapsed time, which bounds the time spent on misses.
 const WASTE_SHARE: u64 = 16;
 
-/// What a sleep and its wake-up cost of processor time, about: a hit saves one.
+/// Approximate CPU cost of a sleep and wake-up. Each hit earns this much credit.
 const SLEEP_NS: u64 = 20_000;
 
-/// At most one part in this many of the time is lost to contention.
+/// After contention, spinning pauses for this multiple of the time lost.
 const QUIET_SHARE: u64 = 64;
 
-/// The shares are in parts of this.
+/// Fixed-point scale of `hit_share`: this value means 100 %.
 const WHOLE: u32 = 1024;
 
-/// Each failed trial in a row doubles the price of the next, up to 2^this.
+/// Each consecutive failed trial doubles the credit needed for the next, at most this many times.
 const PRICE_SHIFT_MAX: u32 = 6;
 
-/// Shortest learned span: below, the look would end before a neighbour core could have answered.
+/// Minimum adaptive spin. A shorter one would end before another core could reply.
 const SPAN_NS_MIN: u64 = 4_000;
 
 /// When to spin before sleeping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpinMode {
-    /// Sleep at once. For measuring, and for machines where every cycle is another's.
+    /// Sleep at once. For measurements, and for machines with no CPU time to spare.
     Never,
-    /// Learn whether it pays, up to this span.
+    /// Spin while it is effective, for at most this long.
     Adaptive(Duration),
-    /// Full busy-poll: never sleep before the timeout. Owns its core; opt-in for latency work.
+    /// Busy-poll until the timeout and never sleep. This occupies a whole core, for the lowest
+    /// latency.
     Always,
 }
 
@@ -70,17 +68,17 @@ impl Default for SpinMode {
 /// How a spin ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpinEnd {
-    /// Something came.
+    /// A completion or wake-up arrived while polling.
     Hit,
-    /// Something came while others had the core.
+    /// A completion or wake-up arrived during a yield, so its source probably shares this core.
     Handed,
-    /// Nothing came.
+    /// The spin ended with no completion.
     Miss,
-    /// Someone else wanted the core (whether or not something came).
+    /// A yield let another thread run for long, and no completion arrived.
     Contended,
 }
 
-/// The learned budget.
+/// The state of the adaptive spin policy.
 #[derive(Clone, Debug)]
 pub struct Spin {
     mode: SpinMode,
@@ -89,19 +87,19 @@ pub struct Spin {
     hit_share: u32,
     /// Moving average of the time a hit took.
     reach_ns: u64,
-    /// Nanoseconds that may be wasted.
+    /// Remaining budget for misses, in nanoseconds.
     credit_ns: u64,
     /// Failed trials in a row, up to `PRICE_SHIFT_MAX`.
     price_shift: u32,
     accrued_at: Option<Nanos>,
-    /// The last thing that came did so while others had the core.
+    /// The last spin ended with `SpinEnd::Handed`.
     offers_first: bool,
-    /// No spinning before.
+    /// Spinning is paused until this time, after contention.
     quiet_until: Nanos,
 }
 
 impl Spin {
-    /// A budget that has learned nothing yet.
+    /// Creates a policy with no history.
     #[must_use]
     pub fn new(mode: SpinMode) -> Self {
         let limit_ns = match mode {
@@ -122,7 +120,7 @@ impl Spin {
         }
     }
 
-    /// Nanoseconds to spin now, before sleeping; 0 is not at all.
+    /// How many nanoseconds to spin before sleeping; 0 means sleep at once.
     pub fn next_span(&mut self, now: Nanos) -> u64 {
         match self.mode {
             SpinMode::Never => return 0,
@@ -145,19 +143,20 @@ impl Spin {
         if self.credit_ns >= price { span } else { 0 }
     }
 
-    /// Whether the next spin is to begin by offering the core to others.
+    /// Whether the next spin should begin with a yield.
     #[must_use]
     pub fn offers_first(&self) -> bool {
         self.offers_first
     }
 
-    /// Learns from a spin of `spent` nanoseconds that is just over.
+    /// Records a spin that has just ended after `spent_ns`.
     pub fn learn(&mut self, end: SpinEnd, spent_ns: u64, now: Nanos) {
-        // Spinning is no time to earn from.
+        // Time spent spinning earns no credit.
         self.accrued_at = Some(now);
         self.offers_first = end == SpinEnd::Handed;
         match end {
-            // It came, but long after the span: somebody else had the core.
+            // A hit after the spin limit means that the thread was descheduled: treat it as
+            // contention.
             SpinEnd::Hit | SpinEnd::Handed if spent_ns > self.limit_ns => {
                 self.fall_quiet(spent_ns, now);
             }
@@ -171,7 +170,7 @@ impl Spin {
                 if self.hit_share >= WHOLE / 2 {
                     self.credit_ns = self.credit_ns.saturating_sub(spent_ns);
                 } else {
-                    // A failed trial takes all there is, and makes the next dearer.
+                    // A failed trial uses up all credit and doubles the credit needed for the next.
                     self.credit_ns = 0;
                     self.reach_ns = self.limit_ns;
                     self.price_shift = (self.price_shift + 1).min(PRICE_SHIFT_MAX);
@@ -203,8 +202,8 @@ impl Spin {
 mod tests {
     use super::*;
 
-    /// Waits that end after `answer_ns` each, with `gap_ns` of work between; counts sleeps, and
-    /// nanoseconds spent in spins that found nothing.
+    /// Simulates waits of `answer_ns` each, with `gap_ns` of work between them. Returns the number
+    /// of sleeps and the nanoseconds spent on misses.
     fn run(spin: &mut Spin, waits: u32, answer_ns: u64, gap_ns: u64) -> (u32, u64) {
         let mut now = Nanos(spin.accrued_at.map_or(1, |at| at.0));
         let mut sleeps = 0;
@@ -256,7 +255,7 @@ mod tests {
         let mut spin = Spin::new(SpinMode::default());
         run(&mut spin, 1_000, 8_000, 5_000);
         let mut now = spin.accrued_at.unwrap();
-        // A busy neighbour on this core: whoever yields is back after its time slice.
+        // A busy process shares this core, so each yield loses a whole time slice.
         let slice = 3_000_000;
         let mut lost = 0;
         for _ in 0..100_000 {
@@ -268,7 +267,7 @@ mod tests {
             }
         }
         assert!(lost < 40_000_000, "{lost} ns of 1 s lost");
-        // A short handover is forgiven soon.
+        // Brief contention causes only a brief pause.
         now = now.after(Nanos(slice * QUIET_SHARE));
         spin.learn(SpinEnd::Contended, 6_000, now);
         assert_eq!(spin.next_span(now), 0);

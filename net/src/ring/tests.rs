@@ -1,4 +1,4 @@
-//! Real operations against the kernel: loopback sockets and files of the build directory.
+//! Tests against the real kernel, with loopback sockets and temporary files.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -47,7 +47,7 @@ fn pair() -> (Socket, Socket) {
     )
 }
 
-/// The next completion; there must be one soon.
+/// Waits for exactly one completion.
 fn next(ring: &mut Ring) -> Completion {
     let mut all = all(ring);
     assert_eq!(all.len(), 1, "{all:?}");
@@ -61,7 +61,7 @@ fn all(ring: &mut Ring) -> Vec<Completion> {
     completions
 }
 
-/// Bytes that count their owners.
+/// A buffer that counts its live instances, to detect leaks.
 struct Counted(&'static AtomicUsize, Vec<u8>);
 
 impl Counted {
@@ -106,7 +106,7 @@ fn the_probe_says_what_is_used_and_why_not() {
             ..RingOptions::default()
         };
         let mut ring = open(&options).unwrap();
-        // Only what cannot do without it goes with it.
+        // Disabling a lever disables only the levers that depend on it.
         let needs_it = match lever {
             Lever::SingleIssuer => Some(Lever::DeferTaskrun),
             Lever::SharedReceiveBuffers => Some(Lever::MultishotReceive),
@@ -226,7 +226,7 @@ fn more_operations_than_the_queues_hold_all_complete() {
     assert!(seen.iter().all(|count| *count == 1));
 }
 
-/// A file of `size` zeros that is gone once closed.
+/// Creates an unlinked temporary file of `size` zero bytes.
 fn scratch(name: &str, size: u64) -> File {
     let path = std::env::temp_dir().join(format!("ringwood-{name}-{}", std::process::id()));
     let mut file = std::fs::File::options()

@@ -1,8 +1,7 @@
-//! The border to the kernel: the two queues, and the one system call that moves them.
-//!
-//! Knows entries and completions as numbers only; what they own is in `flight`.
+//! The io_uring engine: the submission and completion queues, and `io_uring_enter`. The memory that
+//! entries point to is owned by `flight`.
 
-#![allow(unsafe_code)] // Entries hold pointers the kernel follows: pushing one is a promise.
+#![allow(unsafe_code)] // The kernel dereferences the pointers in submitted entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +25,7 @@ pub(super) struct Engine {
     /// Entries that wait for room in the queue, in order. Usually empty.
     backlog: VecDeque<Entry>,
     probe: Probe,
-    /// Whether entries wait for each other.
+    /// If false, each entry is submitted as soon as it is pushed.
     is_batching: bool,
 }
 
@@ -59,7 +58,7 @@ impl Engine {
         &self.probe
     }
 
-    /// Does without a lever from here on.
+    /// Marks `lever` as unused from now on, and returns the reason as text.
     pub(super) fn give_up(&mut self, lever: Lever, why: &io::Error) -> String {
         let why = match why.raw_os_error() {
             Some(libc::ENOMEM) => "the locked memory limit is reached (ulimit -l)".to_owned(),
@@ -69,7 +68,8 @@ impl Engine {
         why
     }
 
-    /// Makes room for so many regions that writes come from.
+    /// Creates an empty table for `count` registered buffers. Fails if the kernel lacks
+    /// `WritevFixed`.
     pub(super) fn expect_regions(&self, count: u16) -> io::Result<()> {
         let mut known = io_uring::Probe::new();
         let submitter = self.uring.submitter();
@@ -80,14 +80,15 @@ impl Engine {
         submitter.register_buffers_sparse(u32::from(count))
     }
 
-    /// Hands a region to the kernel under a number, which keeps its pages until this engine is dropped.
+    /// Registers `region` at index `number`. The kernel pins its pages until this engine is
+    /// dropped.
     pub(super) fn register_region(&self, number: u16, region: Region) -> io::Result<()> {
         let region = libc::iovec {
             iov_base: std::ptr::without_provenance_mut(region.address),
             iov_len: region.size,
         };
-        // SAFETY: the kernel refuses what is no memory of this process, and of what is it keeps the pages
-        // itself. It only reads them, for writes that name the number.
+        // SAFETY: the kernel rejects addresses that this process has not mapped, and pins the pages
+        // of the others. It only reads them, for writes that use this index.
         unsafe {
             let submitter = self.uring.submitter();
             submitter.register_buffers_update(u32::from(number), &[region], None)
@@ -112,24 +113,26 @@ impl Engine {
         .map_err(|error| RingError::of("registering the receive buffers", &error))
     }
 
-    /// Queues an entry; one that does not fit is kept and goes with a later submission, in order.
+    /// Queues an entry. If the submission queue stays full, the entry waits in the backlog, in
+    /// order.
     ///
     /// # Safety
-    /// All that the entry points to, and its descriptor, must stay valid until its last
-    /// completion has been drained, or for ever.
+    /// The entry's memory and descriptor must stay valid until its last completion has been
+    /// drained. If it is never drained, they must be leaked.
     pub(super) unsafe fn push(&mut self, entry: Entry) {
         if self.backlog.is_empty() {
-            // SAFETY: passed on from the caller.
+            // SAFETY: the caller keeps the entry's memory and descriptor valid.
             if unsafe { self.try_push(&entry) } {
                 if !self.is_batching {
-                    // What it does not take now it takes with the next one.
+                    // If this fails, the entry stays queued for the next `enter`.
                     let _ = self.enter(0, None);
                 }
                 return;
             }
-            // Full: the kernel takes all there is. If it cannot now, the backlog waits.
+            // The queue is full: submit it to make room. If that fails, the entry goes to the
+            // backlog.
             let _ = self.enter(0, None);
-            // SAFETY: passed on from the caller.
+            // SAFETY: as above.
             if unsafe { self.try_push(&entry) } {
                 return;
             }
@@ -140,8 +143,8 @@ impl Engine {
     /// # Safety
     /// As `push`.
     unsafe fn try_push(&self, entry: &Entry) -> bool {
-        // SAFETY: the ring is bound to this thread and the borrow ends with this statement, so
-        // there is no other submission queue; the entry is the caller's promise.
+        // SAFETY: the ring is bound to this thread and the borrow ends with this statement, so no
+        // other `SubmissionQueue` exists. The caller keeps the entry valid.
         unsafe { self.uring.submission_shared().push(entry).is_ok() }
     }
 
@@ -157,7 +160,7 @@ impl Engine {
         queued > 0 || taskrun || overflow || !self.backlog.is_empty()
     }
 
-    /// Whether the kernel has completions to post once the thread enters.
+    /// Whether `enter` would post more completions, from pending task work or the overflow list.
     pub(super) fn has_taskrun(&self) -> bool {
         let (_, taskrun, overflow) = self.queued();
         taskrun || overflow
@@ -169,7 +172,7 @@ impl Engine {
         unsafe { self.uring.completion_shared() }.len()
     }
 
-    /// Moves as many completions as there are to `into`.
+    /// Moves all available completions to `into`.
     pub(super) fn drain(&self, into: &mut Vec<RawCompletion>) {
         // SAFETY: as in `ready`.
         let queue = unsafe { self.uring.completion_shared() };
@@ -181,8 +184,8 @@ impl Engine {
         }));
     }
 
-    /// Submits all that is queued, works off completions, and waits until `want` can be drained
-    /// or `timeout` is over; `None` is for ever.
+    /// Submits all queued entries, runs pending task work, and waits up to `timeout` (`None`: no
+    /// limit) for `want` completions.
     pub(super) fn submit_and_wait(
         &mut self,
         want: usize,
@@ -196,7 +199,7 @@ impl Engine {
             let queued = self.queued().0;
             self.enter(0, None)?;
             if self.queued().0 >= queued {
-                // The kernel takes no more before completions are drained: do not wait.
+                // The kernel accepts no more entries until completions are drained, so do not wait.
                 return Ok(());
             }
         }
@@ -205,7 +208,7 @@ impl Engine {
 
     fn refill(&mut self) {
         while let Some(entry) = self.backlog.front() {
-            // SAFETY: `push` has the caller's promise for each entry of the backlog.
+            // SAFETY: the caller of `push` keeps each backlog entry valid.
             if !unsafe { self.try_push(entry) } {
                 return;
             }
@@ -241,8 +244,8 @@ impl Engine {
             .as_ref()
             .map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
         {
-            // A timeout or a signal is no failure; what could not be submitted for want of
-            // memory or of room for completions stays queued and goes with the next entry.
+            // A timeout or signal is not a failure. Entries refused for lack of memory or of
+            // completion queue space stay queued for the next `enter`.
             Ok(_) | Err(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY) => Ok(()),
             Err(_) => Err(RingError::of("entering", &entered.unwrap_err())),
         }

@@ -1,18 +1,17 @@
-//! `Vectored`: owned bytes to send or write, as the list of pieces the kernel reads.
+//! `Vectored`: the owned buffers of a send or write, and the iovec list that describes them.
 //!
-//! The list is on the heap and does not change between an entry and its completion. Knows neither
-//! sockets nor files.
+//! The list is on the heap, and does not change between a submission and its completion.
 
-#![allow(unsafe_code)] // A C struct to be zeroed.
+#![allow(unsafe_code)] // To zero-initialise a `msghdr`.
 
 use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::arena::Region;
 
-/// Most bytes of one send or write: what a count in a completion can express, with room to spare.
+/// Maximum size of one send or write, in bytes. It fits well within a completion's `i32` result.
 pub const VECTORED_SIZE_MAX: u64 = 1 << 30;
 
-/// Pieces the kernel takes at once (IOV_MAX); a longer list is continued.
+/// Maximum number of iovecs per submission (IOV_MAX). Longer lists take several submissions.
 const WINDOW_COUNT_MAX: usize = 1024;
 
 /// ```text
@@ -22,9 +21,9 @@ const WINDOW_COUNT_MAX: usize = 1024;
 /// ```
 pub(super) struct Vectored {
     buffers: Vec<Bytes>,
-    /// The first buffer that is not wholly done.
+    /// Index of the first buffer that is not fully transferred.
     next: usize,
-    /// Bytes of it that are.
+    /// Bytes of that buffer that are already transferred.
     skip: usize,
     done: u64,
     size: u64,
@@ -60,7 +59,7 @@ impl Vectored {
         assert!(self.size <= VECTORED_SIZE_MAX, "too much for one operation");
     }
 
-    /// Lets go of all buffers, keeps the memory of the lists.
+    /// Drops all buffers, but keeps the lists' capacity.
     pub(super) fn clear(&mut self) {
         self.buffers.clear();
         self.window.clear();
@@ -79,7 +78,7 @@ impl Vectored {
         self.done == self.size
     }
 
-    /// Whether all of it lies there.
+    /// Whether every buffer lies within `region`.
     pub(super) fn lies_in(&self, region: &Region) -> bool {
         let end = region.address + region.size;
         let is_in = |buffer: &Bytes| {
@@ -89,7 +88,7 @@ impl Vectored {
         self.buffers.iter().all(is_in)
     }
 
-    /// Whether direct I/O takes it at `position`.
+    /// Whether `position` and all buffers are aligned for direct I/O.
     pub(super) fn is_aligned(&self, position: u64) -> bool {
         let aligned = |buffer: &Bytes| {
             buffer.as_ptr().addr().is_multiple_of(SECTOR_SIZE)
@@ -98,7 +97,7 @@ impl Vectored {
         is_aligned(position) && self.buffers.iter().all(aligned)
     }
 
-    /// The kernel is done with `count` more bytes.
+    /// Records that `count` more bytes were transferred.
     pub(super) fn advance(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
@@ -118,7 +117,7 @@ impl Vectored {
         );
     }
 
-    /// The next pieces, for the kernel to read: `size_max` bytes at most.
+    /// Builds the iovec list for the next submission, of at most `size_max` bytes.
     pub(super) fn fill_window(&mut self, size_max: usize) -> &[libc::iovec] {
         assert!(!self.is_done() && size_max > 0);
         self.window.clear();
@@ -130,7 +129,7 @@ impl Vectored {
             let piece = &buffer[skip..buffer.len().min(skip.saturating_add(left))];
             skip = 0;
             left -= piece.len();
-            // The kernel only reads a send's or a write's memory, whatever the C type says.
+            // `iov_base` is a mutable pointer, but sends and writes only read through it.
             let iov_base = piece.as_ptr().cast_mut().cast();
             self.window.push(libc::iovec {
                 iov_base,
@@ -140,7 +139,7 @@ impl Vectored {
         &self.window
     }
 
-    /// A message header of the window last filled.
+    /// A `msghdr` that points to the list from the last `fill_window`.
     pub(super) fn header(&mut self) -> *const libc::msghdr {
         self.header.msg_iov = self.window.as_mut_ptr();
         self.header.msg_iovlen = self.window.len() as _;

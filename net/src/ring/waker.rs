@@ -1,8 +1,7 @@
-//! `Waker`: how another thread ends a ring's sleep.
+//! `Waker`: wakes a ring from another thread.
 //!
-//! A state and an eventfd. The state alone carries the message; the eventfd, one system call, is
-//! only written when the ring sleeps. So waking a busy or spinning shard costs one atomic swap.
-//! Knows nothing of what the wake-up is about.
+//! An atomic state carries the notification. The eventfd is written only if the ring is asleep, so
+//! waking a busy or spinning shard costs one atomic swap and no system call.
 //!
 //! ```text
 //!           ring: about to sleep           ring: woken by anything
@@ -24,16 +23,15 @@ const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
 const NOTIFIED: u8 = 2;
 
-/// Ends the wait of the ring it was taken from, from any thread. Wake-ups that come before the
-/// ring looks are one.
+/// Wakes its ring from any thread. Wake-ups that arrive before the ring checks are coalesced.
 #[derive(Clone, Debug)]
 pub struct Waker {
     alarm: Arc<Alarm>,
 }
 
 impl Waker {
-    /// What was done before this call is visible to the ring's thread when it gets
-    /// `Outcome::Woken`. Harmless when the ring is gone.
+    /// Wakes the ring. Memory writes before this call are visible to the ring's thread when it gets
+    /// `Outcome::Woken`. Harmless if the ring has been dropped.
     pub fn wake(&self) {
         if self.alarm.state.swap(NOTIFIED, Ordering::AcqRel) == ASLEEP {
             // It cannot fail: the counter, never read, holds 2^64 - 2 wake-ups.
@@ -43,7 +41,7 @@ impl Waker {
     }
 }
 
-/// The ring's side of its wakers.
+/// The state shared by a ring and its wakers.
 #[derive(Debug)]
 pub(super) struct Alarm {
     state: AtomicU8,
@@ -69,21 +67,22 @@ impl Alarm {
         &self.eventfd
     }
 
-    /// Whether a wake-up is there; cheap enough to poll.
+    /// Whether a wake-up is pending; cheap enough to poll.
     pub(super) fn is_notified(&self) -> bool {
         self.state.load(Ordering::Relaxed) == NOTIFIED
     }
 
-    /// From now on wake-ups write the eventfd. False: one is there already, do not sleep.
+    /// Marks the ring as asleep, so that wakers write the eventfd. Returns false if a wake-up is
+    /// already pending; the ring must then not sleep.
     pub(super) fn fall_asleep(&self) -> bool {
         self.state
             .compare_exchange(AWAKE, ASLEEP, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
     }
 
-    /// Back from sleep, or on to the next turn; whether there was a wake-up since.
+    /// Marks the ring as awake, and returns whether a wake-up was pending.
     pub(super) fn take(&self) -> bool {
-        // Reading first spares the bus a locked swap on every turn nobody woke.
+        // Load first, to avoid an atomic swap on turns without a wake-up.
         self.state.load(Ordering::Relaxed) != AWAKE
             && self.state.swap(AWAKE, Ordering::AcqRel) == NOTIFIED
     }

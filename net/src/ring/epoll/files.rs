@@ -15,7 +15,8 @@ use crate::ring::File;
 use crate::ring::backend::RawCompletion;
 use crate::ring::op::{Read, Write};
 
-/// Threads for writes, and as many for reads. A shard has fewer writes in flight than this.
+/// Maximum number of writer threads, and also of reader threads. A shard has fewer writes in flight
+/// than this, so a write need not wait for a thread.
 const THREAD_COUNT_MAX: usize = 16;
 
 /// Workers only make system calls, and `serve` locks their stacks in memory.
@@ -38,7 +39,7 @@ pub(super) enum FileCall {
     },
 }
 
-// SAFETY: the ring's thread leaves the memory alone until the worker has reported the result.
+// SAFETY: the ring's thread does not touch the memory until the worker has reported the result.
 unsafe impl Send for FileCall {}
 
 impl FileCall {
@@ -71,7 +72,7 @@ impl FileCall {
     /// # Safety
     /// The descriptor and the memory must be valid.
     unsafe fn perform(self) -> i32 {
-        // SAFETY: passed on from the caller.
+        // SAFETY: the caller's guarantee covers these calls.
         result_of(unsafe {
             match self {
                 Self::Write {
@@ -115,7 +116,8 @@ impl Workers {
         })
     }
 
-    /// Written after each call. It is never read, so it needs edge triggering.
+    /// The eventfd that workers write after each call. It is never read, so it needs edge
+    /// triggering.
     pub(super) fn eventfd(&self) -> &OwnedFd {
         &self.eventfd
     }
@@ -129,7 +131,7 @@ impl Workers {
         };
         let pending = threads.worker.pending.fetch_add(1, Ordering::Relaxed) + 1;
         if pending > threads.count && threads.count < THREAD_COUNT_MAX {
-            // Without another thread, the call waits for an existing one.
+            // If spawning fails, the call waits for an existing thread.
             let _ = threads.spawn();
         }
         let queued = threads.queue.send((user_data, call));
@@ -193,7 +195,7 @@ impl Worker {
             let _ = sched_setaffinity(None, cpus);
         }
         for (user_data, call) in &self.calls {
-            // SAFETY: promised to `Workers::start`.
+            // SAFETY: the caller of `Workers::start` keeps the descriptor and the memory valid.
             let result = unsafe { call.perform() };
             self.pending.fetch_sub(1, Ordering::Relaxed);
             // Fails only if the ring has given up on this call and leaked its memory.

@@ -77,7 +77,7 @@ impl Engine {
                 (socket.raw(), SocketCall::connect(socket, address))
             }
             Operation::Receive { socket, mode } => (socket.raw(), Ok(SocketCall::receive(mode))),
-            // SAFETY: passed on from the caller.
+            // SAFETY: the caller keeps the operation unchanged and alive.
             Operation::Send { socket, data } => (socket.raw(), unsafe {
                 SocketCall::send(socket.raw(), data)
             }),
@@ -86,7 +86,7 @@ impl Engine {
                 self.cancel(what);
                 return self.completions.push(last(user_data, 0));
             }
-            // SAFETY: passed on from the caller, for all three.
+            // SAFETY: for all three file calls, the caller keeps the operation unchanged and alive.
             Operation::Write(write) => {
                 return unsafe { self.workers.start(user_data, FileCall::write(write)) };
             }

@@ -95,7 +95,7 @@ impl SocketCall {
                 ..last(user_data, result)
             });
         };
-        // SAFETY: passed on from the caller.
+        // SAFETY: the caller guarantees that `fd` is open and the operation's memory is valid.
         let result = unsafe {
             match *self {
                 Self::Accept => accept(fd, &mut deliver),

@@ -1,11 +1,11 @@
-//! All operations at once, at random.
+//! A randomised stress test that mixes all operations.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use super::*;
 
-/// A small generator: the test is the same for the same seed.
+/// A seeded random generator, so that failures are reproducible.
 struct Dice(SplitMix64);
 
 impl Dice {
@@ -14,9 +14,9 @@ impl Dice {
     }
 }
 
-/// Random receives, sends, reads, writes, cancels and closes against a ring too small for them,
-/// with leases kept and dropped at random. In the end each operation has ended exactly once, each
-/// buffer has been let go, each lease is back.
+/// Runs random receives, sends, reads, writes, cancellations and closes on an undersized ring,
+/// holding leases at random. Each operation must end exactly once, and all buffers and leases must
+/// be released.
 #[test]
 fn a_hundred_thousand_random_operations_leave_nothing_behind() {
     for seed in [0x5eed, 0x0b5e55ed] {
@@ -83,7 +83,7 @@ fn churn(seed: u64, step_count: u64) {
                     if dice.below(2) == 0 {
                         ring.close(&socket);
                     }
-                    // Otherwise its operations alone keep it open.
+                    // Otherwise only its in-flight operations keep the socket open.
                 }
                 None
             }
@@ -99,7 +99,7 @@ fn churn(seed: u64, step_count: u64) {
             ring.submit_and_wait(Some(Duration::ZERO), &mut completions)
                 .unwrap();
         }
-        // An end dropped without a close leaves operations nobody can see any more.
+        // Operations on sockets dropped without `close` may never end, so cancel the oldest.
         while open.len() > 600 {
             let (_, id) = open.first_key_value().unwrap();
             ring.cancel(*id);
@@ -130,7 +130,7 @@ fn churn(seed: u64, step_count: u64) {
     assert_eq!(ring.buffers_free(), 8);
 }
 
-/// Takes in completions; how many operations ended.
+/// Processes completions and returns how many operations ended.
 fn settle(
     open: &mut BTreeMap<Token, OperationId>,
     completions: &mut Vec<Completion>,

@@ -1,4 +1,4 @@
-//! Files: what is written is there, and what is not is told.
+//! Tests of file reads, writes and errors.
 
 use std::os::unix::process::CommandExt;
 
@@ -71,7 +71,8 @@ fn a_full_device_is_told_from_a_broken_one() {
     assert_eq!(next(&mut ring).result.unwrap_err(), IoError::DiskFull);
 }
 
-/// The kernel has the pages of such memory, and no process that begins meanwhile takes them over.
+/// The kernel pins registered pages. Writes must still see current data after a fork
+/// (copy-on-write).
 #[test]
 fn what_is_written_from_known_memory_is_what_lies_there_then() {
     const SECTOR_SIZE: usize = ringwood_core::limits::SECTOR_SIZE;
@@ -88,7 +89,7 @@ fn what_is_written_from_known_memory_is_what_lies_there_then() {
             .collect();
         ring.register(arenas.regions().iter().copied());
         if round % 10 == 5 {
-            // With a user of its own it is a fork, which shares pages until somebody writes.
+            // Setting a uid makes `Command` use a real fork, which shares pages copy-on-write.
             let user = rustix::process::getuid().as_raw();
             let child = std::process::Command::new("true").uid(user).status();
             assert!(child.expect("a process").success());

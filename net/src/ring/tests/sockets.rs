@@ -1,9 +1,9 @@
-//! Loopback connections: made, used, ended by either side.
+//! Tests of connecting, transferring and closing over loopback TCP.
 
 use super::*;
 
-/// Accepts, connects, and sends more than the socket buffers hold in uneven pieces, so that the
-/// sends must come back short; the far side echoes; every byte is compared.
+/// Sends more than the socket buffers hold, in uneven pieces, to force short sends. The other end
+/// echoes the data, and every byte is compared.
 #[test]
 fn large_sends_are_whole_through_multishot_receives() {
     let mut ring = ring_with(64, 4096);
@@ -169,7 +169,7 @@ fn a_receive_in_flight_can_be_cancelled_once() {
     assert_eq!(completion.token, Token(2));
     assert_eq!(completion.result.unwrap_err(), IoError::Cancelled);
     assert!(!completion.more && !ring.cancel(id));
-    // The socket is as good as before.
+    // The socket is still usable.
     ring.receive(Token(3), &far);
     ring.send(Token(4), &near, [Bytes::from_static(b"still here")]);
     let mut tokens: Vec<Token> = all(&mut ring).iter().map(|at| at.token).collect();
@@ -185,7 +185,7 @@ fn closing_a_socket_ends_all_on_it_and_lets_the_buffers_go() {
     let mut ring = ring();
     let (near, far) = pair();
     ring.receive(Token(1), &near);
-    // More than loopback takes while nobody reads: it stays in flight.
+    // The peer does not read and this exceeds the socket buffers, so the send stays in flight.
     ring.send(
         Token(2),
         &near,
@@ -216,7 +216,7 @@ fn closing_a_socket_ends_all_on_it_and_lets_the_buffers_go() {
     drop(near);
     let mut rest = Vec::new();
     let mut far = TcpStream::from(std::os::fd::AsFd::as_fd(&far).try_clone_to_owned().unwrap());
-    // The descriptor is closed: the far side comes to an end.
+    // The descriptor is closed, so the peer's read ends.
     let _ = far.read_to_end(&mut rest);
     assert!(rest.len() < 64 << 20);
 }
