@@ -1,4 +1,5 @@
-//! A report with what was measured beside its runs. The released report types cannot gain fields.
+//! Adds hiccup and reader latencies to a report, because the released report types cannot gain
+//! fields.
 
 use std::fmt::{self, Display};
 

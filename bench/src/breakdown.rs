@@ -1,9 +1,9 @@
-//! Where the time of an append went: what the nodes say of the stages of its way, before a run and
-//! after it, beside what the client saw.
+//! Splits append latency into stages.
 //!
-//! The nodes follow one append at a time through leader and followers (`ringwood_core`'s shard); the
-//! means of what they followed during the run are put next to the mean service of the client. What is left
-//! over is the wire and waking up. Asks nobody itself.
+//! Each shard samples one append at a time and times its stages at the leader and the followers.
+//! This module takes the difference between node statuses from before and after a run, and
+//! subtracts the stage means from the client's mean service time. The remainder is network and
+//! wake-up time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,48 +14,50 @@ use serde::{Deserialize, Serialize};
 
 use crate::histogram::Latencies;
 
-/// Fewer appends than this tell no mean.
+/// Minimum number of sampled appends for a stage's mean to be reported.
 const COUNT_MIN: u64 = 100;
 
-/// The stages that follow one another at a leader; its disk works beside them.
+/// The leader's sequential stages. Its disk write runs in parallel with them.
 const LEADER: [Stage; 3] = [Stage::LeaderTurn, Stage::Quorum, Stage::Acknowledge];
-/// Those at a follower, all within `Quorum`.
+/// A follower's stages, which all fall within the leader's `Quorum` stage.
 const FOLLOWER: [Stage; 3] = [
     Stage::FollowerTurn,
     Stage::FollowerDisk,
     Stage::FollowerAnswer,
 ];
 
-/// One stage.
+/// The latency of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct StageSpan {
-    /// Appends followed through it.
+    /// Number of appends sampled in this stage.
     pub count: u64,
     pub mean_us: f64,
-    /// Of the last 10 to 20 s, to an eighth of itself, at the node where it is longest.
+    /// Percentiles cover the last 10 to 20 s, are accurate to 1/8, and come from the slowest node.
     pub p50_us: f64,
     pub p99_us: f64,
 }
 
-/// The way of an append in spans.
+/// Append latency, split into stages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Breakdown {
-    /// Sent to acknowledged, as the client saw it: the mean. Without a client, the leader's part.
+    /// The client's mean time from send to acknowledgement. Without a client, the sum of the
+    /// leader's stages.
     pub service_us: f64,
-    /// By name: `leader_turn`, `leader_disk`, `quorum`, ...
+    /// The stages by name: `leader_turn`, `leader_disk`, `quorum`, ...
     pub stages: BTreeMap<String, StageSpan>,
-    /// Service without the leader's stages: the client's queue, the wire there and back, waking up.
+    /// Service time minus the leader's stages: client queueing, the network round trip and
+    /// wake-ups.
     pub client_and_wire_us: f64,
-    /// Quorum without a follower's stages: the wire between nodes, waking up.
+    /// The `quorum` stage minus a follower's stages: the network between nodes and wake-ups.
     pub peer_and_wire_us: f64,
-    /// Which part is the longest.
+    /// The name of the longest part.
     pub longest: String,
-    /// How long that one is.
+    /// The mean duration of that part.
     pub longest_us: f64,
 }
 
-/// What a node has told of a stage.
+/// One node's statistics for one stage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Told {
     count: u64,
@@ -65,9 +67,9 @@ struct Told {
 }
 
 impl Breakdown {
-    /// Of a run between two surveys of the cluster, whose client saw `service`; or of what others
-    /// appended between them. `None` if too few appends were followed, or no follower's account is
-    /// there.
+    /// Computes the breakdown between two status snapshots. `service` holds the client's service
+    /// times, or is `None` if the load came from elsewhere. Returns `None` if any stage has too few
+    /// samples.
     #[must_use]
     pub fn new(
         before: &[NodeReport],
@@ -118,19 +120,19 @@ impl Breakdown {
     }
 }
 
-/// A part of the way of an append, as reports list them.
+/// One row of a displayed breakdown.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Part {
     pub(crate) name: &'static str,
     pub(crate) us: f64,
-    /// Of what the client saw.
+    /// Share of the service time.
     pub(crate) percent: f64,
-    /// 1 for those that `quorum`, the one before them, consists of.
+    /// Indentation: 1 for the parts of `quorum`, otherwise 0.
     pub(crate) depth: usize,
 }
 
 impl Breakdown {
-    /// The parts, in the order in which an append meets them.
+    /// The parts, in the order in which an append passes through them.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let part = |depth, name, us| Part {
             name,
@@ -155,7 +157,8 @@ impl Breakdown {
 }
 
 impl StageSpan {
-    /// What the nodes of `after` followed through one stage since `before`; `None` of too few.
+    /// One stage's latency over all nodes between two snapshots. `None` if there are too few
+    /// samples.
     #[must_use]
     pub fn between(stage: Stage, before: &[NodeReport], after: &[NodeReport]) -> Option<Self> {
         let (mut count, mut sum_ns) = (0, 0);
@@ -164,7 +167,7 @@ impl StageSpan {
             let now = told(report, stage);
             let earlier = before.iter().find(|earlier| earlier.node == report.node);
             let earlier = earlier.map_or_else(Told::default, |earlier| told(earlier, stage));
-            // A node that started again meanwhile counts from nothing.
+            // A counter that went down means that the node restarted, so count from zero.
             let earlier = match earlier.count <= now.count {
                 true => earlier,
                 false => Told::default(),
@@ -226,7 +229,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A node whose every stage named has `count` appends of `us` microseconds each.
+    /// A node's status, from `(stage, sample count, microseconds per sample)` entries.
     fn node(id: u64, stages: &[(Stage, u64, u64)]) -> NodeReport {
         let stages = stages.iter().map(|&(stage, count, us)| StageStatus {
             count,
@@ -288,7 +291,7 @@ pub(crate) mod tests {
             follower(2, 5_000, 900),
             follower(3, 1_000, 200),
         ];
-        // Node 2 has started again, and counts anew.
+        // Node 2 has restarted, which reset its counters.
         let after = [
             leader(2_000),
             follower(2, 1_000, 240),

@@ -1,6 +1,6 @@
-//! `Comparison`: Ringwood beside other systems, as far as a page tells of it.
+//! The results of a comparison with other systems, as far as the HTML report shows them.
 //!
-//! Measured by a program of its own, whose document has more than this. Knows no system.
+//! The program in `bench/compare` writes the document, which has more fields than are read here.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,9 +11,9 @@ use crate::environment::Environment;
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Comparison {
     pub schema: String,
-    /// One for each other system.
+    /// One entry for each other system.
     pub comparisons: Vec<Rival>,
-    /// Those that were not there.
+    /// Systems that could not be measured.
     pub skipped: Vec<Skipped>,
     pub record_bytes: u64,
     pub cautions: Vec<String>,
@@ -21,24 +21,24 @@ pub struct Comparison {
     pub environment: Environment,
 }
 
-/// Another system.
+/// The results for one other system.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Rival {
     /// Its name.
     pub system: String,
-    /// As it tells it itself.
+    /// The version that the system reports.
     pub version: String,
-    /// What an answer of it has survived: "synced", or "written" and synced later.
+    /// The state of acknowledged data: "synced", or "written" and synced later.
     pub durability: String,
-    /// Of its servers and its client.
+    /// The settings of its servers and client.
     pub settings: String,
-    /// Figures of both.
+    /// The metrics of both systems.
     pub rows: Vec<RivalRow>,
-    /// Both were measured in turn, so often.
+    /// The rounds, each of which measured both systems.
     pub rounds: Vec<RivalRound>,
 }
 
-/// One figure of both; `None` is n/a.
+/// One metric for Ringwood and for the other system (`figure`); `None` if unavailable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct RivalRow {
@@ -46,20 +46,20 @@ pub struct RivalRow {
     pub unit: String,
     pub figure: Option<f64>,
     pub ringwood: Option<f64>,
-    /// The median of the rounds' ratios; above 1 it speaks for Ringwood.
+    /// The median of the per-round ratios. A value above 1 favours Ringwood.
     pub ratio: Option<f64>,
     pub ratio_min: Option<f64>,
     pub ratio_max: Option<f64>,
 }
 
-/// Both, one after the other.
+/// One round, in which both systems are measured one after the other.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RivalRound {
-    /// Why it does not count.
+    /// Why the round was excluded, if it was.
     pub doubt: Option<String>,
 }
 
-/// A system that nobody is held against.
+/// A system that was left out of the comparison.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Skipped {

@@ -1,6 +1,4 @@
-//! `Environment`: what a figure was measured on. Without it a figure is a rumour.
-//!
-//! Knows no figure.
+//! Describes the machine and build on which a measurement was made.
 
 use std::fmt;
 use std::fs::read_to_string;
@@ -9,32 +7,32 @@ use std::time::SystemTime;
 use humantime::format_rfc3339_seconds;
 use serde::{Deserialize, Serialize};
 
-/// This machine and this build, as they are now.
+/// A snapshot of this machine and build.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Environment {
-    /// When it was looked at, by this machine's clock in UTC.
+    /// When the snapshot was taken, in UTC.
     #[serde(default)]
     pub at: String,
     /// Release of the kernel.
     pub kernel: String,
     /// Instruction set.
     pub machine: String,
-    /// Model of the processor; "unknown" where the kernel does not tell.
+    /// The CPU model, or "unknown".
     pub cpu: String,
     /// Cores this process may use.
     pub cores: usize,
-    /// Bytes of memory; 0 where the kernel does not tell.
+    /// Total memory in bytes, or 0 if unknown.
     pub memory_bytes: u64,
     /// Runnable tasks over the last 1, 5 and 15 minutes, before the run.
     pub load_average_before: [f64; 3],
-    /// Of ringwood.
+    /// Ringwood's version.
     pub version: String,
-    /// "release", or "debug", whose figures mean nothing.
+    /// "release" or "debug". Measurements of debug builds are meaningless.
     pub profile: String,
 }
 
 impl Environment {
-    /// Looks at the machine. What it does not tell is left unknown: no run fails for that.
+    /// Takes a snapshot. Unavailable values get placeholders, so this never fails.
     #[must_use]
     pub fn look() -> Self {
         let name = rustix::system::uname();
@@ -55,13 +53,13 @@ impl Environment {
         }
     }
 
-    /// Whether figures of both may be held against each other.
+    /// Whether CPU model, core count and memory match, so that results are comparable.
     pub(crate) fn is_same_machine(&self, other: &Self) -> bool {
         let machine = |here: &Self| (here.cpu.clone(), here.cores, here.memory_bytes);
         machine(self) == machine(other)
     }
 
-    /// What makes figures from here doubtful.
+    /// Warnings about conditions that distort results: a high load average or a debug build.
     #[must_use]
     pub fn cautions(&self) -> Vec<String> {
         let mut cautions = Vec::new();
@@ -97,17 +95,16 @@ impl fmt::Display for Environment {
     }
 }
 
-/// CPU time of this machine since it started, in ticks of its kernel.
+/// The machine's CPU time since boot, in kernel ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MachineTime {
-    /// What its programs and its kernel asked for, whether they got it or not.
+    /// Time during which a CPU had work to do, including steal time.
     wanted: u64,
-    /// The part of it that the hypervisor gave to other machines.
+    /// Steal time: the part that the hypervisor gave to other guests.
     stolen: u64,
 }
 
 impl MachineTime {
-    /// Up to now.
     pub(crate) fn look() -> Self {
         Self::of(&read_to_string("/proc/stat").unwrap_or_default())
     }
@@ -127,14 +124,14 @@ impl MachineTime {
         }
     }
 
-    /// The share of what was asked for since `earlier` that others got.
+    /// Steal time since `earlier`, as a share of the non-idle time.
     pub(crate) fn stolen_share_since(self, earlier: Self) -> f64 {
         let wanted = self.wanted.saturating_sub(earlier.wanted);
         self.stolen.saturating_sub(earlier.stolen) as f64 / wanted.max(1) as f64
     }
 }
 
-/// How this process was called, fit to be pasted into a shell.
+/// This process's command line, quoted for a shell.
 #[must_use]
 pub fn command_line() -> String {
     let arguments = std::env::args().skip(1);
@@ -189,7 +186,7 @@ fn load_of(loadavg: &str) -> [f64; 3] {
 pub(crate) mod tests {
     use super::*;
 
-    /// A quiet machine.
+    /// An idle machine.
     pub(crate) fn sample() -> Environment {
         Environment {
             at: "2026-05-01T12:00:00Z".into(),

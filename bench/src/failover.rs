@@ -1,8 +1,8 @@
-//! `Failover`: what it costs that a leader is lost, told of many trials.
+//! Statistics of leader failover over many trials.
 //!
-//! A trial is a run of an open loop during which the leader goes. Each gives two spans: the longest
-//! time without an acknowledgement, which users wait, and the time until another node leads, which is
-//! the part of it that the election has. Knows no process and no clock.
+//! A trial is an open-loop run during which the leader is lost. It yields the *gap*, the longest
+//! time without an acknowledgement, and the time until another node leads, which is the election's
+//! part of the gap.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,34 +14,35 @@ use crate::environment::Environment;
 use crate::histogram::micros;
 use crate::workload::{Measured, Mode, Plan};
 
-/// A generator that was late by more than this share of a gap had its part in it.
+/// The report warns if the load generator was late by more than this share of a gap.
 const SLIP_SHARE_MAX: f64 = 0.1;
 
-/// A machine that stood still for more than this share of a gap is what users waited for.
+/// A trial counts as a host stall if the disk or the generator stalled for more than this share of
+/// its gap.
 const HALT_SHARE_MAX: f64 = 0.5;
 
-/// Bars of a histogram are at most this long.
+/// Maximum length of a histogram bar, in characters.
 const BAR_SIZE_MAX: u64 = 50;
 
-/// How a leader goes.
+/// How the leader is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Its process is killed: the kernel closes its connections, which tells the others.
+    /// Its process is killed. The other nodes see its connections close.
     Kill,
-    /// Its process is stopped: it falls silent, and nothing tells the others.
+    /// Its process is suspended. The other nodes notice only by timeout.
     Freeze,
-    /// The other nodes and it hear nothing of each other any more, and nothing tells them. It runs on,
-    /// and clients reach it.
+    /// It is silently partitioned from the other nodes, but keeps running and stays reachable for
+    /// clients.
     Cut,
-    /// Its disk takes nothing any more. It runs on, and others and clients reach it.
+    /// Its disk stops completing writes, but it stays reachable for nodes and clients.
     Stall,
-    /// It is asked to hand over.
+    /// It is asked to transfer leadership.
     Transfer,
 }
 
 impl Kind {
-    /// All of them, in the order in which they are tried and told.
+    /// All kinds, in the order in which they are run and reported.
     pub const ALL: [Self; 5] = [
         Self::Kill,
         Self::Freeze,
@@ -50,7 +51,7 @@ impl Kind {
         Self::Transfer,
     ];
 
-    /// As it is written.
+    /// The name used in reports.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -63,40 +64,40 @@ impl Kind {
     }
 }
 
-/// One leader lost.
+/// The result of one leader loss.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Trial {
     pub kind: Kind,
     pub leader: String,
-    /// The longest time without an acknowledgement from just before the loss on.
+    /// The longest time without an acknowledgement, measured from just before the loss.
     pub gap_ms: f64,
-    /// From the loss, or the request to hand over, until another node led; `None` if none did.
+    /// Time from the loss or transfer request until another node led; `None` if none did.
     pub leaderless_ms: Option<f64>,
     /// The shortest election timeout among the other nodes, just before.
     pub timeout_ms: f64,
-    /// How late the generator itself was, at worst.
+    /// The load generator's maximum delay behind its schedule.
     pub slip_max_ms: f64,
-    /// The longest that a small durable write of nobody's took meanwhile; null where each node has a disk
-    /// of its own.
+    /// The slowest durable write of an independent disk probe; `None` if each node has its own
+    /// disk.
     pub disk_max_ms: Option<f64>,
     pub acked: u64,
-    /// Appends that did not end well.
+    /// Appends that failed or have an unknown outcome.
     pub errors: u64,
 }
 
-/// What is known of a loss besides its run.
+/// What the caller observed about a leader loss, in addition to the run's measurements.
 #[derive(Clone, Debug)]
 pub struct Loss {
-    /// How.
+    /// How the leader was lost.
     pub kind: Kind,
-    /// Who led.
+    /// The node that was the leader.
     pub leader: String,
     /// The shortest election timeout among the others.
     pub timeout: Nanos,
-    /// Until another node led.
+    /// Time until another node led, if one did.
     pub leaderless: Option<Nanos>,
-    /// The longest that a write took which was no node's.
+    /// The slowest write of the disk probe, if there was one.
     pub disk_max: Option<Nanos>,
 }
 
@@ -115,7 +116,7 @@ impl fmt::Display for Trial {
 }
 
 impl Trial {
-    /// Of a run during which that happened.
+    /// Combines a loss with the measurements of the run in which it happened.
     #[must_use]
     pub fn new(loss: Loss, measured: &Measured) -> Self {
         let tally = &measured.tally;
@@ -132,7 +133,7 @@ impl Trial {
         }
     }
 
-    /// Whether the machine stood still for most of the gap, and not only the cluster.
+    /// Whether a stall of the host, and not the failover, explains most of the gap.
     fn is_halted(&self) -> bool {
         let longest_ms = self.slip_max_ms.max(self.disk_max_ms.unwrap_or_default());
         longest_ms > self.gap_ms * HALT_SHARE_MAX
@@ -144,13 +145,13 @@ impl Trial {
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Failover {
     pub schema: &'static str,
-    /// What to know before it is quoted.
+    /// Warnings about the reliability of the results.
     pub cautions: Vec<String>,
     pub rate_per_s: Option<u64>,
     pub payload: String,
-    /// Load before each loss.
+    /// Duration of the load before each loss.
     pub warmup_s: f64,
-    /// What was added to each round trip between nodes.
+    /// The delay added to each round trip between nodes.
     pub rtt_ms: f64,
     pub kinds: Vec<KindReport>,
     pub trials: Vec<Trial>,
@@ -164,22 +165,22 @@ pub struct Failover {
 pub struct KindReport {
     pub kind: Kind,
     pub trials: u64,
-    /// Those after which no other node led.
+    /// Number of trials in which no new leader was elected.
     pub unfollowed: u64,
     pub gap: Spans,
-    /// Of the trials in which neither the disk nor the generator stood still for half of the gap; null if
-    /// there is none.
+    /// The gaps of trials without a host stall (a disk or generator stall of over half the gap);
+    /// `None` if there are no such trials.
     pub unhalted: Option<Spans>,
-    /// How many that are.
+    /// Number of trials without a host stall.
     pub unhalted_trials: u64,
-    /// Null if nobody led after any of them.
+    /// Time without a leader; `None` if no trial elected a new one.
     pub leaderless: Option<Spans>,
-    /// How the gaps are spread.
+    /// The distribution of the gaps.
     pub histogram: Vec<Bar>,
     pub errors: u64,
 }
 
-/// Percentiles of a few samples. `None`: nothing lies above it, so it would be the longest.
+/// Percentiles of a small sample. A percentile is `None` if no sample ranks above it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Spans {
@@ -189,7 +190,8 @@ pub struct Spans {
     pub max_ms: f64,
 }
 
-/// Trials whose gap was at most this long, and longer than the bar before says.
+/// A histogram bucket: the trials with a gap above the previous bucket's bound and at most
+/// `up_to_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Bar {
@@ -198,8 +200,8 @@ pub struct Bar {
 }
 
 impl Failover {
-    /// Of `trials`, in the order in which they were made, under the load of `plan`, on nodes that were
-    /// `round_trip` apart.
+    /// Summarises `trials`, which ran in this order under `plan`, with `round_trip` added between
+    /// nodes.
     #[must_use]
     pub fn new(
         plan: &Plan,
@@ -264,11 +266,11 @@ impl KindReport {
 }
 
 impl Spans {
-    /// `None` of none.
+    /// Returns `None` if there are no samples.
     fn of(mut spans_ms: Vec<f64>) -> Option<Self> {
         spans_ms.sort_by(f64::total_cmp);
         let count = spans_ms.len();
-        // A trial takes seconds, so that one above has to do where a run of appends wants a hundred.
+        // Trials take seconds each, so one sample above a percentile suffices here, instead of 100.
         let told = |percent: usize| {
             let rank = (count * percent).div_ceil(100);
             (rank < count).then(|| spans_ms[rank - 1])
@@ -282,8 +284,8 @@ impl Spans {
     }
 }
 
-/// The bars from the first to the last that have a trial; ten for each factor of ten from 1 ms on, so that
-/// spans a quarter apart are told apart.
+/// A logarithmic histogram with ten buckets per decade from 1 ms, each about 25 % wider than the
+/// last. Empty buckets at either end are omitted.
 fn bars(gaps_ms: &[f64]) -> Vec<Bar> {
     let tenths = [10, 12, 16, 20, 25, 32, 40, 50, 63, 80];
     let bounds = (0..).flat_map(|power| tenths.map(|tenth| tenth * 10_u64.pow(power)));
@@ -304,7 +306,7 @@ fn bars(gaps_ms: &[f64]) -> Vec<Bar> {
     bars
 }
 
-/// To the microsecond.
+/// Converts to milliseconds, rounded to the microsecond.
 fn millis(span: Nanos) -> f64 {
     micros(span).round() / 1e3
 }

@@ -1,7 +1,7 @@
-//! `FakeTarget`: acknowledges every append, and stalls once when it was told to.
+//! `FakeTarget`: acknowledges every append, with one optional stall.
 //!
-//! Why: an instrument is to be tried on something known before it is believed on something
-//! unknown. It shows the generator's own cost, and that a stall is seen. Not on the data path.
+//! Its known behaviour validates the load generator: it shows the generator's own overhead, and
+//! that a stall appears in the results.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::schedule::after;
 use crate::target::Target;
 
-/// The one stall of a fake.
+/// A single injected stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
     /// How many appends are acknowledged before it.
@@ -26,7 +26,7 @@ pub struct Stall {
     pub span: Duration,
 }
 
-/// The side that takes appends; the other is `serve`d on the same thread.
+/// A target that queues appends for `serve`, which must run on the same thread.
 #[derive(Clone, Debug, Default)]
 pub struct FakeTarget {
     shared: Rc<Shared>,
@@ -38,13 +38,13 @@ struct Shared {
     arrived: Notify,
 }
 
-/// An append on its way through a fake.
+/// An append in flight to a `FakeTarget`.
 #[derive(Debug)]
 pub struct FakePending(oneshot::Receiver<Outcome>);
 
 impl FakeTarget {
-    /// Acknowledges what was offered, a batch at a time, for ever. The term goes up with the
-    /// stall, as where a leader was lost.
+    /// Acknowledges queued appends in batches, and never returns. The stall increments the term, as
+    /// a leader change would.
     pub async fn serve(self, stall: Option<Stall>) {
         let mut stall = stall;
         let mut acked_count = 0;
@@ -58,7 +58,7 @@ impl FakeTarget {
                     sleep(stall.span).await;
                     term += 1;
                 }
-                // Nobody is there where the generator has given up on it.
+                // The receiver is gone if the generator has given up on this append.
                 let _ = sender.send(Outcome::Committed {
                     offset: acked_count,
                     term,
@@ -85,7 +85,7 @@ impl Future for FakePending {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        // A fake that is gone has not said.
+        // If the fake was dropped, the outcome is unknown.
         let receiver = Pin::new(&mut self.0);
         receiver
             .poll(context)
@@ -93,7 +93,7 @@ impl Future for FakePending {
     }
 }
 
-/// At least `span` by the clock that latencies are taken from.
+/// Sleeps for at least `span` by the clock that measures latencies.
 async fn sleep(span: Duration) {
     let until = after(clock::now(), span);
     while clock::now() < until {

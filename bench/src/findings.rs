@@ -1,8 +1,7 @@
-//! `Findings`: all that was measured for one page, and what its parts say of each other.
+//! `Findings`: the measurements for one report page, and the headline figures derived from them.
 //!
-//! They are the documents that `ringwood bench -o json` prints, in the order in which they were
-//! measured. So a page can be made of runs of any day, and findings can be read back. Judges no run:
-//! each has its own verdict. Knows no page.
+//! It holds the documents that `ringwood bench -o json` prints, in the order of measurement. They
+//! can be read back, so a page can combine runs from different days.
 
 use std::fmt;
 
@@ -24,7 +23,7 @@ use crate::sweep::Sweep;
 
 const SCHEMA: &str = "ringwood.bench.findings/v1";
 
-/// What was measured so far.
+/// A list of measurements, oldest first.
 #[derive(Clone, Debug, Serialize)]
 pub struct Findings {
     schema: &'static str,
@@ -40,33 +39,34 @@ impl Default for Findings {
     }
 }
 
-/// One measurement. Each has a schema of its own.
+/// One measurement. Each variant has its own JSON schema.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum Document {
-    /// Of the machine.
+    /// The machine's latency floor.
     Floor(Box<FloorReport>),
-    /// Of one load.
+    /// A single run.
     Run(Box<Report>),
-    /// Of ascending rates.
+    /// Runs at ascending rates.
     Sweep(Box<Sweep>),
-    /// Of other systems.
+    /// A comparison with other systems.
     Comparison(Box<Comparison>),
 }
 
-/// Why a text is no document.
+/// Why a text could not be read as a document.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Not JSON, or not all of it.
+    /// The text is not valid JSON.
     #[error("invalid JSON: {0}")]
     Json(serde_json::Error),
-    /// Whose it is cannot be told.
+    /// The `schema` field is missing.
     #[error("the JSON document has no schema field")]
     NoSchema,
-    /// Somebody else's, or one that pages do not tell of.
+    /// The schema is unknown, or cannot be shown on a page.
     #[error("unsupported schema {0}")]
     Schema(String),
-    /// A field is missing or is something else: an older version's, or edited.
+    /// A field is missing or has the wrong type, for example after manual editing or from an older
+    /// version.
     #[error("invalid document for schema {schema}: {error}")]
     Field {
         /// The schema that it claims.
@@ -77,8 +77,8 @@ pub enum ReadError {
 }
 
 impl Document {
-    /// Reads what `ringwood bench -o json` has printed. Runs of a search for an objective become a
-    /// sweep of the same rates; equal runs, and findings, become as many documents as they have.
+    /// Parses the output of `ringwood bench -o json`. An SLO search becomes one sweep. Repeated
+    /// runs and findings become one document per entry.
     ///
     /// # Errors
     /// `ReadError`.
@@ -87,7 +87,7 @@ impl Document {
         Ok(documents.map(|it| it.document).collect())
     }
 
-    /// Like [`read`](Self::read), with what was measured beside the runs.
+    /// Like [`read`](Self::read), but keeps hiccup and reader latencies.
     ///
     /// # Errors
     /// `ReadError`.
@@ -143,7 +143,8 @@ fn fields<T: DeserializeOwned>(schema: &str, value: Value) -> Result<T, ReadErro
     })
 }
 
-/// A run, and where it has one append in flight, the floor that was measured last before it.
+/// A run with its annotations. A run with one append in flight also has the latest floor measured
+/// before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Beside<'a> {
     pub(crate) run: &'a Report,
@@ -162,7 +163,7 @@ impl Beside<'_> {
     }
 }
 
-/// A load, and all runs of one command that had it.
+/// The repeated runs of one load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load<'a> {
     pub(crate) name: String,
@@ -170,7 +171,7 @@ pub(crate) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Its name in a plot, which has no verdict beside it.
+    /// The name for plots. It marks an invalid run, because plots have no verdict column.
     pub(crate) fn label(&self) -> String {
         match self.middle().run.invalid {
             Some(_) => format!("{}, INVALID", self.name),
@@ -178,7 +179,8 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The run that speaks for all: the one whose ratio, or else p50, is the median.
+    /// The representative run: the one with the median ratio to the floor or, without a floor, the
+    /// median p50.
     pub(crate) fn middle(&self) -> Beside<'a> {
         let mut runs = self.runs.clone();
         let rank = |run: &Beside<'_>| run.p50_ratio().or(run.run.p50_us).unwrap_or(f64::MAX);
@@ -187,23 +189,23 @@ impl<'a> Load<'a> {
     }
 }
 
-/// What a reader in a hurry reads.
+/// A key figure for the top of the report.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Headline {
     pub(crate) what: String,
     pub(crate) figure: String,
     pub(crate) detail: String,
-    /// Whether it must not be quoted.
+    /// Whether the figure comes from an invalid run.
     pub(crate) is_invalid: bool,
 }
 
 impl Findings {
-    /// And that, measured after all others.
+    /// Appends a document.
     pub fn add(&mut self, document: Document) {
         self.add_annotated(Annotated::new(document));
     }
 
-    /// The same with what was measured beside its runs.
+    /// Appends a document with its hiccup and reader latencies.
     pub fn add_annotated(&mut self, document: Annotated<Document>) {
         self.documents.push(document);
     }
@@ -229,7 +231,7 @@ impl Findings {
         })
     }
 
-    /// Where each was measured; where other systems were, last.
+    /// The environment of each document, with those of comparisons last.
     pub(crate) fn environments(&self) -> impl Iterator<Item = &Environment> {
         let own = self.documents.iter().filter_map(|it| match &it.document {
             Document::Floor(floor) => Some(&floor.environment),
@@ -241,7 +243,7 @@ impl Findings {
         own.chain(rivals.map(|comparison| &comparison.environment))
     }
 
-    /// Each command once, with what it measures.
+    /// The commands that reproduce the measurements, each with a label.
     pub(crate) fn commands(&self) -> Vec<(String, &str)> {
         let floor = self.floors().next();
         let floor = floor.map(|floor| ("floor".to_owned(), &*floor.command));
@@ -255,7 +257,7 @@ impl Findings {
         all.collect()
     }
 
-    /// All runs but those of sweeps, equal ones together.
+    /// All runs outside sweeps, grouped by load and environment.
     pub(crate) fn loads(&self) -> Vec<Load<'_>> {
         let mut loads: Vec<Load<'_>> = Vec::new();
         let mut floor = self.floors().next();
@@ -309,7 +311,8 @@ impl Findings {
     }
 }
 
-/// With a floor the ratios to it, since they hold on other days; without, what it came to.
+/// With a floor, reports ratios to it, because they vary less between days. Otherwise reports
+/// absolute values.
 fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
     let middle = load.middle();
     let Beside { run, floor, .. } = middle;
@@ -399,7 +402,7 @@ fn shown_us(us: Option<f64>) -> String {
 }
 
 impl fmt::Display for Findings {
-    /// The headlines.
+    /// Prints the headlines, one per line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Headline {
             what,
@@ -433,7 +436,7 @@ pub(crate) mod tests {
         report(mode, &measured(0)).with_breakdown(Some(breakdown::tests::sample()))
     }
 
-    /// One of each kind; wherever a text may stand that is not ours, it is `text`.
+    /// One document of each kind, with `text` in every free-text field.
     pub(crate) fn sample(text: &str) -> Findings {
         let mut findings = Findings::default();
         let mut floor = floor_report::tests::report();

@@ -1,11 +1,10 @@
-//! `Floor`: the quickest that one durable append could be on this machine.
+//! Measures the *floor*: the lowest latency that this machine allows for one durable append.
 //!
-//! An append must reach the leader and its answer the client (one round trip), reach a follower
-//! and be answered (another), and be synced there, while the other two nodes of this machine sync
-//! theirs (a write beside two others). Nothing less makes it durable on a majority; whatever a
-//! cluster takes above it is its own. The parts are measured by the ring, the disk set-up and the
-//! waiting policy of a shard, in turns, so that a noisy neighbour meets all of them. Knows no
-//! frame, no journal and no raft.
+//! An append needs a round trip from client to leader, another from leader to follower, and one
+//! durable write. Three nodes share this machine's disk, so that write competes with two others.
+//! Any latency above the sum is the cluster's own overhead. The parts are measured with a shard's
+//! ring, file setup and spin policy, in interleaved rounds, so that background noise affects all of
+//! them alike.
 //!
 //! ```text
 //!   client --256 B--> leader --256 B--> follower: write 4 KiB, durable
@@ -31,30 +30,30 @@ use crate::writer::{Writer, io, ring, scratch_files, wait};
 /// Nodes that share this machine's disk.
 const WRITER_COUNT: usize = 3;
 
-/// Bytes there and back again: a small append, a small answer; padded frames are hardly less.
+/// Size of each message of a round trip, in bytes: about that of a small append or its reply.
 const MESSAGE_SIZE: usize = 256;
 
-/// Repetitions at the beginning of each part that do not count: rings warm up, spinning learns.
+/// Samples discarded at the start of each round, while the ring warms up and spinning adapts.
 const WARM_UP_COUNT: usize = 50;
 
-/// No part of the floor takes a hundredth of this, unless it never ends.
+/// Timeout of one operation; over 100 times longer than any that completes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How to measure.
+/// Options for measuring the floor.
 #[derive(Clone, Debug)]
 pub struct FloorOptions {
-    /// Where nodes would have their directories: its file system is measured.
+    /// A directory on the file system to measure, where nodes would store their data.
     pub dir: PathBuf,
-    /// Turns that each part has.
+    /// Number of rounds for each part.
     pub round_count: usize,
-    /// Repetitions in a turn.
+    /// Samples per round.
     pub sample_count: usize,
-    /// How the ends of a connection, and a writer, wait.
+    /// The spin policy of all measuring threads.
     pub spin: SpinMode,
 }
 
 impl FloorOptions {
-    /// About ten seconds; enough samples for a p99 of each part.
+    /// Default options, which take about ten seconds and give enough samples for each part's p99.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -69,21 +68,21 @@ impl FloorOptions {
 /// The floor and its parts.
 #[derive(Clone, Debug)]
 pub struct Floor {
-    /// A message to another thread's ring over loopback, and one back.
+    /// A round trip over loopback TCP to another thread's ring.
     pub round_trip: Part,
-    /// 4 KiB made durable, alone.
+    /// A durable 4 KiB write with no other writer.
     pub one_writer: Part,
-    /// 4 KiB made durable while two others do the same.
+    /// A durable 4 KiB write with two concurrent writers.
     pub three_writers: Part,
-    /// Two round trips and a write beside two others, by their medians.
+    /// Twice the median of `round_trip`, plus the median of `three_writers`.
     pub floor: Nanos,
-    /// How writes were made durable, and why so.
+    /// The write mode that was used, and the measurements that chose it.
     pub calibration: Calibration,
 }
 
 impl Floor {
-    /// What all but one in a hundred could be. That the round trips are late as well would take
-    /// another chance in a hundred, so they are taken as usual.
+    /// The floor's p99: the write's p99 plus two median round trips. A slow round trip is unlikely
+    /// to coincide with a slow write.
     #[must_use]
     pub fn p99(&self) -> Option<Nanos> {
         let write = self.three_writers.p99()?;
@@ -107,7 +106,7 @@ impl Part {
         self.medians[self.medians.len() / 2]
     }
 
-    /// Of all samples, where they are enough.
+    /// The p99 of all samples, if there are enough.
     #[must_use]
     pub fn p99(&self) -> Option<Nanos> {
         self.all.percentile(Share::P99)
@@ -127,16 +126,16 @@ impl Part {
     }
 }
 
-/// Why the floor could not be measured. Nothing is left behind.
+/// Why the floor could not be measured. No scratch files remain.
 #[derive(Debug, thiserror::Error)]
 pub enum FloorError {
-    /// The directory is not one.
+    /// The path is not a directory.
     #[error("{} is not a directory", .0.display())]
     NoDirectory(PathBuf),
-    /// The disk does not do what a journal needs, so there is no floor for one.
+    /// The disk is unsuitable for a journal.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// No ring, no floor.
+    /// The ring could not be created, or failed.
     #[error(transparent)]
     Ring(#[from] RingError),
     /// A call failed.
@@ -144,10 +143,10 @@ pub enum FloorError {
     Io {
         /// What was being done.
         doing: &'static str,
-        /// Why not.
+        /// The cause.
         error: IoError,
     },
-    /// A completion did not come.
+    /// An operation timed out.
     #[error("{doing} timed out after {PATIENCE:?}")]
     Silent {
         /// What was waited for.
@@ -155,7 +154,7 @@ pub enum FloorError {
     },
 }
 
-/// Measures. Takes about ten seconds with `FloorOptions::new`, and 50 MiB for that long.
+/// Measures the floor. With default options, it needs about ten seconds and 50 MiB of disk space.
 ///
 /// # Errors
 /// `FloorError`.
@@ -193,7 +192,7 @@ fn round_trips(options: &FloorOptions) -> Result<Latencies, FloorError> {
     })
 }
 
-/// The near end: sends, and waits until as much has come back.
+/// The client side: times each message until its echo has fully arrived.
 fn call(options: &FloorOptions, address: SocketAddr) -> Result<Latencies, FloorError> {
     let doing = "a round trip over loopback";
     let mut ring = ring(options.spin)?;
@@ -228,7 +227,7 @@ fn call(options: &FloorOptions, address: SocketAddr) -> Result<Latencies, FloorE
     Ok(latencies)
 }
 
-/// The far end: sends back what comes, until the near end is gone.
+/// The server side: echoes until the client disconnects.
 fn echo(options: &FloorOptions, listener: &Socket) -> Result<(), FloorError> {
     let doing = "an echo over loopback";
     let mut ring = ring(options.spin)?;
@@ -255,7 +254,7 @@ fn echo(options: &FloorOptions, listener: &Socket) -> Result<(), FloorError> {
     }
 }
 
-/// Each file has a writer, all write at the same time, and all end with the first that is through.
+/// Runs one concurrent writer per file. All stop as soon as the first has enough samples.
 fn durable_writes(
     options: &FloorOptions,
     files: &[File],
@@ -268,7 +267,7 @@ fn durable_writes(
             let (start, over) = (&start, &over);
             scope.spawn(move || {
                 let writer = Writer::new(file, mode, options.spin);
-                // Without a ring too: the others wait here.
+                // Reach the barrier even if setup failed, or the other writers would wait forever.
                 start.wait();
                 let written =
                     writer.and_then(|writer| write_on(writer, options.sample_count, over));

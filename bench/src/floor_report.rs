@@ -1,6 +1,4 @@
-//! `FloorReport`: the machine's floor, for programs and for people, with what it was measured on.
-//!
-//! Knows not how it was measured. In JSON all figures are plain numbers.
+//! `FloorReport`: the latency floor and its environment, as text or JSON.
 
 use std::fmt;
 use std::path::Path;
@@ -17,21 +15,21 @@ use crate::histogram::micros;
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct FloorReport {
     pub schema: String,
-    /// Two round trips, client to leader to follower, and a write beside two others: medians.
+    /// The median floor: two round trips plus one write with two concurrent writers.
     pub floor_us: f64,
-    /// The same round trips, and the p99 of such a write: it is what varies.
+    /// The same with the write's p99, because the write varies most.
     #[serde(default)]
     pub floor_p99_us: Option<f64>,
     /// 256 bytes to another thread over loopback, and back.
     pub round_trip: PartReport,
-    /// 4 KiB made durable, alone.
+    /// A durable 4 KiB write with no other writer.
     pub one_writer: PartReport,
-    /// 4 KiB made durable while two others do the same.
+    /// A durable 4 KiB write with two concurrent writers.
     pub three_writers: PartReport,
     pub cautions: Vec<String>,
-    /// How all of them waited.
+    /// The spin policy, as text.
     pub waiting: String,
-    /// How writes were made durable, why so, and on which device.
+    /// The write mode, why it was chosen, and the device.
     pub method: String,
     pub dir: String,
     pub command: String,
@@ -44,9 +42,9 @@ pub struct FloorReport {
 pub struct PartReport {
     /// Median of the rounds' medians.
     pub p50_us: f64,
-    /// Of all samples; `None` where they are too few.
+    /// The p99 of all samples; `None` if there are too few.
     pub p99_us: Option<f64>,
-    /// The lowest and the highest of the rounds' medians: how far to trust the one between.
+    /// The lowest and highest per-round medians show how stable `p50_us` is.
     pub p50_us_min: f64,
     pub p50_us_max: f64,
     pub rounds: usize,
@@ -54,7 +52,7 @@ pub struct PartReport {
 }
 
 impl FloorReport {
-    /// Of a floor measured with `options`.
+    /// Builds the report for a floor that was measured with `options`.
     #[must_use]
     pub fn new(
         floor: &Floor,
@@ -78,7 +76,7 @@ impl FloorReport {
         }
     }
 
-    /// What was measured, by name.
+    /// The three parts, with their labels.
     pub(crate) fn parts(&self) -> [(&'static str, &PartReport); 3] {
         [
             ("round trip of 256 B over loopback", &self.round_trip),

@@ -24,7 +24,7 @@ pub struct Hiccups {
     /// How late the meter woke.
     #[serde(flatten)]
     pub summary: Summary,
-    /// The same as a curve.
+    /// The distribution of the delays.
     pub distribution: Vec<Quantile>,
     /// The longest delay in each of the run's intervals.
     pub interval_max_us: Vec<Option<f64>>,
@@ -84,7 +84,7 @@ impl Samples {
         }
     }
 
-    /// Also records the wake-ups that a stall prevented, as an open loop counts its appends.
+    /// Records a wake-up, and also those that a stall prevented, to avoid coordinated omission.
     fn on_wake(&mut self, due: Nanos, now: Nanos) {
         for due in (due.0..=now.0.max(due.0))
             .step_by(SLEEP.0 as usize)

@@ -1,7 +1,6 @@
-//! `Latencies`: a histogram of nanoseconds, and the rule which of its percentiles may be told.
+//! `Latencies`: an HDR histogram that reports a percentile only if enough samples lie above it.
 //!
-//! Three digits from a nanosecond to an hour, in constant memory. Knows not what was timed. Off
-//! the data path.
+//! It keeps three significant digits from a nanosecond to an hour, in constant memory.
 
 use std::fmt;
 
@@ -9,13 +8,14 @@ use hdrhistogram::Histogram;
 use ringwood_core::id::Nanos;
 use serde::{Deserialize, Serialize};
 
-/// Longest span told apart: an hour. A longer one counts as an hour.
+/// The largest recordable value: one hour. Larger values are clamped.
 const SPAN_NS_MAX: u64 = 3_600_000_000_000;
 
-/// Digits kept of each span.
+/// Significant decimal digits of each value.
 const DIGIT_COUNT: u8 = 3;
 
-/// A percentile with fewer samples above it is chance: a few stalls more or less would move it.
+/// Samples that must lie above a percentile for it to be reported. With fewer, a few stalls would
+/// move it.
 pub const BEYOND_COUNT_MIN: u64 = 100;
 
 /// A share of all samples, in parts per hundred thousand: 99 % is 99 000. An integer, so that ranks
@@ -26,16 +26,17 @@ pub struct Share(pub u32);
 impl Share {
     /// The median.
     pub const P50: Self = Self(50_000);
-    /// Nine in ten.
+    /// The 90th percentile.
     pub const P90: Self = Self(90_000);
-    /// All but one in a hundred.
+    /// The 99th percentile.
     pub const P99: Self = Self(99_000);
-    /// All but one in a thousand.
+    /// The 99.9th percentile.
     pub const P999: Self = Self(99_900);
-    /// All but one in ten thousand.
+    /// The 99.99th percentile.
     pub const P9999: Self = Self(99_990);
 
-    /// Ten for each nine: those that leave out all, 80 %, ... 12 %, 10 %, 8 %, ... 0.01 %.
+    /// The percentiles of a distribution plot, ten per decade of the tail: p0, p20, ... p90, p92,
+    /// ... p99.99.
     fn curve() -> impl Iterator<Item = Self> {
         let steps = [100, 80, 60, 50, 40, 30, 25, 20, 15, 12];
         let above = [1_000, 100, 10, 1].map(|scale| steps.map(|step| step * scale));
@@ -51,7 +52,7 @@ impl Share {
     }
 }
 
-/// How long things took.
+/// A histogram of durations.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     histogram: Histogram<u64>,
@@ -67,17 +68,17 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts one span.
+    /// Records one sample.
     pub fn record(&mut self, span: Nanos) {
         self.histogram.saturating_record(span.0);
     }
 
-    /// Counts `count` equal spans.
+    /// Records `count` equal samples.
     pub(crate) fn record_many(&mut self, span: Nanos, count: u64) {
         self.histogram.saturating_record_n(span.0, count);
     }
 
-    /// The spans that occurred, to three digits, and how often; ascending.
+    /// The non-empty buckets as (value, count), in ascending order.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (Nanos, u64)> + '_ {
         self.histogram.iter_recorded().map(|step| {
             (
@@ -87,19 +88,18 @@ impl Latencies {
         })
     }
 
-    /// As others' tools know it.
     pub(crate) fn histogram(&self) -> &Histogram<u64> {
         &self.histogram
     }
 
-    /// Counts all that another histogram has.
+    /// Adds all samples of `other`.
     pub fn add(&mut self, other: &Self) {
         self.histogram
             .add(&other.histogram)
             .expect("all have the same bounds");
     }
 
-    /// What is left without `part`, whose samples are all in here, too.
+    /// Returns this histogram minus `part`, which must be a subset of its samples.
     #[must_use]
     pub fn without(&self, part: &Self) -> Self {
         let mut rest = self.clone();
@@ -115,7 +115,7 @@ impl Latencies {
         self.histogram.len()
     }
 
-    /// The longest span, to three digits; 0 of none.
+    /// The largest sample, to three digits; 0 if there are none.
     #[must_use]
     pub fn max(&self) -> Nanos {
         Nanos(self.histogram.max())
@@ -127,7 +127,8 @@ impl Latencies {
         self.count().saturating_sub(share.rank(self.count()))
     }
 
-    /// The span that `share` of all samples do not exceed, however few they are; `None` of none.
+    /// The percentile `share`, however few samples there are; `None` only if the histogram is
+    /// empty.
     #[must_use]
     pub fn at(&self, share: Share) -> Option<Nanos> {
         if self.count() == 0 {
@@ -144,14 +145,14 @@ impl Latencies {
         Some(Nanos(span.min(self.histogram.max())))
     }
 
-    /// As `at`, where at least `BEYOND_COUNT_MIN` samples lie above.
+    /// Like `at`, but `None` unless at least `BEYOND_COUNT_MIN` samples lie above the percentile.
     #[must_use]
     pub fn percentile(&self, share: Share) -> Option<Nanos> {
         self.at(share)
             .filter(|_| self.beyond(share) >= BEYOND_COUNT_MIN)
     }
 
-    /// As `percentile`, of the shares that a plot needs to look round.
+    /// The points of a percentile plot, up to the highest percentile that has enough samples.
     #[must_use]
     pub fn distribution(&self) -> Vec<Quantile> {
         let told = |share| {
@@ -164,7 +165,7 @@ impl Latencies {
         Share::curve().map_while(told).collect()
     }
 
-    /// What there is to tell.
+    /// The sample count, standard percentiles and maximum.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let told = |share| self.percentile(share).map(micros);
@@ -181,14 +182,14 @@ impl Latencies {
 }
 
 impl fmt::Display for Share {
-    /// As people write it: `p99.9`.
+    /// Formats as `p99.9`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "p{}", f64::from(self.0) / 1_000.0)
     }
 }
 
 impl Summary {
-    /// One of the percentiles of a summary; `None` of another, or with too few samples above it.
+    /// The percentile `share`; `None` if a summary does not include it, or it has too few samples.
     #[must_use]
     pub fn at(&self, share: Share) -> Option<f64> {
         match share {
@@ -202,7 +203,7 @@ impl Summary {
     }
 }
 
-/// A point of a distribution: so many of all samples took no longer.
+/// A point of a distribution: `percent` of all samples took at most `us`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Quantile {
@@ -210,7 +211,8 @@ pub struct Quantile {
     pub us: f64,
 }
 
-/// The percentiles that may be told, in microseconds; `None` has too few samples above it.
+/// The standard percentiles, in microseconds. A percentile is `None` if too few samples lie above
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Summary {
@@ -223,7 +225,7 @@ pub struct Summary {
     pub max_us: f64,
 }
 
-/// A span in microseconds, to the nanosecond.
+/// Converts to microseconds without rounding.
 #[must_use]
 pub fn micros(span: Nanos) -> f64 {
     span.0 as f64 / 1_000.0

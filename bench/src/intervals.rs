@@ -1,8 +1,8 @@
-//! `Intervals`: the response of a run piece by piece, and its log for other HDR tools.
+//! `Intervals`: a run's response times per time interval, and their export as an HDR interval log.
 //!
-//! An append counts in the interval in which it ended, as such logs have it. What an interval has
-//! seen is kept as the few values that occurred, which takes less than 0.1 ms at its end, and written
-//! when the run is over: nothing touches a file while latencies are taken. Knows no target.
+//! An append counts in the interval in which it completed, as is usual for such logs. Closing an
+//! interval keeps only its non-empty buckets, and takes under 0.1 ms. The log is written after the
+//! run, so that file I/O cannot disturb the measurement.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -15,28 +15,28 @@ use serde::{Deserialize, Serialize};
 use crate::histogram::{Latencies, micros};
 use crate::schedule::Window;
 
-/// The shortest interval: in a shorter one few appends end.
+/// The shortest interval. A shorter one would have too few samples.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// An interval is no longer than that before there are `INTERVAL_COUNT_MAX` of them.
+/// The longest interval, unless that would give more than `INTERVAL_COUNT_MAX` intervals.
 const INTERVAL_USUAL: Duration = Duration::from_secs(1);
 
-/// Intervals that a short run has at least, so that there is something to see.
+/// The number of intervals that a short run aims for, to give a useful plot.
 const INTERVAL_COUNT_MIN: u32 = 40;
 
-/// Intervals of a window, at most: a day has longer ones.
+/// Maximum number of intervals in a window. Very long runs get longer intervals.
 const INTERVAL_COUNT_MAX: u32 = 3_600;
 
 /// Values are nanoseconds; the column of maxima is in milliseconds, as is usual.
 const MAX_VALUE_DIVISOR: f64 = 1e6;
 
-/// Histograms of spans of time that follow each other without a hole.
+/// Histograms of consecutive time intervals.
 #[derive(Clone, Debug)]
 pub struct Intervals {
     length_ns: u64,
-    /// The first measured instant.
+    /// The start of the measurement window.
     origin: Nanos,
-    /// When the open interval began.
+    /// The start of the current interval.
     began: Nanos,
     open: Latencies,
     closed: Vec<Closed>,
@@ -59,23 +59,23 @@ impl Closed {
     }
 }
 
-/// What is told of an interval: the response of the appends that ended in it.
+/// The response times of the appends that completed in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Interval {
-    /// When it began, in seconds after the first measured instant.
+    /// The interval's start, in seconds from the start of the measurement window.
     pub at_s: f64,
     pub acked: u64,
-    /// `None` has too few samples above it, as everywhere.
+    /// A percentile is `None` if too few samples lie above it.
     pub p50_us: Option<f64>,
     pub p90_us: Option<f64>,
     pub p99_us: Option<f64>,
-    /// `None` where none ended.
+    /// `None` if no append completed.
     pub max_us: Option<f64>,
 }
 
 impl Intervals {
-    /// Of a run with that window.
+    /// Chooses an interval length that suits `window`.
     #[must_use]
     pub fn new(window: Window) -> Self {
         let duration = window.duration();
@@ -91,7 +91,7 @@ impl Intervals {
         }
     }
 
-    /// A measured append ended; never before the one recorded before.
+    /// Records an append that completed at `ended`, which must not decrease between calls.
     pub fn record(&mut self, ended: Nanos, response: Nanos) {
         while ended.since(self.began).0 >= self.length_ns {
             self.close(self.length_ns);
@@ -99,7 +99,7 @@ impl Intervals {
         self.open.record(response);
     }
 
-    /// Nothing more ends after `now`.
+    /// Closes all intervals up to `now`, at the end of the run.
     pub fn finish(&mut self, now: Nanos) {
         while now.since(self.began).0 >= self.length_ns {
             self.close(self.length_ns);
@@ -120,8 +120,8 @@ impl Intervals {
         self.began = Nanos(self.began.0 + span_ns);
     }
 
-    /// What there is to tell of each, in their order. One that the end has cut short is no point of
-    /// a curve: few appends ended in it.
+    /// Summarises the intervals in order. A partial last interval is omitted, because it has few
+    /// samples.
     #[must_use]
     pub fn told(&self) -> Vec<Interval> {
         let told = |interval: &Closed| {
@@ -139,11 +139,11 @@ impl Intervals {
         self.closed.iter().filter(whole).map(told).collect()
     }
 
-    /// Writes the log, format 1.3 with histograms in V2 compressed; `started` is the wall clock's
-    /// time of the first measured instant, `comment` a line on what this is.
+    /// Writes an HDR interval log (format 1.3, compressed V2 histograms). `started` is the
+    /// wall-clock start of the measurement window, and `comment` is a header line.
     ///
     /// # Errors
-    /// Where `out` does not take it.
+    /// If writing to `out` fails.
     pub fn write(
         &self,
         out: &mut impl io::Write,
@@ -189,7 +189,7 @@ mod tests {
     fn a_reader_of_such_logs_finds_every_sample_in_its_second() {
         let mut intervals = Intervals::new(window(Duration::from_secs(40)));
         let mut all = Latencies::default();
-        // A thousand in the first second, none in the second, three in the third.
+        // 1,000 samples in the first interval, none in the second, three in the third.
         for number in 0..1_000 {
             let (ended, span) = (
                 Nanos(5 * SECOND + number * 999_999),

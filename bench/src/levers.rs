@@ -1,9 +1,7 @@
-//! `Levers`: what it is worth to a cluster that its nodes use a feature of io_uring, or look before they
-//! sleep.
+//! Measures the gain from each optional optimisation ("lever"): an io_uring feature, or spinning.
 //!
-//! A node can do without each of them. Two clusters on one machine, one of them without, are loaded in
-//! turn. The machine changes from one minute to the next, so what counts is the ratio of both in a round.
-//! Knows no process.
+//! Two clusters run on one machine, one with the optimisation and one without, and are loaded
+//! alternately. The machine's speed drifts, so results are ratios within a round.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,10 +12,10 @@ use crate::environment::Environment;
 use crate::repeats::Spread;
 use crate::report::Report;
 
-/// A lever pays where something is better with it by at least this factor, in the median of the rounds.
+/// An optimisation helps only if the median ratio of some metric is at least this.
 const GAIN_MIN: f64 = 1.03;
 
-/// And where it is better at all in so large a part of them: else it was the machine.
+/// That metric must also improve in at least this share of rounds, to rule out noise.
 const BETTER_SHARE_MIN: f64 = 0.8;
 
 /// What one cluster did under one load.
@@ -25,9 +23,9 @@ const BETTER_SHARE_MIN: f64 = 0.8;
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Side {
     pub acked_per_s: f64,
-    /// `None` of too few appends.
+    /// `None` if there were too few appends.
     pub p50_us: Option<f64>,
-    /// Of all nodes, the kernel's part included.
+    /// CPU time of all nodes, user and system.
     pub cpu_us_per_append: f64,
 }
 
@@ -39,12 +37,13 @@ pub struct Round {
     pub without: Side,
 }
 
-/// How much better clusters are with a lever than without: above 1 it pays.
+/// An optimisation's gain under one load, as ratios. A value above 1 is an improvement.
 #[derive(Clone, Debug, Serialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Gain {
     pub in_flight: usize,
-    /// Whether any of the three is better with it by 3 %, and in four of five rounds at all.
+    /// Whether any of the three metrics improves by 3 % in the median, and at all in 80 % of the
+    /// rounds.
     pub pays: bool,
     pub acked_per_s: Spread,
     pub p50: Option<Spread>,
@@ -52,18 +51,18 @@ pub struct Gain {
     pub rounds: Vec<Round>,
 }
 
-/// One lever.
+/// The results for one optimisation.
 #[derive(Clone, Debug, Serialize)]
 pub struct LeverReport {
     /// Its name, as a node prints it.
     pub lever: String,
-    /// Whether it does under any load.
+    /// Whether it helps under any load.
     pub pays: bool,
-    /// By load.
+    /// One entry per load.
     pub gains: Vec<Gain>,
 }
 
-/// All that were tried.
+/// The results for all optimisations that were measured.
 #[derive(Clone, Debug, Serialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Levers {
@@ -76,7 +75,7 @@ pub struct Levers {
 }
 
 impl Side {
-    /// Of a run for which all nodes together took `cpu`; it had no warm-up.
+    /// Summarises a run without warm-up, in which all nodes together used `cpu`.
     #[must_use]
     pub fn new(report: &Report, cpu: Duration) -> Self {
         Self {
@@ -86,7 +85,7 @@ impl Side {
         }
     }
 
-    /// Of two runs.
+    /// The mean of two runs.
     #[must_use]
     pub fn mean([one, other]: [Self; 2]) -> Self {
         Self {
@@ -101,10 +100,10 @@ impl Side {
 }
 
 impl Gain {
-    /// Of `rounds` with so many appends in flight.
+    /// Computes the ratios of `rounds`, which had `in_flight` concurrent appends.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `rounds` is empty.
     #[must_use]
     pub fn new(in_flight: usize, rounds: Vec<Round>) -> Self {
         let rate = |Round { with, without }: &Round| with.acked_per_s / without.acked_per_s;
@@ -128,7 +127,7 @@ impl Gain {
     }
 }
 
-/// Whether one figure is better with it, by its ratios in all rounds.
+/// Whether a metric's per-round ratios show a consistent gain.
 fn pays(ratios: &[f64]) -> bool {
     let better = ratios.iter().filter(|ratio| **ratio > 1.0).count();
     let median = Spread::of(ratios.iter().copied()).map(|spread| spread.median);
@@ -136,7 +135,7 @@ fn pays(ratios: &[f64]) -> bool {
 }
 
 impl LeverReport {
-    /// What it was worth under each load.
+    /// Combines an optimisation's gains under all loads.
     #[must_use]
     pub fn new(lever: String, gains: Vec<Gain>) -> Self {
         Self {
@@ -148,7 +147,8 @@ impl LeverReport {
 }
 
 impl Levers {
-    /// Of the levers in the order in which they were tried, with records as `payload` says.
+    /// Builds the report. `levers` is in the order of measurement, and `payload` describes the
+    /// record sizes.
     #[must_use]
     pub fn new(
         payload: String,
@@ -203,7 +203,7 @@ impl fmt::Display for Levers {
     }
 }
 
-/// The median, and how far it can be trusted.
+/// Formats as `median (min-max)`.
 fn told(spread: Option<Spread>) -> String {
     spread.map_or("n/a".to_string(), |Spread { min, median, max }| {
         format!("{median:.2} ({min:.2}-{max:.2})")

@@ -1,23 +1,21 @@
-//! Load and measurements: how fast Ringwood is, and how fast this machine would let it be.
+//! Load generation and latency measurement for Ringwood, and the latency floor of the machine.
 //!
-//! ```text
-//!   schedule  payload                 what is offered, and when
-//!   workload  line  wait              who offers it, and what is in flight
-//!   target  fake                      who takes it
-//!   readers  stamp                    who reads meanwhile, and how soon
-//!   hiccups  annotated                the machine's own stalls, reported beside a run
-//!   histogram  tally  intervals       what it came to
-//!   floor  witness  writer            what the machine allows, and what its disk does meanwhile
-//!   breakdown                         where the time of an append went
-//!   report  page  floor_report  environment   what is told of it
-//!   repeats  sweep  objective  runs   of many runs: how far to trust them, the knee, a bound held
-//!   levers                            what nodes do better with than without
-//!   failover                          of leaders that were lost meanwhile
-//!   relay                             what makes distance between nodes, and cuts them off
-//!   gossip                            load and accuracy of failure detection
-//!   findings  html  comparison        all that was measured, on one page
-//! ```
-//! Knows no command line. Nothing here is on the path of a record that is not a measurement.
+//! | Modules | Purpose |
+//! | --- | --- |
+//! | `schedule`, `payload` | when appends are due, and their sizes |
+//! | `workload`, `line`, `wait` | the load generator and its in-flight appends |
+//! | `target`, `fake` | the system under load |
+//! | `readers`, `stamp` | concurrent readers and their delivery latency |
+//! | `histogram`, `tally`, `intervals` | recording results |
+//! | `hiccups`, `annotated` | host stalls, reported with a run |
+//! | `floor`, `witness`, `writer` | the latency floor, and a disk probe |
+//! | `breakdown` | append latency by stage |
+//! | `report`, `page`, `floor_report`, `environment` | text and JSON reports |
+//! | `repeats`, `sweep`, `objective`, `runs` | repeated runs, rate sweeps and SLO searches |
+//! | `levers` | the gain from each optional optimisation |
+//! | `failover`, `relay` | leader loss, injected delay and partitions |
+//! | `gossip` | load and accuracy of failure detection |
+//! | `findings`, `html`, `comparison` | the HTML report |
 
 pub mod annotated;
 pub mod breakdown;

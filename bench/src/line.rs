@@ -1,6 +1,5 @@
-//! `Line`: the appends in flight, oldest first, and what those before them came to.
-//!
-//! Knows no schedule. Hop "client" of the data path.
+//! `Line`: the load generator's in-flight appends, queued per lane, and the tally of completed
+//! ones.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -20,16 +19,16 @@ struct Flight<P> {
     pending: P,
 }
 
-/// An append that was handed over.
+/// An append that the target has accepted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offered {
-    /// Producer and log: appends of one lane end in their order.
+    /// Identifies a (producer, log) pair. The appends of one lane complete in order.
     pub(crate) lane: usize,
     /// Bytes of its record.
     pub(crate) size: usize,
     pub(crate) planned: Nanos,
     pub(crate) sent: Nanos,
-    /// How late that was through the generator's own fault.
+    /// The part of the delay from `planned` to `sent` that the generator caused.
     pub(crate) slip: Nanos,
 }
 
@@ -66,7 +65,7 @@ impl Wake for LaneWaker {
 /// ```
 #[derive(Debug)]
 pub(crate) struct Line<P> {
-    /// By lane; those of one log are `log_count` apart.
+    /// One queue per lane. A lane's log is `lane % log_count`.
     flights: Vec<VecDeque<Flight<P>>>,
     /// By lane; created at its first append.
     wakers: Vec<Option<Waker>>,
@@ -76,7 +75,7 @@ pub(crate) struct Line<P> {
     log_count: usize,
     in_flight_count: usize,
     sent_count: u64,
-    /// Appends sent and collected: whoever polls sees by it whether anything happened.
+    /// Counts every send and completion, so that the caller can detect progress.
     moved_count: u64,
     window: Window,
     tally: Tally,
@@ -102,7 +101,7 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
         self.in_flight_count
     }
 
-    /// Measured appends sent.
+    /// Number of appends sent that belong to the measurement window.
     pub(crate) fn sent_count(&self) -> u64 {
         self.sent_count
     }
@@ -111,7 +110,7 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
         self.moved_count
     }
 
-    /// An append was handed over.
+    /// Adds an append that the target has accepted.
     pub(crate) fn push(&mut self, offered: Offered, pending: P) {
         let Offered { planned, slip, .. } = offered;
         if self.flights[offered.lane].is_empty() {
@@ -124,9 +123,10 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
         self.tally.on_sent(planned, slip);
     }
 
-    /// Takes all that have ended, and waits for the oldest of those that have not.
+    /// Tallies all completed appends, and registers a waker for the oldest pending one of each
+    /// lane.
     pub(crate) fn collect(&mut self, context: &mut Context<'_>) {
-        // One look at the clock for all that are found ended at once.
+        // Read the clock only once for the whole batch.
         let mut now = None;
         {
             let (lanes, task) = &mut *self.woken.lock();
@@ -157,7 +157,7 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
         }
     }
 
-    /// Waits for none any longer; what all came to.
+    /// Counts all remaining appends as unknown, and returns the final tally.
     pub(crate) fn give_up(mut self, now: Nanos) -> Tally {
         for flight in self.flights.iter().flatten() {
             self.tally.on_given_up(flight.offered.planned);

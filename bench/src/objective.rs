@@ -1,9 +1,9 @@
-//! `Objective` and `Search`: the highest rate at which a percentile stays within a bound.
+//! Searches for the highest rate at which a latency percentile meets an objective (SLO).
 //!
-//! The search doubles (or halves) the rate until one rate has held and another has not, then tries
-//! the geometric middle of the two until they are close. A run in which the cluster fell behind does not
-//! hold, whatever its percentiles. One whose generator was late does if its percentiles do, for they have
-//! that in them; if not, nobody knows. Knows no clock and no target.
+//! The search doubles or halves the rate until one rate has passed and another has failed, then
+//! bisects by geometric mean. A run in which the cluster fell behind always fails. A run with a
+//! late generator passes if its percentile does, because the percentile includes that delay;
+//! otherwise it is inconclusive.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,22 +16,22 @@ use crate::report::Report;
 use crate::runs::RunLine;
 use crate::schedule::RATE_MAX;
 
-/// The search ends when the lowest rate that failed is less than this above the highest that held,
-/// in thousandths: nearer, chance decides.
+/// The search ends when the lowest failing rate is within this factor (in thousandths) of the
+/// highest passing rate. Smaller differences are noise.
 const CLOSE_THOUSANDTHS: u64 = 1_050;
 
-/// A percentile, and what it must not exceed.
+/// An upper limit on a response time percentile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Objective {
-    /// Which of the response's percentiles.
+    /// The percentile to check.
     pub share: Share,
-    /// Its highest value.
+    /// The highest acceptable value.
     pub limit: Nanos,
 }
 
 impl Objective {
-    /// How long a run at `rate_per_s` must measure for the percentile to be told, with a tenth
-    /// more for what chance takes.
+    /// How long a run at `rate_per_s` needs to collect enough samples for the percentile, plus a 10
+    /// % margin.
     #[must_use]
     pub fn duration_min(&self, rate_per_s: u64) -> Duration {
         assert!(self.share.0 < 100_000, "nothing lies above all");
@@ -41,7 +41,7 @@ impl Objective {
         Duration::from_nanos(u64::try_from(span_ns).expect("no percentile needs centuries"))
     }
 
-    /// The lowest rate at which a run of `longest` is enough: below, each step takes longer still.
+    /// The lowest rate that collects enough samples within `longest`.
     #[must_use]
     pub fn rate_min(&self, longest: Duration) -> u64 {
         let one = self.duration_min(1).as_nanos();
@@ -49,7 +49,7 @@ impl Objective {
         u64::try_from(rate).map_or(RATE_MAX, |rate| rate.min(RATE_MAX))
     }
 
-    /// Why `run` does not hold it; `None` if it does.
+    /// Why `run` misses the objective; `None` if it meets it.
     #[must_use]
     pub fn missed_by(&self, run: &Report) -> Option<String> {
         let invalid = run.invalid.as_ref().map(|why| format!("invalid: {why}"));
@@ -75,20 +75,21 @@ impl fmt::Display for Objective {
     }
 }
 
-/// Which rate to try next.
+/// The state of a search, which chooses the next rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Search {
     start: u64,
-    /// Below, nothing is tried.
+    /// The lowest rate to try.
     lowest: u64,
-    /// The highest rate that held. Always below `failed`.
+    /// The highest rate that passed. Always below `failed`.
     held: Option<u64>,
-    /// The lowest that did not.
+    /// The lowest rate that failed.
     failed: Option<u64>,
 }
 
 impl Search {
-    /// Begins with `start`, 1 to `RATE_MAX`, and does not go below `lowest` unless that does.
+    /// Starts at `start` (1 to `RATE_MAX`), and never goes below the smaller of `lowest` and
+    /// `start`.
     #[must_use]
     pub fn new(start: u64, lowest: u64) -> Self {
         assert!((1..=RATE_MAX).contains(&start), "a rate has a bound");
@@ -119,7 +120,7 @@ impl Search {
         }
     }
 
-    /// What `next` came to.
+    /// Records whether the rate from `next` met the objective.
     pub fn learn(&mut self, rate_per_s: u64, holds: bool) {
         assert_eq!(self.next(), Some(rate_per_s), "the rate that was asked for");
         match holds {
@@ -128,31 +129,31 @@ impl Search {
         }
     }
 
-    /// The highest rate that held so far.
+    /// The highest rate that has met the objective so far.
     #[must_use]
     pub fn held(&self) -> Option<u64> {
         self.held
     }
 }
 
-/// The reports of all rates that were tried, in that order.
+/// The result of a search, with its runs in the order in which they were made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct ObjectiveReport {
     pub schema: String,
     pub percentile: String,
     pub limit_us: f64,
-    /// The highest rate that held; `None` if none did.
+    /// The highest rate that met the objective, if any.
     pub highest_per_s: Option<u64>,
-    /// The lowest rate that did not; `None` if all did.
+    /// The lowest rate that missed the objective, if any.
     pub failed_per_s: Option<u64>,
-    /// Why a run did not hold; by run.
+    /// For each run, why it missed the objective, if it did.
     pub missed_by: Vec<Option<String>>,
     pub runs: Vec<Report>,
 }
 
 impl ObjectiveReport {
-    /// Of a search that is over.
+    /// Builds the report of a finished search.
     #[must_use]
     pub fn new(objective: Objective, search: Search, runs: Vec<Report>) -> Self {
         Self {
@@ -166,13 +167,13 @@ impl ObjectiveReport {
         }
     }
 
-    /// What is known of the rates, in words.
+    /// The search's conclusion, as one line of text.
     #[must_use]
     pub fn verdict(&self) -> String {
         let (name, limit_us) = (&self.percentile, self.limit_us);
         let mut runs = self.runs.iter();
         let failed = runs.find(|run| run.rate_per_s == self.failed_per_s);
-        // Nobody knows what the cluster would have done.
+        // A failure caused by the generator says nothing about the cluster.
         let is_known = failed.is_none_or(|run| !run.is_generators_fault());
         let rates = match (self.highest_per_s, self.failed_per_s) {
             (Some(held), Some(failed)) if is_known => {
@@ -220,7 +221,7 @@ mod tests {
     use crate::histogram::Latencies;
     use crate::report::tests::{OPEN, measured, report};
 
-    /// What a search from `start` ends with on a cluster that holds up to `capacity`.
+    /// Searches a cluster that passes up to `capacity`. Returns the result and the rates tried.
     fn searched(start: u64, capacity: u64) -> (Option<u64>, Vec<u64>) {
         let mut search = Search::new(start, 1);
         let mut tried = Vec::new();
@@ -308,7 +309,7 @@ mod tests {
         (0..10_000).for_each(|_| run.tally.slip.record(Nanos(400_000)));
         let late = report(OPEN, &run);
         assert!(late.invalid.is_some());
-        // What users waited has the generator's part in it.
+        // The response time includes the generator's delay, so a pass is still valid.
         assert_eq!(P99.missed_by(&late), None);
         let strict = Objective {
             limit: Nanos(500_000),

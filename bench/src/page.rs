@@ -1,6 +1,4 @@
-//! A report as people read it: a line for each thing, percentiles in columns.
-//!
-//! Judges nothing; what is invalid or to be known before is in the report.
+//! Formats a `Report` as text.
 
 use std::fmt;
 
@@ -9,12 +7,12 @@ use crate::readers::Reading;
 use crate::report::Report;
 
 impl Report {
-    /// What was offered, in a line.
+    /// Describes the load and its conditions in one line.
     pub(crate) fn load(&self) -> String {
         format!("{}: {}", self.offer(), self.conditions())
     }
 
-    /// The same without where and for how long.
+    /// Describes the mode, and the rate or concurrency.
     pub(crate) fn offer(&self) -> String {
         let arrivals = self.arrivals.as_deref();
         let in_flight = self.concurrency.unwrap_or(0);
@@ -27,7 +25,7 @@ impl Report {
         }
     }
 
-    /// Whether it may be quoted, and why not.
+    /// "valid", or "invalid" with the reason.
     pub(crate) fn verdict(&self) -> String {
         match &self.invalid {
             Some(invalid) => format!("invalid: {invalid}"),
@@ -35,13 +33,13 @@ impl Report {
         }
     }
 
-    /// Where it was measured, and by which command.
+    /// Writes the environment and the command line.
     pub(crate) fn write_origin(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.environment)?;
         write!(f, "{}", self.command)
     }
 
-    /// The same without how much of it: what the runs of a sweep have in common.
+    /// Describes everything but the rate or concurrency, which is what the runs of a sweep share.
     pub(crate) fn conditions(&self) -> String {
         let beside = match &self.readers {
             Some(Reading { readers, from, .. }) => {
@@ -67,7 +65,7 @@ impl Report {
 }
 
 impl fmt::Display for Report {
-    /// For people. A percentile with too few samples is n/a.
+    /// Percentiles with too few samples are shown as n/a.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_with(f, std::iter::empty())
     }
@@ -128,7 +126,7 @@ impl Report {
 }
 
 impl Summary {
-    /// The columns of a latency wherever it is shown; `None` is n/a.
+    /// The headings and values of a latency table's row; `None` is n/a.
     pub(crate) fn columns(&self) -> [(&'static str, Option<f64>); 6] {
         [
             ("p50", self.p50_us),

@@ -1,7 +1,7 @@
-//! `Payload`: how large records are: all alike, or by a distribution.
+//! `Payload`: the distribution of record sizes.
 //!
-//! Real logs carry many small records and few large ones, and a tail of latency is often the large
-//! ones'. Sizes are drawn before the run, from a seed. Knows no log.
+//! Real logs have many small records and a few large ones, which often cause the tail latency.
+//! Sizes are drawn from a seed before the run.
 
 use std::fmt;
 
@@ -10,13 +10,13 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 use rand_distr::{Distribution, StandardNormal};
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
-/// Sizes that are drawn; the records of a run have them in turn, over and over.
+/// Number of sizes drawn. A run cycles through them.
 const DRAW_COUNT: usize = 1 << 16;
 
 /// The bounds of a log-normal distribution are this many standard deviations from its median.
 const DEVIATION_COUNT: f64 = 3.0;
 
-/// Most sizes in a list.
+/// Maximum number of sizes in a weighted list.
 pub const CHOICE_COUNT_MAX: usize = 64;
 
 /// Sizes of records, in bytes.
@@ -31,34 +31,34 @@ enum Kind {
     Choices(Vec<Choice>),
 }
 
-/// One size of a list.
+/// One entry of a weighted list of sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// Bytes.
+    /// The record size, in bytes.
     pub size: usize,
-    /// How often, against the others.
+    /// The relative frequency of this size.
     pub weight: u32,
 }
 
-/// Why records cannot have such sizes.
+/// Why a size distribution is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
-    /// Beyond what a log takes.
+    /// A size exceeds the record size limit.
     #[error("a record must be at most {RECORD_SIZE_MAX} bytes")]
     Large,
     /// The largest size is below the smallest.
     #[error("the largest size is below the smallest")]
     Descending,
-    /// The logarithm of no bytes is no size.
+    /// The lower bound of a log-normal distribution is zero.
     #[error("log-normal sizes must be at least 1 byte")]
     Nothing,
-    /// No choices, or too many, or all without weight.
+    /// The list is empty or too long, or all its weights are zero.
     #[error("expected 1 to {CHOICE_COUNT_MAX} sizes, at least one with a weight above 0")]
     Choices,
 }
 
 impl Payload {
-    /// All of one size.
+    /// Gives every record the same size.
     ///
     /// # Errors
     /// `PayloadError::Large`.
@@ -66,7 +66,7 @@ impl Payload {
         bounded(size).map(|size| Self(Kind::Fixed(size)))
     }
 
-    /// Every size from `least` to `most` as often as any other.
+    /// A uniform distribution from `least` to `most`, inclusive.
     ///
     /// # Errors
     /// `PayloadError::Large`, `PayloadError::Descending`.
@@ -75,11 +75,11 @@ impl Payload {
         Ok(Self(Kind::Uniform { least, most }))
     }
 
-    /// Logarithms of sizes are normal: the median is the geometric mean of the bounds, each bound
-    /// three standard deviations from it, and what falls outside is drawn again.
+    /// A truncated log-normal distribution. Its median is the geometric mean of the bounds, and
+    /// each bound is three standard deviations away. Samples outside the bounds are redrawn.
     ///
     /// # Errors
-    /// `PayloadError`, but for `Choices`.
+    /// Any `PayloadError` except `Choices`.
     pub fn log_normal(least: usize, most: usize) -> Result<Self, PayloadError> {
         let (least, most) = ordered(least, bounded(most)?)?;
         match least {
@@ -88,7 +88,7 @@ impl Payload {
         }
     }
 
-    /// Some sizes, each as often as its weight says.
+    /// A weighted choice among the given sizes.
     ///
     /// # Errors
     /// `PayloadError::Large`, `PayloadError::Choices`.
@@ -103,7 +103,7 @@ impl Payload {
         }
     }
 
-    /// What the records of a run have, in turn. The same for the same seed.
+    /// The sizes that a run cycles through. The same seed gives the same sizes.
     #[must_use]
     pub fn sizes(&self, seed: u64) -> Vec<usize> {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -147,7 +147,8 @@ impl Kind {
     }
 }
 
-/// A number below `bound`, by multiplication: uneven by less than one in 2^32 for bounds below 2^32.
+/// A random number below `bound`, by multiply and shift. The bias is under 2^-32 for bounds below
+/// 2^32.
 fn below(rng: &mut ChaCha8Rng, bound: u64) -> u64 {
     let product = u128::from(rng.next_u64()) * u128::from(bound);
     (product >> 64) as u64
@@ -185,7 +186,7 @@ impl fmt::Display for Payload {
 mod tests {
     use super::*;
 
-    /// Least, median and most of what is drawn.
+    /// The minimum, median and maximum of the drawn sizes.
     fn drawn(payload: Result<Payload, PayloadError>) -> (usize, usize, usize) {
         let mut sizes = payload.unwrap().sizes(1);
         assert_eq!(sizes.len(), DRAW_COUNT);

@@ -1,8 +1,8 @@
-//! Readers beside the load: what they get, while the generator tells what appends cost meanwhile.
+//! Readers that run concurrently with the append load, and their throughput.
 //!
-//! They have a thread of their own, and clients of their own on it: what they cost is not charged to
-//! the generator. Each reads one log as fast as it is given records, either as they are appended or,
-//! again and again, all that is kept. Knows no schedule, and judges no record but by its coming.
+//! They have their own thread and clients, so their CPU time is not charged to the generator. Each
+//! reads one log as fast as it can: it either tails the log, or repeatedly scans all retained
+//! records. Record contents are not verified.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -24,19 +24,19 @@ use crate::histogram::{Latencies, Summary};
 use crate::schedule::Window;
 use crate::stamp;
 
-/// After a read that failed the next one waits so long.
+/// Delay before retrying a failed read.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// Which records are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFrom {
-    /// From the oldest that is kept through the newest, then again.
+    /// Repeatedly scan from the oldest retained record to the newest.
     Start,
-    /// Those that are appended meanwhile.
+    /// Tail the log: read only newly appended records.
     End,
 }
 
-/// What readers came to within the window.
+/// The readers' totals for the measurement window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Reading {
@@ -44,13 +44,13 @@ pub struct Reading {
     /// "start" or "end".
     pub from: String,
     pub records: u64,
-    /// Of records, without what is around them.
+    /// Payload bytes, without framing.
     pub bytes: u64,
     pub records_per_s: f64,
     pub bytes_per_s: f64,
     /// Reads that failed and were tried again.
     pub errors: u64,
-    /// Why the first of them did.
+    /// The message of the first error.
     pub first_error: Option<String>,
 }
 
@@ -72,31 +72,31 @@ impl fmt::Display for Reading {
     }
 }
 
-/// Why no readers are at work.
+/// Why the readers could not start.
 #[derive(Debug)]
 pub enum StartError<E> {
-    /// They have no thread, or no timer.
+    /// Their thread or runtime could not be created.
     Thread(io::Error),
-    /// They have no clients.
+    /// Their clients could not be opened.
     Open(E),
 }
 
-/// Readers at work.
+/// A handle to running readers.
 #[derive(Debug)]
 pub struct Readers {
-    /// What counts, once that is known.
+    /// The measurement window, once `count_in` has set it.
     window: Arc<OnceLock<Window>>,
-    /// Dropped when they are to end.
+    /// Dropping this stops the readers.
     until: oneshot::Sender<()>,
     thread: JoinHandle<(Reading, Latencies)>,
 }
 
 impl Readers {
-    /// Sets them to work on `logs` in turn, one for each client that `open` gives. They read from now
-    /// on, and count nothing before [`Readers::count_in`].
+    /// Starts one reader for each client that `open` returns, and assigns `logs` round-robin. They
+    /// read at once, but count nothing until [`Readers::count_in`] is called.
     ///
     /// # Errors
-    /// [`StartError`]; nothing reads then.
+    /// [`StartError`]; no reader is running then.
     pub async fn start<E, F>(
         logs: Vec<String>,
         from: ReadFrom,
@@ -137,18 +137,18 @@ impl Readers {
             .map_err(StartError::Open)
     }
 
-    /// Has them count what they get within `window`, which is that of the load.
+    /// Sets the measurement window, which should be that of the append load.
     ///
     /// # Panics
-    /// If they were told before.
+    /// If called twice.
     pub fn count_in(&self, window: Window) {
         self.window.set(window).expect("a run has one window");
     }
 
-    /// Ends them, and tells what they got.
+    /// Stops the readers and returns their totals.
     ///
     /// # Panics
-    /// If a reader did.
+    /// If the readers' thread panicked.
     #[must_use]
     pub fn end(self) -> Reading {
         self.end_timed().0
@@ -187,13 +187,13 @@ async fn read_all(
         let log = logs[number % logs.len()].clone();
         tokio::task::spawn_local(read(client, log, from, count.clone()));
     }
-    // Its sender is dropped, not used.
+    // Completes when `Readers` drops the sender.
     let _ = end.await;
     let count = count.borrow();
     (count.told(), count.delivery.clone())
 }
 
-/// One reader's work, without end.
+/// One reader's loop, which retries after errors and never returns.
 async fn read(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Count>>) {
     let mut next = None;
     loop {
@@ -210,7 +210,8 @@ async fn read(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Cou
     }
 }
 
-/// Reads from `next` on, or where a reader begins, until it has come to the end once.
+/// Reads from `next`, or else from the position that `from` names. Returns `Ok` only after a full
+/// scan with `ReadFrom::Start`.
 async fn read_on(
     client: &Client,
     log: &str,

@@ -1,16 +1,10 @@
-//! `Relays`: what stands between nodes on one machine, so that they are as far apart as is asked, and one of
-//! them can be cut off.
+//! TCP proxies that inject delay and partitions between nodes on one machine.
 //!
-//! There is one for each node that dials and each that is dialled: a cut takes the ways of one node, and
-//! leaves those between the others. All run on a thread of their own. Knows no frame.
+//! Each ordered pair of nodes has its own relay, so one node can be partitioned without affecting
+//! the links between the others. All relays share one thread.
 //!
-//! ```text
-//!   node 0 ── dials ──▶ relay ── dials ──▶ node 1
-//!             what either says comes out on the other side half a round trip later,
-//!             and not while one of them is cut off
-//! ```
-//! What is said meanwhile waits and is heard afterwards, as TCP would have sent it again. So does the news
-//! that a connection has ended.
+//! A relay delays data by half the round trip in each direction. During a partition it holds back
+//! data and connection closes, and delivers them afterwards, as TCP retransmission would.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener as Reservation};
@@ -30,17 +24,17 @@ use tokio::time::sleep;
 use crate::schedule::after;
 use crate::wait::Timer;
 
-/// Bytes taken from a socket at a time.
+/// Maximum bytes per socket read.
 const PIECE_SIZE_MAX: usize = 16 << 10;
 
-/// Pieces that are under way in one direction of a connection; 64 MiB if all are full. Behind them nothing
-/// more is taken, as by a network that is full.
+/// Maximum chunks queued per direction of a connection (up to 64 MiB). A full queue applies
+/// backpressure.
 const PIECE_COUNT_MAX: usize = 4_096;
 
-/// How often a node that does not listen is dialled again.
+/// Delay between attempts to connect to a node that is not listening.
 const DIAL_PAUSE: Duration = Duration::from_millis(5);
 
-/// The highest that there is, as `nice` knows it.
+/// The nice value with the highest priority.
 const PRIORITY: i32 = -20;
 
 /// The relays between all nodes. Dropping them ends every connection.
@@ -51,13 +45,14 @@ pub struct Relays {
 }
 
 impl Relays {
-    /// Puts relays between nodes that are `round_trip` apart, and listen at `nodes` now or later.
+    /// Starts relays that add `round_trip` between the given node addresses. The nodes may start
+    /// listening later.
     ///
     /// # Errors
-    /// No port, descriptor or thread is left for them.
+    /// If ports, descriptors or threads are exhausted.
     pub fn start(nodes: &[String], round_trip: Duration) -> io::Result<Self> {
         let (cut_off, is_cut_off) = watch::channel(None);
-        // All are held before any is let go, or one port could be had twice.
+        // Reserve all ports before releasing any, or two relays could get the same one.
         let (mut relays, mut reservations) = (Vec::new(), Vec::new());
         for (to, target) in nodes.iter().enumerate() {
             for from in (0..nodes.len()).filter(|from| *from != to) {
@@ -82,17 +77,17 @@ impl Relays {
         let until_dropped = async move { while is_wanted.changed().await.is_ok() {} };
         let builder = thread::Builder::new().name("relays".into());
         builder.spawn(move || {
-            // A network waits for no core: where this thread may, it goes before all others.
+            // A real network does not wait for a CPU, so take the highest priority if permitted.
             let _ = nice(PRIORITY);
             runtime.block_on(until_dropped);
         })?;
         Ok(Self { relays, cut_off })
     }
 
-    /// Where the node number `from` dials the node number `to`.
+    /// The address that node `from` must connect to in order to reach node `to`.
     ///
     /// # Panics
-    /// If there are no two such nodes.
+    /// If the indexes are equal or out of range.
     #[must_use]
     pub fn address(&self, from: usize, to: usize) -> SocketAddr {
         let mut relays = self.relays.iter();
@@ -100,25 +95,25 @@ impl Relays {
         relay.expect("two nodes").address
     }
 
-    /// Cuts this node off from the others, and no other one. Nobody is told.
+    /// Silently partitions `node` from the others, replacing any earlier partition.
     pub fn cut_off(&self, node: usize) {
         self.cut_off.send_replace(Some(node));
     }
 
-    /// Cuts no node off any more.
+    /// Ends the partition.
     pub fn heal(&self) {
         self.cut_off.send_replace(None);
     }
 }
 
-/// The way from one node to another, for connections that the first one dials.
+/// The proxy for connections that node `from` opens to node `to`.
 #[derive(Clone, Debug)]
 struct Relay {
     from: usize,
     to: usize,
-    /// Where this listens.
+    /// The relay's listening address.
     address: SocketAddr,
-    /// Where the dialled node does.
+    /// The address of node `to`.
     target: String,
     /// Half a round trip.
     delay: Duration,
@@ -127,12 +122,12 @@ struct Relay {
 }
 
 impl Relay {
-    /// Listens whenever the dialled node does, and only then: that a dial is refused tells nodes that a
-    /// process is gone.
+    /// Listens only while the target node does, because nodes take a refused connection as a sign
+    /// that the peer's process has died.
     async fn run(mut self) {
         loop {
             if let Ok(listener) = self.listen().await {
-                // Whatever it ends with is looked into by the next dial.
+                // After any error, `listen` checks the target again.
                 let _ = self.accept(listener).await;
             }
             sleep(DIAL_PAUSE).await;
@@ -159,11 +154,11 @@ impl Relay {
         }
     }
 
-    /// Carries what either side says to the other, until one of them has ended.
+    /// Forwards both directions until either one closes.
     async fn carry(self, near: TcpStream, far: TcpStream) -> io::Result<()> {
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
-        // The handshake, which on this machine took no time.
+        // Simulate the round trip of the TCP handshake.
         sleep(2 * self.delay).await;
         let (near_in, near_out) = near.into_split();
         let (far_in, far_out) = far.into_split();
@@ -173,7 +168,7 @@ impl Relay {
         }
     }
 
-    /// One direction of a connection, until its end has come out on the other side.
+    /// Forwards one direction with the delay, until the delayed end of the stream.
     async fn pass(mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
         let timer = Timer::new()?;
         let (sender, mut under_way) = mpsc::channel(PIECE_COUNT_MAX);
@@ -181,7 +176,7 @@ impl Relay {
         let take = async move {
             loop {
                 let mut piece = BytesMut::with_capacity(PIECE_SIZE_MAX);
-                // A connection that was reset has ended, too, and its end has the same way to go.
+                // Treat a reset as the end of the stream, which is delayed like data.
                 let size = from.read_buf(&mut piece).await.unwrap_or(0);
                 let due = after(clock::now(), delay);
                 if sender.send((due, piece)).await.is_err() || size == 0 {
@@ -193,7 +188,7 @@ impl Relay {
             while let Some((due, piece)) = under_way.recv().await {
                 timer.sleep_until(due).await?;
                 self.until_whole().await;
-                // That nobody takes it any more is for the other direction to tell, in its time.
+                // Ignore write errors: the other direction reports the close, after its delay.
                 let _ = to.write_all(&piece).await;
             }
             Ok(())
@@ -205,7 +200,7 @@ impl Relay {
     async fn until_whole(&mut self) {
         let ends = [self.from, self.to];
         let is_whole = |node: &Option<usize>| node.is_none_or(|node| !ends.contains(&node));
-        // An error is the end of all relays, and of this one with them.
+        // An error means that `Relays` was dropped, so this task is about to end.
         let _ = self.cut_off.wait_for(is_whole).await;
     }
 }
@@ -218,13 +213,13 @@ mod tests {
 
     use super::*;
 
-    /// Longer than anything here takes on a machine that has other things to do.
+    /// A generous timeout, even for a loaded machine.
     const PATIENCE: Duration = Duration::from_secs(30);
 
-    /// A span in which something would have come that does not.
+    /// How long to wait when checking that nothing arrives.
     const SILENCE: Duration = Duration::from_millis(100);
 
-    /// Three nodes that listen, and what stands between them.
+    /// Three listeners that stand in for nodes, and their relays.
     fn three(round_trip: Duration) -> (Vec<TcpListener>, Relays) {
         let bind = |_| TcpListener::bind("127.0.0.1:0").unwrap();
         let nodes: Vec<TcpListener> = (0..3).map(bind).collect();
@@ -234,7 +229,7 @@ mod tests {
         (nodes, relays)
     }
 
-    /// Dials until somebody listens, which a relay does a little after its node.
+    /// Connects with retries, because a relay starts listening shortly after its node.
     fn dial(address: SocketAddr) -> TcpStream {
         let begun = Instant::now();
         loop {
@@ -249,7 +244,7 @@ mod tests {
         }
     }
 
-    /// Takes connections until one says `word`: a relay dials before it listens, and says nothing.
+    /// Accepts until a connection sends `word`, which skips the relays' empty probe connections.
     fn accept(node: &TcpListener, word: &[u8]) -> TcpStream {
         loop {
             let (mut stream, _) = node.accept().unwrap();
@@ -262,7 +257,7 @@ mod tests {
         }
     }
 
-    /// The way from the node `from` to the node `to`, both ends of it.
+    /// Connects `from` to `to` through their relay, and returns both ends.
     fn connect(nodes: &[TcpListener], relays: &Relays, from: usize, to: usize) -> [TcpStream; 2] {
         let mut near = dial(relays.address(from, to));
         near.write_all(b"hello").unwrap();
@@ -319,7 +314,7 @@ mod tests {
         near.write_all(b"one").unwrap();
         far.write_all(b"two").unwrap();
         back.write_all(b"three").unwrap();
-        // Not even that it ends is heard.
+        // The partition also holds back the close.
         drop(back);
         let mut late = dial(relays.address(0, 2));
         late.write_all(b"four").unwrap();

@@ -1,8 +1,7 @@
-//! `Repeats`: the same run some times over, and how far its figures can be trusted.
+//! `Repeats`: the median and range of several identical runs.
 //!
-//! One run tells what happened once. The median of some is moved by no single neighbour, and their
-//! range tells what a difference between two medians must exceed to mean anything. Knows no clock
-//! and no target.
+//! The median is robust against one disturbed run. The range shows how large a difference between
+//! two medians must be to mean anything.
 
 use std::fmt;
 
@@ -11,15 +10,15 @@ use serde::{Deserialize, Serialize};
 use crate::report::Report;
 use crate::runs::RunLine;
 
-/// The reports of equal runs, one after the other, and what they have in common.
+/// The reports of identical runs, and the spread of their main figures.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Repeats {
     pub schema: String,
-    /// Which runs must not be quoted; `None` where all may.
+    /// Which runs are invalid; `None` if all are valid.
     pub invalid: Option<String>,
     pub acked_per_s: Spread,
-    /// Of the percentiles that every run can tell; `None` where one cannot.
+    /// A percentile is `None` if any run has too few samples for it.
     pub p50_us: Option<Spread>,
     pub p90_us: Option<Spread>,
     pub p99_us: Option<Spread>,
@@ -29,18 +28,19 @@ pub struct Repeats {
     pub runs: Vec<Report>,
 }
 
-/// One figure of all runs.
+/// The minimum, median and maximum of one figure over all runs.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Spread {
     pub min: f64,
-    /// Of an even number the lower of the two in the middle: a figure that was measured.
+    /// For an even count, the lower of the two middle values, so that it is always a measured
+    /// value.
     pub median: f64,
     pub max: f64,
 }
 
 impl Spread {
-    /// `None` of none.
+    /// Returns `None` if `figures` is empty.
     #[must_use]
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut figures: Vec<f64> = figures.into_iter().collect();
@@ -54,10 +54,10 @@ impl Spread {
 }
 
 impl Repeats {
-    /// Of `runs`, in the order in which they were made.
+    /// Summarises `runs`, given in the order in which they were made.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `runs` is empty.
     #[must_use]
     pub fn new(runs: Vec<Report>) -> Self {
         let all = |figure: fn(&Report) -> f64| {

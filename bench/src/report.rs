@@ -1,10 +1,8 @@
-//! `Report`: what a run came to, and what it was run on. How people read it is `page`.
+//! `Report`: a run's results, environment and validity. The `page` module formats it as text.
 //!
-//! Judges whether the run may be quoted at all. Knows no clock and no target.
-//!
-//! In JSON the first figures are plain numbers, one key each, whenever an append was acknowledged;
-//! those decided by few samples are named in `few_samples`. The percentiles of the histograms
-//! further down are null where they are. Fields are only ever added.
+//! In JSON, the top-level percentiles are numbers whenever any append was acknowledged, and
+//! `few_samples` names those with too few samples. In the nested histograms, such percentiles are
+//! null. Fields are only ever added.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,25 +17,27 @@ use crate::readers::Reading;
 use crate::schedule::Arrivals;
 use crate::workload::{Measured, Mode, Plan};
 
-/// The share of the target rate that must have been acknowledged, in parts per thousand.
+/// A run is invalid if the acknowledged rate is below this share of the offered rate.
 const ACHIEVED_MIN: f64 = 0.999;
 
-/// A schedule slip beyond this share of the response means that the generator is part of it.
+/// A run is invalid if the p99 of the generator's slip exceeds this share of the response's p99.
 const SLIP_SHARE_MAX: f64 = 0.1;
 
-/// A thread busier than this is what limits the rate.
+/// A run is invalid if the generator's thread is busier than this, because it then limits the rate.
 const BUSY_SHARE_MAX: f64 = 0.9;
 
-/// Halves of a run whose medians differ by a larger factor are of two different loads or clusters.
+/// The report warns of no steady state if the medians of the run's halves differ by more than this
+/// factor.
 const HALVES_P50_FACTOR_MAX: f64 = 1.25;
 
-/// The same of their 99th percentiles, which chance moves more.
+/// The same limit for p99, which is noisier.
 const HALVES_P99_FACTOR_MAX: f64 = 1.5;
 
-/// The same of what they acknowledged; of an open loop it is the same by its schedule.
+/// The same limit for the number of acknowledged appends. In an open loop, the schedule fixes that
+/// number.
 const HALVES_ACKED_FACTOR_MAX: f64 = 1.1;
 
-/// A machine that loses more than this to others is another one than it seems.
+/// The report warns if steal time exceeds this share.
 const STOLEN_SHARE_MAX: f64 = 0.01;
 
 /// The report of a run.
@@ -45,29 +45,30 @@ const STOLEN_SHARE_MAX: f64 = 0.01;
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Report {
     pub schema: String,
-    /// Why the run must not be quoted; `None` where it may.
+    /// Why the run is invalid; `None` if it is valid.
     pub invalid: Option<String>,
-    /// What to know before it is.
+    /// Warnings that do not invalidate the run.
     pub cautions: Vec<String>,
     pub mode: String,
     pub rate_per_s: Option<u64>,
-    /// How the appends of an open loop are spread: "even", "poisson, seed N", "bursts of N". Those of a
-    /// closed loop may come in bursts, too.
+    /// The arrival pattern: "even", "poisson, seed N" or "bursts of N". A closed loop has one only
+    /// with bursts.
     pub arrivals: Option<String>,
-    /// What the schedule had in the window: by chance a little more or less than the rate.
+    /// The rate actually scheduled in the window. Random arrivals make it differ slightly from
+    /// `rate_per_s`.
     pub offered_per_s: Option<f64>,
     pub concurrency: Option<usize>,
     pub logs: Vec<String>,
-    /// The mean of the records acknowledged.
+    /// The mean size of the acknowledged records.
     pub payload_bytes: u64,
-    /// Their size, or its distribution.
+    /// The record size or its distribution, as text.
     pub payload: String,
     pub producers: usize,
-    /// Of all that was left to chance.
+    /// The seed of all random choices.
     pub seed: u64,
     pub warmup_s: f64,
     pub duration_s: f64,
-    /// What an acknowledged append has survived.
+    /// The durability of an acknowledged append.
     pub durability: String,
     pub planned: u64,
     pub sent: u64,
@@ -79,68 +80,68 @@ pub struct Report {
     pub p99_us: Option<f64>,
     pub p999_us: Option<f64>,
     pub max_us: Option<f64>,
-    /// How late the generator itself sent, of which the response has its part.
+    /// The p99 of the generator's delay behind its schedule. Response times include this delay.
     pub slip_p99_us: Option<f64>,
-    /// Which of the percentiles above have too few samples above them to mean anything.
+    /// The names of the percentile fields that have too few samples to be reliable.
     pub few_samples: Vec<String>,
     pub errors: u64,
-    /// "unknown", or the reason why an append is not in the log.
+    /// Error counts by cause: "unknown", or the reason why an append was not committed.
     pub errors_by: BTreeMap<String, u64>,
     pub leader_changes: u64,
     pub longest_gap_ms: f64,
-    /// When it began, in seconds after the first measured instant.
+    /// The start of the longest gap, in seconds from the start of the measurement window.
     pub longest_gap_at_s: f64,
-    /// What was planned in the first and in the second half of the window.
+    /// Results for the appends scheduled in the first and in the second half of the window.
     pub halves: [Half; 2],
-    /// Planned to acknowledged.
+    /// Response time: from the scheduled time to the acknowledgement.
     pub response: Summary,
-    /// Sent to acknowledged.
+    /// Service time: from the actual send to the acknowledgement.
     pub service: Summary,
-    /// Planned to sent.
+    /// Slip: from the scheduled time to the actual send, without waits for backpressure.
     pub slip: Summary,
-    /// Where the time went, as the nodes tell it; none if they followed too few appends.
+    /// Latency by stage, as the nodes report it; `None` if they sampled too few appends.
     pub breakdown: Option<Breakdown>,
-    /// Who read at the same time.
+    /// The totals of concurrent readers, if there were any.
     pub readers: Option<Reading>,
     pub generator: Generator,
-    /// Of the CPU time that was wanted on this machine, what its hypervisor gave to others.
+    /// Steal time, as a share of the machine's non-idle CPU time.
     #[serde(default)]
     pub stolen_share: f64,
     pub command: String,
     pub environment: Environment,
-    /// The response as a curve.
+    /// The distribution of response times.
     #[serde(default)]
     pub distribution: Vec<Quantile>,
-    /// The response as time went by.
+    /// Response times per time interval.
     #[serde(default)]
     pub intervals: Vec<Interval>,
 }
 
-/// A half of a run: where they differ, the run has not come to rest.
+/// Results for one half of a run. If the halves differ, the run did not reach a steady state.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Half {
     pub acked: u64,
-    /// Planned to acknowledged; `None` has too few samples above it.
+    /// Response time percentiles; `None` if too few samples lie above them.
     pub p50_us: Option<f64>,
     pub p99_us: Option<f64>,
 }
 
-/// What the side that measures cost.
+/// The CPU usage of the load generator.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Generator {
-    /// CPU time of the one thread of generator and client, warm-up and drain included.
+    /// CPU time of the thread that runs the generator and the client, including warm-up and drain.
     pub cpu_s: f64,
-    /// The share of the run that it ran.
+    /// That CPU time as a share of the elapsed time.
     pub cpu_share: f64,
-    /// The same without the time in which it only looked for news: the share that it needed.
+    /// The same share without the time spent spinning.
     pub busy_share: f64,
     /// CPU time for each append, client included.
     pub cpu_us_per_append: Option<f64>,
 }
 
 impl Report {
-    /// Of a run of `plan` on `logs`.
+    /// Builds the report for a run of `plan` on `logs`, and checks its validity.
     #[must_use]
     pub fn new(
         plan: &Plan,
@@ -275,7 +276,7 @@ impl Report {
         }
     }
 
-    /// All that forbids to quote the run.
+    /// All reasons why the run is invalid, if there are any.
     fn invalidity(&self) -> Option<String> {
         if self.acked == 0 {
             return Some("no append was acknowledged".into());
@@ -289,17 +290,18 @@ impl Report {
         (!causes.is_empty()).then(|| causes.join("; "))
     }
 
-    /// Whether more load would show nothing more. That a generator woke up late says nothing of that.
+    /// Whether the cluster or the generator is at capacity. A generator that was merely late does
+    /// not count.
     pub(crate) fn is_saturated(&self) -> bool {
         self.fell_behind() || self.busy_generator().is_some()
     }
 
-    /// Whether less was acknowledged than was planned, whoever is to blame.
+    /// Whether the acknowledged rate was below the offered rate, for any reason.
     pub(crate) fn fell_behind(&self) -> bool {
         self.acked == 0 || self.missed_rate().is_some()
     }
 
-    /// Whether the generator may be all that is wrong with the run.
+    /// Whether the generator alone could explain why the run is invalid.
     pub(crate) fn is_generators_fault(&self) -> bool {
         let is_busy = self.busy_generator().is_some();
         self.invalid.is_some() && (is_busy || !self.fell_behind())
@@ -318,7 +320,8 @@ impl Report {
         })
     }
 
-    /// Judged by the samples there are, few or not: nobody else vouches for the generator.
+    /// Uses the p99 even with few samples, because there is no other check on the generator's
+    /// timing.
     fn late_generator(&self) -> Option<String> {
         let (slip, response) = (self.slip_p99_us?, self.p99_us?);
         (slip > response * SLIP_SHARE_MAX).then(|| {
@@ -341,13 +344,13 @@ impl Report {
         })
     }
 
-    /// Of a run of which the nodes tell this.
+    /// Adds the nodes' latency breakdown.
     #[must_use]
     pub fn with_breakdown(self, breakdown: Option<Breakdown>) -> Self {
         Self { breakdown, ..self }
     }
 
-    /// Of a run beside these readers.
+    /// Adds the totals of concurrent readers.
     #[must_use]
     pub fn with_readers(self, readers: Reading) -> Self {
         Self {
@@ -372,7 +375,7 @@ impl Generator {
         let acked_count = measured.tally.acked_count;
         let (cpu, elapsed) = (measured.cpu.as_secs_f64(), measured.elapsed.as_secs_f64());
         let share = |time: f64| thousandth(time / elapsed.max(f64::MIN_POSITIVE));
-        // Warm-up's appends are not counted, so neither is their part of the time.
+        // Warm-up appends are not counted, so scale the CPU time to the measurement window.
         let counted = measured.window.duration().as_secs_f64() / elapsed.max(f64::MIN_POSITIVE);
         let each = cpu * counted.min(1.0) * 1e6 / acked_count as f64;
         Self {
@@ -384,9 +387,9 @@ impl Generator {
     }
 }
 
-/// Measured appends a second. An append counts where it was planned, so the last ones may end
-/// beyond the window: by the usual latency they do so in any run, by more only where the cluster
-/// fell behind, and then that time is needed too.
+/// The rate of acknowledged appends. Appends count by their scheduled time, so the last ones
+/// complete after the window. An overrun of up to the median latency is normal. More means that the
+/// cluster fell behind, and is added to the duration.
 fn acked_per_s(measured: &Measured) -> f64 {
     let tally = &measured.tally;
     let usual = tally.response.at(Share::P50).unwrap_or_default();
@@ -435,8 +438,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Appends every 100 us for a second, acknowledged after 500 us, but for the last
-    /// `late_count`, which take a millisecond longer each than the one before.
+    /// One second of appends, 100 us apart and each acknowledged after 500 us. The last
+    /// `late_count` take 1 ms, 2 ms, and so on, longer.
     pub(crate) fn measured(late_count: u64) -> Measured {
         let window = Window::new(Nanos(0), Duration::ZERO, Duration::from_secs(1));
         let mut tally = Tally::new(window, 1);
@@ -498,7 +501,7 @@ pub(crate) mod tests {
     #[test]
     fn a_run_that_fell_behind_its_target_is_invalid() {
         assert_eq!(report(OPEN, &measured(0)).invalid, None);
-        // The last append 10 ms late: the second took 10 ms more than it should.
+        // The last append is 10 ms late, which stretches the run by 1 %.
         let behind = report(OPEN, &measured(10)).invalid.unwrap();
         assert!(behind.starts_with("99.0"), "{behind}");
         let mut lost = measured(0);
@@ -547,7 +550,7 @@ pub(crate) mod tests {
             burst_size: 3,
         };
         says(&report(bursts, &run), "6 in flight, bursts of 3:");
-        // Slower in the second half, as where a disk's cache is full.
+        // The halves differ in latency and in count, so there is no steady state.
         run.tally.first_half = Latencies::default();
         (0..5_000).for_each(|_| run.tally.response.record(Nanos(900_000)));
         (0..5_000).for_each(|_| run.tally.first_half.record(Nanos(900_000)));

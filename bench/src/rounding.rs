@@ -1,4 +1,4 @@
-//! Figures for people: three significant digits, which is more than a benchmark can repeat.
+//! Formats numbers to three significant digits, which is more than a benchmark can reproduce.
 
 /// `1234567.8` becomes `1,230,000`, and `0.5678` becomes `0.57`.
 pub(crate) fn figure(value: f64) -> String {
@@ -17,7 +17,7 @@ pub(crate) fn figure(value: f64) -> String {
     }
 }
 
-/// A latency in the largest unit that it fills.
+/// Formats a latency in us, ms or s, according to its magnitude.
 pub(crate) fn latency(us: f64) -> String {
     match us {
         ..999.5 => format!("{} us", figure(us)),

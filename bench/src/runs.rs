@@ -1,30 +1,26 @@
-//! `RunLine`: a run as one line of a table of runs.
-//!
-//! Knows not why there are many.
+//! `RunLine`: one run as a row in a table of runs.
 
 use std::fmt;
 
 use crate::report::Report;
 
-/// Name, rate, latencies, verdict.
 #[derive(Clone, Debug)]
 pub(crate) struct RunLine {
     pub(crate) name: String,
     pub(crate) acked_per_s: f64,
-    /// p50, p99, p99.9 and max; `None` has too few samples above it.
+    /// p50, p99, p99.9 and max. A percentile is `None` if too few samples lie above it.
     pub(crate) latencies_us: [Option<f64>; 4],
     pub(crate) verdict: String,
 }
 
 impl RunLine {
-    /// The heading, for lines whose names are `name`s.
+    /// The table's header line; `name` is the title of the first column.
     pub(crate) fn head(name: &str) -> String {
         let latencies =
             ["p50 us", "p99 us", "p99.9 us", "max us"].map(|head| format!("{head:>11}"));
         format!("{name:<12}{:>12}{}  verdict", "acked/s", latencies.concat())
     }
 
-    /// Of `run`, with its own verdict.
     pub(crate) fn of(name: impl fmt::Display, run: &Report) -> Self {
         Self {
             name: name.to_string(),

@@ -1,7 +1,7 @@
-//! `Schedule`: when each append of an open loop is due, fixed before the first is sent.
+//! `Schedule`: when each append of an open loop is due.
 //!
-//! Latency counts from the planned instant, so a schedule never moves: what is sent late was late.
-//! Knows no clock and no target. Before the data path begins.
+//! The schedule is fixed in advance and never slips. Latency counts from the scheduled time, so it
+//! includes any delay in sending.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,27 +13,26 @@ use ringwood_core::id::Nanos;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-/// Highest rate per second. More than a thread can offer; what is left of a run that did not keep
-/// up with it can still be counted one by one.
+/// Maximum rate per second. It exceeds what one thread can offer, but is low enough that a run's
+/// unsent appends can be counted one by one.
 pub const RATE_MAX: u64 = 100_000_000;
 
-/// Most appends that fall due at one instant.
+/// Maximum number of appends in a burst.
 pub const BURST_SIZE_MAX: u64 = 1 << 20;
 
-/// How the appends of a rate are spread over time.
+/// The arrival pattern: how appends are spread over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrivals {
-    /// One after the other, at equal distances.
+    /// Evenly spaced.
     Even,
-    /// Each independent of the others, as those of many users are: a Poisson process. The same
-    /// seed plans the same instants.
+    /// A Poisson process, which models many independent users.
     Poisson {
-        /// Any.
+        /// The same seed gives the same schedule.
         seed: u64,
     },
-    /// Some at once, at equal distances.
+    /// Evenly spaced bursts of simultaneous appends.
     Bursts {
-        /// How many, 1 to `BURST_SIZE_MAX`.
+        /// Appends per burst, 1 to `BURST_SIZE_MAX`.
         size: u64,
     },
 }
@@ -48,13 +47,12 @@ impl fmt::Display for Arrivals {
     }
 }
 
-/// The planned instants of a rate, one after the other, without an end and without drift. Knows
-/// the next; takes no memory for those after it.
+/// An endless sequence of scheduled times, generated on demand and without drift.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     start: Nanos,
     rate_per_s: u64,
-    /// Of the next append, counted from 0.
+    /// The index of the next append, from 0.
     number: u64,
     /// When it is due.
     planned: Nanos,
@@ -63,15 +61,16 @@ pub struct Schedule {
 
 #[derive(Clone, Debug)]
 enum Pattern {
-    /// Bursts; of one where arrivals are even.
+    /// Evenly spaced bursts. Even arrivals are bursts of one.
     Paced { burst_size: u64 },
-    /// `after_ns` is where the next append is due. Its digits last for a hundred days.
+    /// Poisson arrivals. `after_ns` is the next append's offset from the start; an `f64` keeps
+    /// nanosecond precision for 100 days.
     Chance { rng: Box<ChaCha8Rng>, after_ns: f64 },
 }
 
 impl Schedule {
-    /// `rate_per_s` appends a second from `start` on. The first is due at `start` unless chance
-    /// decides.
+    /// Schedules `rate_per_s` appends per second. The first is due at `start`, except with Poisson
+    /// arrivals.
     ///
     /// # Panics
     /// If the rate is 0 or above `RATE_MAX`, or the size of a burst is out of its range.
@@ -108,13 +107,13 @@ impl Schedule {
         self.number
     }
 
-    /// When the next append is due. Never before the one that was next before.
+    /// When the next append is due. This never decreases.
     #[must_use]
     pub fn planned(&self) -> Nanos {
         self.planned
     }
 
-    /// Goes on to the append after the next.
+    /// Advances to the following append.
     pub fn advance(&mut self) {
         self.number += 1;
         self.plan();
@@ -135,7 +134,7 @@ impl Schedule {
         };
     }
 
-    /// How many appends are still to come that are planned in `window`.
+    /// The number of remaining appends that are scheduled within `window`.
     #[must_use]
     pub fn rest_count(mut self, window: Window) -> u64 {
         match self.pattern {
@@ -143,7 +142,7 @@ impl Schedule {
                 let first = self.number.max(self.count_before(window.measured_from));
                 self.count_before(window.until).saturating_sub(first)
             }
-            // There is no formula for chance.
+            // Random arrivals must be counted one by one.
             Pattern::Chance { .. } => {
                 let mut count = 0;
                 while self.planned < window.until {
@@ -155,16 +154,16 @@ impl Schedule {
         }
     }
 
-    /// How many appends at equal distances are planned before `until`.
+    /// The number of appends scheduled before `until`. Only for `Pattern::Paced`.
     fn count_before(&self, until: Nanos) -> u64 {
         let Pattern::Paced { burst_size } = self.pattern else {
             unreachable!("chance keeps no distances");
         };
         let span = u128::from(until.0.saturating_sub(self.start.0));
-        // planned(n) < until is n * 10^9 / rate < span, rounded down on the left.
+        // planned(n) < until exactly if floor(n * 10^9 / rate) < span.
         let count = (span * u128::from(self.rate_per_s)).div_ceil(NANOS_PER_SECOND);
         let count = u64::try_from(count).expect("a run shorter than five centuries");
-        // Of a burst that has begun all are planned.
+        // All appends of a burst are due together, so round up to a whole burst.
         count.next_multiple_of(burst_size)
     }
 }
@@ -176,18 +175,17 @@ fn paced(start: Nanos, rate_per_s: u64, number: u64) -> Nanos {
     Nanos(start.0 + u64::try_from(after).expect("a run shorter than five centuries"))
 }
 
-/// The parts of a run: what is planned before `measured_from` warms up and is not counted, what is
-/// planned from then on and before `until` is.
+/// The measurement window of a run. An append counts if its scheduled time lies within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// The first instant that counts.
+    /// The start of the window, inclusive. Everything before is warm-up.
     pub measured_from: Nanos,
-    /// The first instant after it that does not.
+    /// The end of the window, exclusive.
     pub until: Nanos,
 }
 
 impl Window {
-    /// A run that begins at `start`.
+    /// The window of a run that begins its warm-up at `start`.
     #[must_use]
     pub fn new(start: Nanos, warmup: Duration, duration: Duration) -> Self {
         assert!(!duration.is_zero(), "a run measures something");
@@ -198,19 +196,19 @@ impl Window {
         }
     }
 
-    /// Whether an append planned at that instant counts.
+    /// Whether `planned` lies within the window.
     #[must_use]
     pub fn measures(&self, planned: Nanos) -> bool {
         self.measured_from <= planned && planned < self.until
     }
 
-    /// The instant that parts what counts into two halves.
+    /// The midpoint of the window.
     #[must_use]
     pub fn middle(&self) -> Nanos {
         after(self.measured_from, self.duration() / 2)
     }
 
-    /// Length of the part that counts.
+    /// The length of the window.
     #[must_use]
     pub fn duration(&self) -> Duration {
         Duration::from_nanos(self.until.0 - self.measured_from.0)
@@ -244,7 +242,7 @@ mod tests {
             instants(3, Arrivals::Even, 1_000_000_001),
             [0, 333_333_333, 666_666_666, 1_000_000_000]
         );
-        // A third of a second does not divide; a million of them must still be right.
+        // A third of a second is not a whole number of nanoseconds. The error must not accumulate.
         assert_eq!(paced(Nanos(5), 3, 3_000_000), Nanos(1_000_000_000_000_005));
     }
 
@@ -272,8 +270,7 @@ mod tests {
         let at = instants(100_000, Arrivals::Poisson { seed: 1 }, 10_000_000_000);
         let expected = 1_000_000.0_f64;
         assert!((at.len() as f64 - expected).abs() < 4.0 * expected.sqrt());
-        // Of exponential gaps a share of 1/e is longer than the mean, and a share of 1/e of those
-        // is longer than twice.
+        // An exponential gap exceeds the mean with probability 1/e, and twice the mean with 1/e^2.
         let share = |times: u64| {
             let long = |gap: &&[u64]| gap[1] - gap[0] > times * 10_000;
             at.windows(2).filter(long).count() as f64 / at.len() as f64

@@ -1,9 +1,8 @@
-//! `Ladder` and `Sweep`: the same load at one rate after the other, and where its knee is.
+//! Rate sweeps: runs the same load at ascending rates, and finds the knee of the latency curve.
 //!
-//! Below the knee more load costs little latency, above it more latency buys little load. It is
-//! taken where throughput divided by latency, Kleinrock's *power*, is greatest (ICC 1979): where a
-//! line from the origin touches the curve. Nothing has to be chosen for that but the percentile.
-//! Knows no clock and no target.
+//! Below the knee, more load adds little latency; above it, latency grows for little extra
+//! throughput. The knee is the rate that maximises throughput divided by p99 latency, Kleinrock's
+//! *power* (ICC 1979). This definition needs no threshold.
 
 use std::fmt;
 
@@ -13,18 +12,18 @@ use crate::report::Report;
 use crate::runs::RunLine;
 use crate::schedule::RATE_MAX;
 
-/// Most rungs of a ladder: a sweep that ends today.
+/// Maximum number of rates in a sweep, which bounds its duration.
 pub const RUNG_COUNT_MAX: usize = 200;
 
-/// After so many saturated runs in a row more load shows nothing more.
+/// A sweep stops after this many consecutive saturated runs.
 const SATURATED_COUNT: usize = 2;
 
-/// From one rate to the next.
+/// The step from one rate to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rung {
-    /// By a factor in thousandths: 1,500 is half as much again.
+    /// Multiply by this factor, in thousandths: 1,500 means 1.5.
     Times(u64),
-    /// By a number of appends a second.
+    /// Add this many appends per second.
     Plus(u64),
 }
 
@@ -34,16 +33,16 @@ pub struct Ladder {
     rates_per_s: Vec<u64>,
 }
 
-/// Why a ladder leads nowhere.
+/// Why a range of rates is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LadderError {
-    /// A rate of zero, or beyond what a schedule has.
+    /// A rate is zero or above `RATE_MAX`.
     #[error("a rate must be 1 to {RATE_MAX}")]
     Rate,
     /// The last rate is below the first.
     #[error("the last rate is below the first")]
     Descending,
-    /// A factor of one, or nothing added.
+    /// The step does not increase the rate.
     #[error("the step must be greater than x1 or +0")]
     Flat,
     /// Too many rates.
@@ -52,7 +51,7 @@ pub enum LadderError {
 }
 
 impl Ladder {
-    /// From `first` on, and not beyond `last`.
+    /// The rates from `first` up to at most `last`, in steps of `rung`.
     ///
     /// # Errors
     /// `LadderError`.
@@ -74,7 +73,7 @@ impl Ladder {
             }
             rates_per_s.push(rate);
             rate = match rung {
-                // Small rates, rounded down, would stay where they are.
+                // Add at least 1, or rounding down would keep a small rate unchanged.
                 Rung::Times(thousandths) => {
                     (rate.saturating_mul(thousandths) / 1_000).max(rate + 1)
                 }
@@ -100,18 +99,17 @@ impl Ladder {
 #[expect(missing_docs, reason = "the names say it, units included")]
 pub struct Sweep {
     pub schema: String,
-    /// The rate of greatest power, of the valid runs; `None` of none.
+    /// The rate of the valid run with the greatest power; `None` if no run is valid.
     pub knee_per_s: Option<u64>,
-    /// Whether a higher rate was tried and had less power, or was invalid. Else the knee may be
-    /// beyond.
+    /// Whether a higher rate was also tried. If not, the true knee may lie beyond the sweep.
     pub knee_is_inside: bool,
-    /// Appends a second, divided by the p99 of the response in seconds; by run.
+    /// For each valid run, its throughput divided by its p99 response time in seconds.
     pub power: Vec<Option<f64>>,
     pub runs: Vec<Report>,
 }
 
 impl Sweep {
-    /// Of runs at ascending rates.
+    /// Finds the knee of `runs`, which must be at ascending rates.
     #[must_use]
     pub fn new(runs: Vec<Report>) -> Self {
         let power: Vec<Option<f64>> = runs.iter().map(power_of).collect();
@@ -119,7 +117,7 @@ impl Sweep {
             .iter()
             .enumerate()
             .filter_map(|(at, power)| Some((at, (*power)?)));
-        // Of equal ones the first: the same for less load.
+        // On a tie, prefer the lower rate.
         let knee = told.fold(None, |best: Option<(usize, f64)>, (at, power)| match best {
             Some((_, most)) if most >= power => best,
             _ => Some((at, power)),
@@ -144,7 +142,7 @@ impl Sweep {
         })
     }
 
-    /// Where the knee is, and how far that is known.
+    /// Describes the knee, and whether it is only a lower bound.
     pub(crate) fn knee(&self) -> String {
         match (self.knee_per_s, self.knee_is_inside) {
             (Some(rate), true) => format!("{rate}/s, where rate / p99 is greatest"),

@@ -1,8 +1,7 @@
-//! `Tally`: what a run came to, append by append.
+//! `Tally`: accumulates the counts and histograms of a run.
 //!
-//! Counts an append where it was planned: warm-up and what was planned after the end are left out
-//! of every histogram and count. Gaps and leader changes are the log's and not an append's, so
-//! they count from the first measured instant on. Knows no clock and no target.
+//! An append counts only if it was scheduled within the measurement window. Gaps and leader changes
+//! do not belong to any one append, so they count from the start of the window.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +12,23 @@ use crate::histogram::Latencies;
 use crate::intervals::Intervals;
 use crate::schedule::Window;
 
-/// Instants of one append.
+/// The timestamps of one append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Instants {
     /// When it was due. In a closed loop: when it was sent.
     pub planned: Nanos,
-    /// When it was handed over.
+    /// When it was offered to the target.
     pub sent: Nanos,
-    /// When its end was seen.
+    /// When the generator saw its outcome.
     pub ended: Nanos,
 }
 
 /// The longest time without an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gap {
-    /// How long.
+    /// The gap's length.
     pub span: Nanos,
-    /// How long after the first measured instant it began.
+    /// The gap's start, relative to the start of the measurement window.
     pub began_after: Nanos,
 }
 
@@ -37,23 +36,26 @@ pub struct Gap {
 #[derive(Clone, Debug)]
 pub struct Tally {
     window: Window,
-    /// Planned to acknowledged: what a user of the log would have waited.
+    /// Response time, from the scheduled time to the acknowledgement: what a user would have
+    /// waited.
     pub response: Latencies,
     /// The part of `response` that was planned before the middle of the window.
     pub first_half: Latencies,
-    /// `response` by when appends ended.
+    /// `response`, split into intervals by completion time.
     pub intervals: Intervals,
-    /// Sent to acknowledged: the cluster's part of it, client included.
+    /// Service time, from the actual send to the acknowledgement: the time in the client and the
+    /// cluster.
     pub service: Latencies,
-    /// Planned to sent, but for the time in which the target had no room: the generator's part of it.
+    /// The generator's own delay: from the scheduled time to the send, without waits for
+    /// backpressure.
     pub slip: Latencies,
     /// Measured appends that were acknowledged.
     pub acked_count: u64,
     /// Bytes of their records.
     pub acked_bytes: u64,
-    /// When the last of them was; `None` of none.
+    /// The time of the last measured acknowledgement, if any.
     pub last_acked: Option<Nanos>,
-    /// Measured appends whose fate is unknown, given up ones among them.
+    /// Measured appends with an unknown outcome, including those that the generator gave up on.
     pub unknown_count: u64,
     /// Measured appends that are not in the log, by reason.
     pub not_committed: BTreeMap<&'static str, u64>,
@@ -63,12 +65,12 @@ pub struct Tally {
     pub longest_gap: Gap,
     /// Highest term seen, by log; 0 before the first.
     terms: Vec<u64>,
-    /// The acknowledgement before, of whichever append.
+    /// The time of the latest acknowledgement, whether its append is measured or not.
     acked_before: Nanos,
 }
 
 impl Tally {
-    /// Of a run over `log_count` logs.
+    /// Creates an empty tally for a run over `log_count` logs.
     #[must_use]
     pub fn new(window: Window, log_count: usize) -> Self {
         assert!(log_count > 0, "a run loads a log");
@@ -91,20 +93,20 @@ impl Tally {
         }
     }
 
-    /// Measured appends that did not end well.
+    /// Number of measured appends that failed or have an unknown outcome.
     #[must_use]
     pub fn error_count(&self) -> u64 {
         self.unknown_count + self.not_committed.values().sum::<u64>()
     }
 
-    /// An append has been handed over, late by `slip` through the generator's own fault.
+    /// Records a send that the generator delayed by `slip`.
     pub fn on_sent(&mut self, planned: Nanos, slip: Nanos) {
         if self.window.measures(planned) {
             self.slip.record(slip);
         }
     }
 
-    /// An append of `size` bytes to `log` has ended.
+    /// Records the outcome of an append of `size` bytes to `log`.
     pub fn on_end(&mut self, log: usize, size: usize, at: Instants, outcome: Outcome) {
         let measured = self.window.measures(at.planned);
         match outcome {
@@ -132,14 +134,15 @@ impl Tally {
         }
     }
 
-    /// An append was not waited for any longer.
+    /// Records an append that the generator stopped waiting for.
     pub fn on_given_up(&mut self, planned: Nanos) {
         if self.window.measures(planned) {
             self.unknown_count += 1;
         }
     }
 
-    /// The run is over at `now`; silence up to then, or to the end of the window, is a gap too.
+    /// Ends the run. The time after the last acknowledgement is also a gap: up to `now` if any
+    /// outcome is unknown, otherwise up to the end of the window.
     pub fn on_over(&mut self, now: Nanos) {
         self.intervals.finish(now.max(self.window.until));
         let given_up = self.unknown_count > 0;
@@ -148,7 +151,7 @@ impl Tally {
 
     fn on_term(&mut self, log: usize, term: u64, ended: Nanos) {
         let before = self.terms[log];
-        // Appends of one log may be seen to end out of order: an older term is no change.
+        // Completions of one log may be seen out of order, so an older term is not a leader change.
         self.terms[log] = before.max(term);
         if before != 0 && before < term && ended >= self.window.measured_from {
             self.leader_change_count += 1;

@@ -1,25 +1,23 @@
-//! `Target`: what takes appends. A cluster through its client, or a fake whose delays are known.
-//!
-//! Knows no schedule and measures nothing: the generator does. Hop "client" of the data path.
+//! `Target`: the system under load, either a real cluster or a fake with known delays.
 
 use std::future::Future;
 
 use bytes::Bytes;
 use ringwood_net::client::{Client, NodeReport, Outcome, Pending};
 
-/// Takes appends, many at a time. Used by one thread.
+/// Accepts many concurrent appends. Used by one thread.
 pub trait Target {
-    /// An append on its way. Those of one lane end in the order in which they were offered; one
-    /// that does not is seen to end when those before it have.
+    /// An append in flight. Each lane's appends are polled in order, so one that completes early is
+    /// observed only after those before it.
     type Pending: Future<Output = Outcome> + Unpin;
 
-    /// Hands over one record for the log, and by the producer, of that lane. Ready at once where there is room, and
-    /// as soon as there is where there is none: the wait counts as latency.
+    /// Submits a record on `lane`, a (producer, log) pair. Under backpressure this waits, and the
+    /// wait counts as latency.
     fn offer(&self, lane: usize, record: Bytes) -> impl Future<Output = Self::Pending>;
 }
 
-/// Logs of a cluster, reached by clients whose tasks run on the thread of the generator: a record
-/// passes from one to the other without waking anybody.
+/// A real cluster. The clients' tasks run on the generator's thread, so handing over a record needs
+/// no cross-thread wake-up.
 #[derive(Clone, Debug)]
 pub struct ClusterTarget {
     clients: Vec<Client>,
@@ -35,7 +33,7 @@ impl ClusterTarget {
 }
 
 impl ClusterTarget {
-    /// What every node says of itself, asked by the first client.
+    /// Fetches every node's status through the first client.
     pub async fn status(&self) -> Vec<NodeReport> {
         self.clients[0].status().await
     }

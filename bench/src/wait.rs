@@ -1,8 +1,9 @@
-//! `Timer` and `Look`: how the generator waits, for its schedule and for acknowledgements.
+//! How the load generator waits: a precise timer for its schedule, and spinning for
+//! acknowledgements.
 //!
-//! tokio's own timer knows milliseconds only, which would be charged to every append. And a sleep
-//! costs a wake-up of tens of microseconds that a shard, by looking first, does not pay; so the
-//! generator looks too, by the same learned budget. Knows no append.
+//! tokio's timer has millisecond resolution, an error that would be added to every append. Waking
+//! from sleep costs tens of microseconds more, so the generator spins first, with a shard's
+//! adaptive policy.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,23 +20,23 @@ use rustix::time::{
 };
 use tokio::io::unix::AsyncFd;
 
-/// While looking, the core is offered to others this often.
+/// Interval between `sched_yield` calls while spinning.
 const YIELD_NS: u64 = 2_000;
 
-/// An offer that takes longer than this was accepted.
+/// A yield that takes longer than this let another thread run.
 const HANDED_NS: u64 = 1_500;
 
-/// An offer that takes longer than this, and brings nothing: somebody else needs the core.
+/// A yield that takes longer than this and brings no progress means that the core is contended.
 const CONTENDED_NS: u64 = 5_000;
 
-/// Wakes its task at an instant of `clock::now`, as exactly as the kernel can.
+/// A timerfd on the clock of `clock::now`, with the kernel's full precision.
 #[derive(Debug)]
 pub(crate) struct Timer {
     fd: AsyncFd<OwnedFd>,
 }
 
 impl Timer {
-    /// A timer of the calling thread's runtime.
+    /// Creates a timer on the current tokio runtime.
     pub(crate) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let fd = timerfd_create(TimerfdClockId::Boottime, flags)?;
@@ -47,7 +48,7 @@ impl Timer {
         Ok(Self { fd })
     }
 
-    /// Ready at `at`, or at once where that has passed.
+    /// Sleeps until `at`. Returns at once if that time has passed.
     pub(crate) async fn sleep_until(&self, at: Nanos) -> io::Result<()> {
         let instant = Timespec {
             tv_sec: i64::try_from(at.0 / 1_000_000_000).expect("an instant within the era"),
@@ -62,7 +63,7 @@ impl Timer {
             let mut ready = self.fd.readable().await?;
             let mut count = [0; 8];
             let read = rustix::io::read(self.fd.get_ref(), &mut count);
-            // Taken, or not there yet: either way the next expiry is news.
+            // Whether or not the read succeeded, the next expiry raises a new readiness event.
             ready.clear_ready();
             match read {
                 Ok(_) | Err(Errno::AGAIN | Errno::INTR) => {}
@@ -73,21 +74,21 @@ impl Timer {
     }
 }
 
-/// Looking for news before sleeping.
+/// Adaptive spinning for a tokio task: keeps it polled for a while before it sleeps.
 #[derive(Debug)]
 pub(crate) struct Look {
     spin: Spin,
     state: State,
-    /// Time spent looking, without what others had of it.
+    /// Total time spent spinning, without the time yielded to other threads.
     looked_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// There was news.
+    /// The last poll made progress.
     Busy,
     Looking(Looking),
-    /// Looked long enough.
+    /// Not spinning; the task waits for a wake-up.
     Asleep,
 }
 
@@ -96,9 +97,9 @@ struct Looking {
     since: Nanos,
     span_ns: u64,
     offered_at: Nanos,
-    /// How long the core was away at the offer just made, if one was.
+    /// Duration of the yield in the previous poll, or 0 if there was none.
     taken_ns: u64,
-    /// How long it was away at all offers.
+    /// Total duration of this spin's yields.
     away_ns: u64,
 }
 
@@ -111,12 +112,12 @@ impl Look {
         }
     }
 
-    /// How long it looked so far: time of the core that nothing needed.
+    /// Total CPU time spent spinning.
     pub(crate) fn looked(&self) -> Duration {
         Duration::from_nanos(self.looked_ns)
     }
 
-    /// There is news.
+    /// Records progress, which ends any current spin.
     pub(crate) fn on_news(&mut self) {
         if let State::Looking(look) = self.state {
             let end = match look.taken_ns > HANDED_NS {
@@ -128,8 +129,8 @@ impl Look {
         self.state = State::Busy;
     }
 
-    /// There is none. Has the task polled again, once everything else on the thread has run, for
-    /// as long as looking is thought to pay.
+    /// Records a poll without progress. While the spin lasts, schedules the task to be polled again
+    /// after the thread's other tasks.
     pub(crate) fn on_nothing(&mut self, context: &mut Context<'_>) {
         let now = clock::now();
         self.state = match self.state {
@@ -143,7 +144,8 @@ impl Look {
                         taken_ns: 0,
                         away_ns: 0,
                     };
-                    // Where the answer came from this very core the last time, it needs it first.
+                    // If the last reply came from a thread on this core, yield first so that it can
+                    // run again.
                     State::Looking(match self.spin.offers_first() {
                         true => look.offer(now),
                         false => look,
@@ -185,7 +187,7 @@ impl Look {
 }
 
 impl Looking {
-    /// Lets others have the core, if they want it.
+    /// Yields the core, and records how long that took.
     fn offer(self, now: Nanos) -> Self {
         rustix::thread::sched_yield();
         let offered_at = clock::now();
@@ -199,8 +201,8 @@ impl Looking {
     }
 }
 
-/// Has the task polled again after the runtime has looked at its sockets without sleeping; a
-/// plain wake-up would run the task again before it looks.
+/// Schedules the task to run after the runtime has polled its sockets without blocking. A plain
+/// wake-up would run the task again before that poll.
 fn come_back(context: &mut Context<'_>) {
     let mut yielded = std::pin::pin!(tokio::task::yield_now());
     let first = yielded.as_mut().poll(context);

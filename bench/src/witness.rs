@@ -1,7 +1,7 @@
-//! `Witness`: how long the disk itself takes, while something else is measured on it.
+//! `Witness`: a disk probe that detects stalls of the disk during another measurement.
 //!
-//! Makes a sector durable every few milliseconds, in a file of its own and on a thread of its own: where
-//! that takes long, whoever else writes to the disk waits as long. Knows nobody who does.
+//! A separate thread durably writes one sector to a scratch file every few milliseconds. If such a
+//! write is slow, other writers to the disk were delayed as well.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -14,18 +14,17 @@ use ringwood_net::ring::{File, SpinMode, WriteMode};
 use crate::floor::FloorError;
 use crate::writer::{Writer, scratch_files};
 
-/// Between two writes: a disk that stands still for longer is noticed, and one that does not has hardly
-/// anything to do for it.
+/// Pause between writes: short enough to detect stalls, and long enough to add little load.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What it takes to watch a disk.
+/// The scratch file and write mode of a disk probe.
 #[derive(Debug)]
 pub struct Witness {
     file: File,
     mode: WriteMode,
 }
 
-/// A disk that is being watched, until this is dropped.
+/// A running probe. Dropping it stops the probe.
 #[derive(Debug)]
 pub struct Watch {
     stop: Sender<()>,
@@ -33,7 +32,7 @@ pub struct Watch {
 }
 
 impl Witness {
-    /// Of the disk that `dir` is on. Needs 16 MiB there for as long as it lives.
+    /// Prepares a probe for the disk that holds `dir`. It uses 16 MiB there until it is dropped.
     ///
     /// # Errors
     /// `FloorError`.
@@ -45,7 +44,7 @@ impl Witness {
         })
     }
 
-    /// Watches from now on.
+    /// Starts probing on a new thread.
     #[must_use]
     pub fn watch(&self) -> Watch {
         let (stop, stopped) = channel();
@@ -56,7 +55,7 @@ impl Witness {
 }
 
 impl Watch {
-    /// The longest that a write took.
+    /// Stops the probe and returns the duration of its slowest write.
     ///
     /// # Errors
     /// `FloorError`.
@@ -89,7 +88,7 @@ mod tests {
         let watch = witness.watch();
         std::thread::sleep(20 * PAUSE);
         assert!(watch.end().unwrap() > Nanos(0));
-        // It was dropped without a word: the next one has the file for itself.
+        // A probe that is dropped without `end` must not break the next one.
         drop(witness.watch());
         witness.watch().end().unwrap();
     }

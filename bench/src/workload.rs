@@ -1,17 +1,17 @@
-//! The generator: offers appends by a plan, and notes how each ends. One thread, one task.
+//! The load generator: one task that sends appends according to a plan and records their outcomes.
 //!
-//! An open loop is the default: the schedule does not wait for the cluster, as users do not, so a
-//! stall is charged to all who would have met it (a closed loop hides them: "coordinated
-//! omission"). What is due and cannot be sent yet waits in a queue without a bound and without
-//! memory, since the schedule is a formula. Knows no report. Hop "client" of the data path.
+//! The default is an open loop. Its schedule does not wait for the cluster, so a stall counts
+//! against every append that was due during it. A closed loop hides those appends ("coordinated
+//! omission"). The backlog of overdue appends needs no memory, because the schedule is computed on
+//! demand.
 //!
 //! ```text
 //!   schedule -- due --> produce -- offer --> target
 //!                           | in flight, oldest first
 //!                       collect <-- poll the oldest of each log --> tally
 //! ```
-//! Acknowledgements come by batches and in order. So only the oldest append of a log is polled,
-//! and one wake-up collects a batch.
+//! Acknowledgements arrive in batches and in order, so only the oldest append of each lane is
+//! polled, and one wake-up collects a whole batch.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -38,46 +38,45 @@ use crate::tally::Tally;
 use crate::target::Target;
 use crate::wait::{Look, Timer};
 
-/// The generator does not wake up for its schedule more often; what falls due meanwhile goes
-/// together, and its wait counts. Keeps high rates from paying a timer for every append.
+/// Minimum sleep between sends, so that high rates do not need a timer per append. Appends that
+/// become due meanwhile are sent together, and their wait counts as latency.
 const PACE: Duration = Duration::from_micros(50);
 
-/// Appends offered before acknowledgements are looked for again.
+/// Maximum appends sent before acknowledgements are collected again.
 const BURST_COUNT: u64 = 64;
 
-/// Passes over produce and collect before the client on the same thread has its turn.
+/// Maximum produce-and-collect passes before yielding to the client's tasks on this thread.
 const PASS_COUNT: usize = 16;
 
-/// How long after the end of the window a late generator goes on sending what was planned in it.
+/// How long after the window ends a late generator keeps sending its backlog.
 const LATE: Duration = Duration::from_secs(5);
 
-/// How long after the last append all are waited for, unless a plan says otherwise: longer than
-/// a client takes to give an append up.
+/// The default for `Plan::drain`. It exceeds the client's own append timeout.
 pub const DRAIN: Duration = Duration::from_secs(35);
 
-/// Bytes that records are cut from.
+/// Number of start offsets in the random buffer from which records are sliced.
 const SOURCE_SIZE: usize = 64 << 10;
 
-/// What is offered, and how.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Open or closed loop.
     pub mode: Mode,
     /// How large records are.
     pub payload: Payload,
-    /// Of what is drawn for that.
+    /// The seed for record sizes.
     pub seed: u64,
-    /// What is not counted, first.
+    /// Duration of the unmeasured load at the start.
     pub warmup: Duration,
-    /// What is, then.
+    /// Duration of the measurement window.
     pub duration: Duration,
-    /// How long after the last append all are waited for; what is left then is given up.
+    /// How long to wait for outstanding appends after the last send. The rest count as unknown.
     pub drain: Duration,
-    /// Logs, loaded in turn; at least 1.
+    /// Number of logs, loaded round-robin; at least 1.
     pub log_count: usize,
     /// Producers, each of which appends to all logs; at least 1.
     pub producer_count: usize,
-    /// Whether to look for acknowledgements before sleeping.
+    /// Whether to spin for acknowledgements before sleeping.
     pub spin: SpinMode,
 }
 
@@ -90,18 +89,18 @@ impl Plan {
 /// What decides when the next append goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A schedule of this many a second.
+    /// Open loop: appends follow a fixed schedule, regardless of acknowledgements.
     Open {
-        /// Appends a second, 1 to `RATE_MAX`.
+        /// Appends per second, 1 to `RATE_MAX`.
         rate_per_s: u64,
-        /// How they are spread.
+        /// The arrival pattern.
         arrivals: Arrivals,
     },
-    /// The end of one before, with this many in flight.
+    /// Closed loop: a new append is sent when an earlier one completes.
     Closed {
-        /// At least 1.
+        /// Maximum appends in flight; at least 1.
         concurrency: usize,
-        /// So many go together, as soon as so many have ended; 1 to `concurrency`.
+        /// Appends are sent in groups of this size, once a whole group fits; 1 to `concurrency`.
         burst_size: usize,
     },
 }
@@ -117,31 +116,31 @@ impl Mode {
     }
 }
 
-/// What a run came to.
+/// The raw results of a run.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// The part that was counted.
+    /// The measurement window.
     pub window: Window,
-    /// Ends, latencies, gaps.
+    /// Outcomes, latencies and gaps.
     pub tally: Tally,
-    /// Measured appends that the schedule had; in a closed loop, that were sent.
+    /// Appends scheduled in the window. In a closed loop, this equals `sent_count`.
     pub planned_count: u64,
-    /// Of those, the ones handed over.
+    /// How many of them were sent.
     pub sent_count: u64,
     /// CPU time of the thread during the run: generator, client and runtime.
     pub cpu: Duration,
-    /// The part of it that only looked for news instead of sleeping.
+    /// The part of `cpu` that was spent spinning.
     pub looked: Duration,
     /// Length of the run, warm-up and drain included.
     pub elapsed: Duration,
-    /// The share of the CPU time wanted on this machine meanwhile that its hypervisor gave to others.
+    /// Steal time during the run, as a share of the machine's non-idle CPU time.
     pub stolen_share: f64,
 }
 
-/// Carries out `plan` on the calling task, whose thread also runs the target's tasks.
+/// Runs `plan` on the calling task, whose thread also runs the target's tasks.
 ///
 /// # Errors
-/// Where the timer of the schedule could not be made or read.
+/// If the schedule's timer cannot be created or read.
 pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
     let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::look());
     let window = Window::new(started, plan.warmup, plan.duration);
@@ -164,7 +163,7 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
         window,
         full: Cell::new((started, started)),
     };
-    // A target that takes nothing, or answers nothing, any more must not hold the run for ever.
+    // A target that stops accepting or answering must not block the run forever.
     let patience = match plan.mode {
         Mode::Open { .. } => plan.warmup + plan.duration + LATE + plan.drain,
         Mode::Closed { .. } => plan.warmup + plan.duration,
@@ -179,11 +178,11 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
         _ => Poll::Pending,
     };
     let rest = poll_fn(|context| turn(&line, &mut look, context, landed));
-    // Where that takes too long, those in flight are given up.
+    // After the timeout, appends still in flight count as unknown.
     let _ = timeout(plan.drain, unconstrained(rest)).await;
     let ended = clock::now();
     let sent_count = line.borrow().sent_count();
-    // What was planned and never sent is missing, and must be seen to be.
+    // Count appends that were scheduled but never sent, so that the report shows the shortfall.
     let unsent_count = schedule
         .take()
         .map_or(0, |schedule| schedule.rest_count(window));
@@ -202,7 +201,8 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
     })
 }
 
-/// Produces and collects until neither gets further. `produce` is ready when it is over.
+/// Alternates between `produce` and collecting completions, until neither makes progress. Ready
+/// when `produce` is.
 fn turn<P: Future<Output = Outcome> + Unpin, R>(
     line: &RefCell<Line<P>>,
     look: &mut Look,
@@ -212,7 +212,7 @@ fn turn<P: Future<Output = Outcome> + Unpin, R>(
     for _ in 0..PASS_COUNT {
         let moved_count = line.borrow().moved_count();
         let over = produce(context);
-        // Collecting comes second: so the oldest that was just offered is waited for, too.
+        // Collect after producing, so that newly sent appends get their wakers registered.
         line.borrow_mut().collect(context);
         if over.is_ready() {
             return over;
@@ -229,14 +229,14 @@ fn turn<P: Future<Output = Outcome> + Unpin, R>(
 
 struct Producer<'a, T: Target> {
     target: &'a T,
-    /// Of an open loop; stands at the first append that was not sent.
+    /// The open loop's schedule, positioned at the first unsent append.
     schedule: &'a RefCell<Option<Schedule>>,
     line: &'a RefCell<Line<T::Pending>>,
     source: Source,
     lane_count: usize,
     window: Window,
-    /// From when to when the target last had no room. What was due by then and has no room either when it
-    /// is offered makes it longer.
+    /// Start and end of the latest period of backpressure, which does not count as slip. The period
+    /// is extended if an append that was due during it also has to wait.
     full: Cell<(Nanos, Nanos)>,
 }
 
@@ -279,7 +279,7 @@ impl<T: Target> Producer<'_, T> {
         }
     }
 
-    /// Number and instant of the append that is to be sent next.
+    /// The index and scheduled time of the next append.
     fn next(&self) -> (u64, Nanos) {
         self.with_schedule(|schedule| (schedule.number(), schedule.planned()))
     }
@@ -339,8 +339,8 @@ impl<T: Target> Producer<'_, T> {
     }
 }
 
-/// Lets others have a turn. Not to be waited for: whoever polls does so again when anything has
-/// moved, be it an append just offered or one that ended.
+/// Returns `Pending` once, without registering a waker. That is safe because `turn` polls again
+/// after any send or completion.
 async fn step_aside() {
     let mut stepped = false;
     poll_fn(|_| match std::mem::replace(&mut stepped, true) {
@@ -350,11 +350,10 @@ async fn step_aside() {
     .await;
 }
 
-/// Where records come from: slices of one random buffer, so that none is copied or allocated and
-/// hardly any two are alike.
+/// Makes records by slicing one random buffer, so that they differ but need no copy or allocation.
 struct Source {
     bytes: Bytes,
-    /// In turn.
+    /// Record sizes, used cyclically.
     sizes: Vec<usize>,
 }
 
@@ -372,7 +371,7 @@ impl Source {
     }
 
     fn record(&self, number: u64) -> Bytes {
-        // An odd step visits every place before it comes back.
+        // An odd stride is coprime to `SOURCE_SIZE`, so every offset is used before any repeats.
         let at = (number.wrapping_mul(4_099) % SOURCE_SIZE as u64) as usize;
         let size = self.sizes[(number % self.sizes.len() as u64) as usize];
         self.bytes.slice(at..at + size)
@@ -444,7 +443,7 @@ mod tests {
             (measured.planned_count, tally.acked_count),
             (11_000, 11_000)
         );
-        // 2,000 of 11,000 appends were due during the stall, so it reaches far below the p99.
+        // 2,000 of 11,000 appends were due during the stall, so it shows even in the p90.
         let p99 = tally.response.percentile(Share::P99).unwrap();
         assert!(p99.0 >= 150_000_000, "p99 hides the stall: {p99}");
         assert!(tally.response.at(Share::P90).unwrap().0 >= 50_000_000);
@@ -454,7 +453,7 @@ mod tests {
 
     #[test]
     fn a_stall_is_one_sample_of_a_closed_loop() {
-        // Why the closed loop is not the default, and says so.
+        // This is coordinated omission, the reason why the closed loop is not the default.
         let measured = run_on(&plan(Mode::closed(1)), |fake| fake, stall_after(100));
         let tally = &measured.tally;
         let slow = |share| {
@@ -467,7 +466,7 @@ mod tests {
         assert!(!slow(Share::P50) && measured.sent_count == measured.planned_count);
     }
 
-    /// Holds up its caller's thread once.
+    /// A target that blocks the generator's thread once.
     struct Late(FakeTarget, Cell<u32>);
 
     impl Target for Late {
@@ -491,7 +490,7 @@ mod tests {
         assert!(tally.slip.percentile(Share::P99).unwrap().0 >= 150_000_000);
     }
 
-    /// Has no room once.
+    /// A target that applies backpressure once.
     struct Full(FakeTarget, Cell<u32>);
 
     impl Target for Full {
@@ -519,7 +518,7 @@ mod tests {
         assert!(has_punctual_run);
     }
 
-    /// Holds up its caller's thread, and has no room right after that.
+    /// A target that blocks the generator's thread, and applies backpressure right afterwards.
     struct LateAndFull(FakeTarget, Cell<u32>);
 
     impl Target for LateAndFull {
@@ -543,7 +542,7 @@ mod tests {
         assert!(slip.0 >= 150_000_000, "{slip}");
     }
 
-    /// Never answers.
+    /// A target that never acknowledges.
     struct Deaf;
 
     impl Target for Deaf {
@@ -560,7 +559,7 @@ mod tests {
             .enable_all()
             .build()
             .unwrap();
-        // Of bursts only whole ones go.
+        // Only whole bursts are sent.
         for (burst_size, sent_count) in [(1, 7), (3, 6), (7, 7)] {
             let mut plan = plan(Mode::Closed {
                 concurrency: 7,
@@ -605,7 +604,7 @@ mod tests {
         let epoch = std::time::SystemTime::UNIX_EPOCH;
         intervals.write(&mut log, epoch, "a run").unwrap();
         let log = String::from_utf8(log).unwrap();
-        // By tenths of a second, up to when the last append ended.
+        // One line per 100 ms, until the last append completed.
         let lines = log.lines().filter(|line| line.contains(",HIST")).count();
         assert!(lines >= 10, "{log}");
     }

@@ -1,5 +1,4 @@
-//! `Writer`: small writes that are made durable as a node makes its journal's, to see how long the disk
-//! takes. Hop "store" of the data path, without anything to store.
+//! `Writer`: times small durable writes, made in the same way as a node's journal writes.
 
 use std::path::{Path, PathBuf};
 
@@ -17,11 +16,11 @@ use ringwood_net::ring::{
 
 use crate::floor::{FloorError, PATIENCE};
 
-/// Bytes of each scratch file, written round and round.
+/// Size of each scratch file, which is overwritten cyclically.
 const SCRATCH_SIZE: u64 = 16 << 20;
 
-/// Files as a node makes its journal's, without a name any more: gone with this process, however
-/// that ends.
+/// Creates files like a node's journal files, then unlinks them, so that they vanish however the
+/// process ends.
 pub(crate) fn scratch_files(
     dir: &Path,
     count: usize,
@@ -37,12 +36,12 @@ pub(crate) fn scratch_files(
     Ok((files, directory.calibrate()?))
 }
 
-/// A directory that is removed with all that is in it.
+/// A directory that is removed recursively on drop.
 pub(crate) struct Home(pub(crate) PathBuf);
 
 #[cfg(test)]
 impl Home {
-    /// A new one in the directory of the build: those of the system may be in memory only.
+    /// Creates a directory under `target`, because the system's temporary directory may be a tmpfs.
     pub(crate) fn of_test(name: &str) -> Self {
         let name = format!("../target/{name}-test-{}", std::process::id());
         let home = Self(Path::new(env!("CARGO_MANIFEST_DIR")).join(name));
@@ -53,12 +52,12 @@ impl Home {
 
 impl Drop for Home {
     fn drop(&mut self) {
-        // An error means that it was never made, or that nothing more can be done about it.
+        // Ignore errors: the directory may never have been created, and there is no remedy anyway.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// A ring for one thing at a time.
+/// A ring with few receive buffers, for one operation at a time.
 pub(crate) fn ring(spin: SpinMode) -> Result<Ring, RingError> {
     let options = RingOptions {
         buffer_count: 16,
@@ -69,7 +68,7 @@ pub(crate) fn ring(spin: SpinMode) -> Result<Ring, RingError> {
     Ring::with_backend(&options, IoBackend::Auto)
 }
 
-/// Waits for a completion at least.
+/// Waits for at least one completion, or times out.
 pub(crate) fn wait(
     ring: &mut Ring,
     completions: &mut Vec<Completion>,
@@ -85,7 +84,7 @@ pub(crate) fn io(doing: &'static str) -> impl Fn(IoError) -> FloorError {
     move |error| FloorError::Io { doing, error }
 }
 
-/// Writes one sector after the other, of a scratch file.
+/// Writes consecutive sectors of a scratch file.
 pub(crate) struct Writer {
     ring: Ring,
     completions: Vec<Completion>,
@@ -98,7 +97,7 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(file: &File, mode: WriteMode, spin: SpinMode) -> Result<Self, FloorError> {
         let mut page = AlignedBuffer::zeroed(SECTOR_SIZE);
-        // Not zeros: some devices make those cheap.
+        // Use random data, because some devices optimise writes of zeros.
         clock::fill_random(page.as_mut_slice());
         Ok(Self {
             ring: ring(spin)?,
@@ -110,7 +109,7 @@ impl Writer {
         })
     }
 
-    /// How long the next one takes until it is durable.
+    /// Durably writes the next sector, and returns how long that took.
     pub(crate) fn write(&mut self) -> Result<Nanos, FloorError> {
         let doing = "a durable write";
         let started = clock::now();
@@ -127,7 +126,8 @@ impl Writer {
     }
 }
 
-/// What a test measures with; none, and why, where the directory of the build is on no disk that does.
+/// Unwraps `measured`, or prints a skip message and returns `None` if the build directory's disk is
+/// volatile or lacks direct I/O.
 #[cfg(test)]
 pub(crate) fn unless_skipped<T>(measured: Result<T, FloorError>) -> Option<T> {
     match measured {

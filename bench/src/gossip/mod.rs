@@ -1,4 +1,4 @@
-//! Measures the gossip protocol that nodes run, with a key, and all members in one thread.
+//! Benchmarks the nodes' gossip protocol, with a cluster key and all members in one thread.
 
 mod udp;
 
@@ -74,7 +74,7 @@ struct Join {
     bytes_per_known_member: Option<u64>,
 }
 
-/// How often any member declared one dead that never stalled.
+/// Counts how often a member that never stalled was declared dead.
 #[derive(Debug, Serialize)]
 struct Stalls {
     members: usize,
@@ -82,7 +82,7 @@ struct Stalls {
     false_deaths_without_lifeguard: u64,
 }
 
-/// Runs all experiments, and names each to `progress` first.
+/// Runs all experiments, calling `progress` with the name of each before it starts.
 ///
 /// # Errors
 /// If the sockets cannot be opened.
@@ -92,7 +92,7 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> io::Result<Report> {
         .then(|| Loopback::bind(plan.members))
         .transpose()?;
     let members = plan.members.min(UNSHARED_COUNT_MAX);
-    // First, while the allocator has no freed memory to reuse.
+    // Join runs first: later, the allocator would reuse freed memory and hide the growth.
     progress("joining");
     let join = join(members, plan.seed);
     progress("idle load and crashes");
@@ -144,7 +144,7 @@ fn join(members: usize, seed: u64) -> Join {
     }
 }
 
-/// Members that run any gossip protocol, and know each other.
+/// A fully joined cluster that runs any gossip implementation.
 #[doc(hidden)]
 pub trait Members {
     fn now(&self) -> Nanos;

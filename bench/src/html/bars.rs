@@ -1,6 +1,5 @@
-//! `Bars`: where the time of an append went, and below it the floor, one part after the other.
-//!
-//! Drawn without a script, so that they are there everywhere, on paper too.
+//! Stacked bar charts of the latency breakdown and the floor. They are plain SVG, so they also
+//! appear without JavaScript and in print.
 
 use std::fmt::{self, Display};
 
@@ -9,25 +8,25 @@ use crate::breakdown::Breakdown;
 use crate::floor_report::FloorReport;
 use crate::rounding::latency;
 
-/// A segment narrower than this has no room for its name, in percent of the page's width.
+/// Minimum width of a segment that gets a label, in percent of the chart's width.
 const NAMED_PERCENT_MIN: f64 = 11.0;
 
-/// Bars below each other.
+/// A chart of horizontal bars.
 pub(super) struct Bars {
     pub(super) scale: Scale,
     pub(super) bars: Vec<Bar>,
 }
 
-/// What the width of a segment says.
+/// How segment widths are scaled.
 #[derive(Clone, Copy)]
 pub(super) enum Scale {
-    /// How long it took: the longest bar has all the room.
+    /// By duration: the longest bar fills the width.
     Spans,
-    /// Which part of its bar it took: each has all the room.
+    /// By share of the bar: every bar fills the width.
     Shares,
 }
 
-/// Parts that add up.
+/// One stacked bar.
 pub(super) struct Bar {
     name: String,
     segments: Vec<Segment>,
@@ -57,7 +56,7 @@ impl SpentOn {
 }
 
 impl Bar {
-    /// Of what the nodes tell. The quorum is left out for the parts it consists of.
+    /// The bar of a latency breakdown. The `quorum` stage is replaced by its parts.
     pub(super) fn of_append(name: &str, breakdown: &Breakdown) -> Self {
         let parts = breakdown.parts().into_iter();
         let segments = parts
@@ -77,7 +76,7 @@ impl Bar {
         }
     }
 
-    /// Of the machine, in the order in which an append meets its parts.
+    /// The bar of the floor, with its parts in the order in which an append passes through them.
     pub(super) fn of_floor(floor: &FloorReport) -> Self {
         let round_trip = |name| Segment {
             name,

@@ -1,4 +1,4 @@
-//! The page in a browser, where there is one: drawn whole, and asking nobody for anything.
+//! Checks in headless Chromium, if installed, that the page draws every plot and makes no requests.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -7,10 +7,10 @@ use std::process::{Command, Output};
 use super::*;
 use crate::findings::tests::sample;
 
-/// What a Chromium is called.
+/// Common names of the Chromium executable.
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
-/// Keeps a browser that is started by a program to itself.
+/// Flags for a headless run without background network traffic.
 const QUIET: [&str; 9] = [
     "--headless",
     "--no-sandbox",
@@ -19,12 +19,12 @@ const QUIET: [&str; 9] = [
     "--disable-component-update",
     "--disable-sync",
     "--no-first-run",
-    // What scripts complain of goes to the standard error.
+    // Sends the JavaScript console to stderr.
     "--enable-logging=stderr",
     "--dump-dom",
 ];
 
-/// The page as it is once its scripts have run, and what they had to say.
+/// Loads `page`. Stdout has the DOM after scripts have run, and stderr the console messages.
 fn browse(name: &str, page: &str) -> Output {
     let home = tempfile::tempdir().expect("a directory");
     let path = home.path().join("page.html");

@@ -1,10 +1,10 @@
-//! Text and data that mean only themselves, whatever a name or a command line holds.
+//! Escapes untrusted text and data, such as names and command lines, for HTML.
 
 use std::fmt::{self, Display, Write};
 
 use serde::Serialize;
 
-/// Text, in an element or in a quoted attribute.
+/// Text, escaped for an element or a double-quoted attribute.
 pub(super) struct Text<T>(pub(super) T);
 
 impl<T: Display> Display for Text<T> {
@@ -22,7 +22,8 @@ impl<T: Display> Display for Text<T> {
     }
 }
 
-/// JSON in a script element, which ends with the first `</script` and knows no entity.
+/// JSON, escaped for a script element. Such an element ends at the first `</script`, and does not
+/// decode entities.
 pub(super) struct Data<T>(pub(super) T);
 
 impl<T: Serialize> Display for Data<T> {

@@ -1,4 +1,4 @@
-//! The parts of the page that tell of loads: each by the run that stands for it.
+//! The page's sections about loads. Each load is shown by its median run.
 
 use std::fmt;
 use std::iter::once;
@@ -14,7 +14,7 @@ use crate::intervals::Interval;
 use crate::report::Report;
 use crate::rounding;
 
-/// Where there is one append in flight, and a floor.
+/// Compares each load that has one append in flight with the floor.
 pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     for load in loads {
         let Beside { run, floor, .. } = load.middle();
@@ -63,7 +63,7 @@ pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fm
     Ok(())
 }
 
-/// Their percentiles, and what to know of them.
+/// Writes the percentiles of all loads, with their conditions and warnings.
 pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     let Some(first) = loads.first() else {
         return Ok(());
@@ -113,7 +113,7 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
     writeln!(f, "</ul>")
 }
 
-/// What is said of loads, each text once with the names of those that it is said of.
+/// Lists each distinct text from `said` once, with the names of the loads that it applies to.
 fn write_grouped(
     f: &mut fmt::Formatter<'_>,
     loads: &[Load<'_>],
@@ -138,7 +138,7 @@ fn write_grouped(
     Ok(())
 }
 
-/// And of the floor the two points that are known.
+/// Plots latency by percentile for each load, and the floor's p50 and p99.
 fn distributions(loads: &[Load<'_>]) -> Plot {
     let runs = || loads.iter().map(Load::middle);
     let longest = runs().map(|beside| &beside.run.distribution);
@@ -183,7 +183,7 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
     }
 }
 
-/// How it went while it went on.
+/// Writes a plot of latency over time for each load, all on the same scale.
 pub(super) fn write_time(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     writeln!(f, "<h2>Latency over time</h2>\n<div class=\"plots\">")?;
     let plots = loads.iter().map(over_time);
@@ -222,7 +222,7 @@ fn over_time(load: &Load<'_>) -> Plot {
         look: Look::Dotted,
         colour: 3,
     });
-    // In an interval there may be too few samples for any p99 at all.
+    // Omit empty curves: short intervals may all have too few samples for a p99.
     let is_told = |curve: &Curve| curve.us.iter().any(Option::is_some);
     Plot {
         caption: load.label(),
@@ -234,7 +234,7 @@ fn over_time(load: &Load<'_>) -> Plot {
     }
 }
 
-/// Where the time of each went, in figures.
+/// Writes the latency breakdown of each load, as bars and as a table.
 pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     let told = loads.iter().filter_map(|load| {
         let breakdown = load.middle().run.breakdown.as_ref()?;
@@ -246,7 +246,7 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
         return Ok(());
     };
     let row = |(at, part): (usize, &Part)| Row {
-        // A browser would drop a usual space.
+        // Indent with an em space, because browsers collapse ordinary spaces.
         name: format!("{}{}", "\u{2003}".repeat(part.depth), part.name),
         cells: (parts.iter())
             .map(|parts| {

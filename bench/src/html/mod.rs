@@ -1,16 +1,6 @@
-//! `Html`: findings as one page that needs a browser and nothing else, not even a network.
+//! `Html`: renders findings as one self-contained page that works offline.
 //!
-//! ```text
-//!   mod      the page, and what it brings along
-//!   loads    its parts that tell of runs
-//!   rivals   the part that tells of other systems
-//!   origin   where and how all of it was measured
-//!   table    figures in rows
-//!   plot     curves, drawn by plots.js with uPlot where scripts run
-//!   bars     where the time of an append went, beside the floor
-//!   escape   text and data that mean only themselves
-//! ```
-//! Names, figures and verdicts are those of the text reports; nothing is computed here.
+//! Names, figures and verdicts are the same as in the text reports; nothing is computed here.
 
 mod bars;
 #[cfg(test)]
@@ -34,7 +24,7 @@ use crate::hiccups::Hiccups;
 use crate::report::Report;
 use crate::sweep::Sweep;
 
-/// Nothing is fetched, whatever a name holds: a browser that reads this refuses to.
+/// A content security policy that blocks all requests, even if escaping were to fail.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'";
 
 const PLOT_STYLE: &str = include_str!("../../uplot/uPlot.min.css");

@@ -1,4 +1,4 @@
-//! The part of the page that tells where and how everything on it was measured.
+//! The page's section on the environments and commands of all measurements.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use crate::environment::Environment;
 use crate::findings::Findings;
 use crate::floor_report::{FloorReport, PartReport};
 
-/// Each machine, build and time once, in the order in which they were measured.
+/// The distinct environments, in the order of measurement.
 pub(super) fn environments(findings: &Findings) -> Vec<&Environment> {
     let mut environments: Vec<&Environment> = Vec::new();
     for environment in findings.environments() {
@@ -19,7 +19,7 @@ pub(super) fn environments(findings: &Findings) -> Vec<&Environment> {
     environments
 }
 
-/// Machines, what their disks allow, and the commands that measure the same again.
+/// Writes the machines, the floor's parts, and the commands that reproduce the measurements.
 pub(super) fn write_origin(
     f: &mut fmt::Formatter<'_>,
     findings: &Findings,
@@ -70,7 +70,6 @@ fn row_of(environment: &Environment) -> Row {
     }
 }
 
-/// What the floor is made of.
 fn parts_of(floor: &FloorReport) -> Table {
     let row = |(name, part): (&str, &PartReport)| Row {
         name: name.into(),

@@ -1,6 +1,6 @@
-//! `Plot`: latencies over something else, as curves where there is a script, and as a table.
+//! `Plot`: latency curves, with a table as the fallback without JavaScript.
 //!
-//! The data stands beside its figure; `plots.js` finds it there. Knows no run.
+//! The data is embedded as JSON in the figure element, where `plots.js` reads it.
 
 use std::fmt::{self, Display};
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::escape::{Data, Text};
 use super::table::{Cell, Row, Table};
 
-/// Latencies at points that all curves share.
+/// Latency curves that share their x values, `points`.
 #[derive(Serialize)]
 pub(super) struct Plot {
     #[serde(skip)]
@@ -17,30 +17,30 @@ pub(super) struct Plot {
     pub(super) over: Over,
     pub(super) points: Vec<f64>,
     pub(super) curves: Vec<Curve>,
-    /// A point that stands out, and what it is.
+    /// An x value to highlight, and its label.
     pub(super) mark: Option<(f64, &'static str)>,
-    /// The latencies that its axis goes from and to, where plots are to be compared.
+    /// A fixed range for the latency axis, to make several plots comparable.
     pub(super) range_us: Option<[f64; 2]>,
 }
 
-/// What the points are.
+/// The quantity on the x axis.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Over {
-    /// Each nine has as much room as the one before it.
+    /// Percentiles, with p90, p99, p99.9 and so on equally spaced.
     Percent,
     Seconds,
-    /// Appends a second, by decades.
+    /// Appends per second, on a logarithmic scale.
     Rate,
 }
 
-/// One latency at every point; `None` is n/a, or was not looked for.
+/// One latency for each x value; `None` if it is unavailable.
 #[derive(Serialize)]
 pub(super) struct Curve {
     pub(super) name: String,
     pub(super) us: Vec<Option<f64>>,
     pub(super) look: Look,
-    /// Of a line: which of the page's colours it has.
+    /// Index into the page's colour palette.
     pub(super) colour: usize,
 }
 
@@ -49,11 +49,11 @@ pub(super) struct Curve {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Look {
     Line,
-    /// Through holes: something to compare with.
+    /// A dashed reference line, drawn across missing values.
     Dashes,
     /// A thin line that belongs to the line of the same colour.
     Dotted,
-    /// Points that do not belong together.
+    /// Unconnected points.
     Dots,
 }
 
@@ -68,7 +68,7 @@ impl Over {
 }
 
 impl Plot {
-    /// The same figures for those who read, or whose browser does not draw.
+    /// The plot's data as a collapsible table.
     pub(super) fn table(&self) -> Folded {
         let row = |(at, point): (usize, &f64)| Row {
             name: point.to_string(),
@@ -85,7 +85,7 @@ impl Plot {
         }
     }
 
-    /// The shortest and the longest latency in it.
+    /// The minimum and maximum latency of all curves.
     pub(super) fn extremes_us(&self) -> Option<[f64; 2]> {
         let all = self.curves.iter().flat_map(|curve| &curve.us).flatten();
         let all = all.map(|us| [*us, *us]);
@@ -107,7 +107,7 @@ impl Display for Plot {
     }
 }
 
-/// A table that the script folds, since it draws the same.
+/// A table that starts expanded. The script collapses it after drawing the plot.
 pub(super) struct Folded {
     summary: String,
     table: Table,

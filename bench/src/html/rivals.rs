@@ -1,4 +1,4 @@
-//! The part of the page that tells of other systems.
+//! The page's section that compares Ringwood with other systems.
 
 use std::fmt::{self, Display};
 
@@ -6,7 +6,8 @@ use super::escape::Text;
 use super::table::{Cell, Row, Table};
 use crate::comparison::{Comparison, Rival, RivalRow};
 
-/// Ratios, their ranges drawn on one scale, and what must be said with them.
+/// Writes the ratios with their ranges on a common scale, then each system's settings and the
+/// warnings.
 pub(super) fn write_rivals(f: &mut fmt::Formatter<'_>, comparison: &Comparison) -> fmt::Result {
     let rivals = &comparison.comparisons;
     let scale = Scale::of(rivals.iter().flat_map(|rival| &rival.rows));
@@ -51,7 +52,7 @@ fn row_of(rival: &Rival, row: &RivalRow, scale: Scale) -> Row {
     }
 }
 
-/// Without these a figure is a rumour.
+/// Writes a system's version, durability, settings and excluded rounds.
 fn write_facts(f: &mut fmt::Formatter<'_>, rival: &Rival) -> fmt::Result {
     let durability = match &*rival.durability {
         "synced" => "acknowledges after a majority has synced to disk",
@@ -74,7 +75,7 @@ fn write_facts(f: &mut fmt::Formatter<'_>, rival: &Rival) -> fmt::Result {
     writeln!(f, "</li>")
 }
 
-/// Where ratios stand beside each other: by their logarithm, so that half and twice are as far from 1.
+/// A logarithmic axis for ratios, so that 0.5 and 2 are equally far from 1.
 #[derive(Clone, Copy)]
 struct Scale {
     from: f64,
@@ -88,7 +89,7 @@ impl Scale {
         let (from, to) = places.fold((0.0, 0.0), |(from, to): (f64, f64), place| {
             (from.min(place), to.max(place))
         });
-        // Room for half a point at either end.
+        // Leave room for the marker's radius at either end.
         let margin = ((to - from) * 0.05).max(0.05);
         Self {
             from: from - margin,

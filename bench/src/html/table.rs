@@ -1,39 +1,37 @@
-//! `Table`: figures in rows, for those who read and for those without scripts.
+//! HTML tables.
 
 use std::fmt::{self, Display};
 
 use super::escape::Text;
 use crate::rounding;
 
-/// Each row begins with its name.
+/// A table whose first column holds the row names.
 pub(super) struct Table {
     caption: String,
     head: Vec<String>,
     rows: Vec<Row>,
 }
 
-/// A row of a table.
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) cells: Vec<Cell>,
 }
 
-/// What stands under a heading.
+/// The content of a table cell.
 pub(super) enum Cell {
     /// A figure, which is shown rounded; `None` is n/a.
     Figure(Option<f64>),
-    /// How many times something else; `None` is n/a.
+    /// A ratio, shown as `1.25x`; `None` is n/a.
     Ratio(Option<f64>),
-    /// Words.
+    /// Text, which is escaped.
     Words(String),
     /// "valid", or "invalid" and why.
     Verdict(String),
-    /// Markup of our own, of figures only.
+    /// Markup that is not escaped, so it must be generated from numbers only.
     Drawn(String),
 }
 
 impl Table {
-    /// With those headings.
     pub(super) fn new<'a>(
         caption: &str,
         head: impl IntoIterator<Item = &'a str>,
@@ -53,7 +51,7 @@ impl Display for Table {
         writeln!(f, "<caption>{}</caption>", Text(&self.caption))?;
         write!(f, "<thead><tr>")?;
         for (at, head) in self.head.iter().enumerate() {
-            // Over words a heading begins where they do.
+            // Align the heading of a text column like its cells.
             let below = self
                 .rows
                 .first()

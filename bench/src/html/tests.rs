@@ -1,4 +1,4 @@
-//! The page cut as a browser cuts it, without one.
+//! Tests of the page's structure, using a minimal HTML parser.
 
 use serde_json::Value;
 
@@ -10,11 +10,11 @@ use crate::findings::tests::sample;
 struct Element<'a> {
     name: &'a str,
     attributes: &'a str,
-    /// Of a script or a style.
+    /// The content of a script or style element.
     text: &'a str,
 }
 
-/// All elements, each of which must end before the one that it is in.
+/// Parses all elements, and asserts that they are properly nested.
 fn elements(page: &str) -> Vec<Element<'_>> {
     let (mut elements, mut open) = (Vec::new(), Vec::new());
     let mut rest = page.strip_prefix("<!doctype html>").expect("a page");
@@ -28,7 +28,7 @@ fn elements(page: &str) -> Vec<Element<'_>> {
         let (name, attributes) = tag.split_once(' ').unwrap_or((tag, ""));
         let mut text = "";
         if ["script", "style"].contains(&name) {
-            // It ends with the first end tag, whatever that stands in.
+            // As in a browser, the first end tag closes the element, even within a string.
             let end = rest.find(&format!("</{name}")).expect("it ends");
             (text, rest) = rest.split_at(end);
         }
@@ -45,7 +45,7 @@ fn elements(page: &str) -> Vec<Element<'_>> {
     elements
 }
 
-/// What `plots.js` will read.
+/// The JSON data of each plot.
 fn plots(elements: &[Element<'_>]) -> Vec<Value> {
     let data = elements.iter().filter(|element| {
         (element.name, element.attributes) == ("script", "type=\"application/json\"")
@@ -89,7 +89,7 @@ fn a_page_has_every_part_and_brings_all_that_it_needs() {
         let is_whole = |curve: &Value| curve["us"].as_array().map(Vec::len) == Some(points);
         assert!(points > 1 && curves.iter().all(is_whole), "{plot:#}");
     }
-    // uPlot, and what draws with it.
+    // One script per plot, plus uPlot and `plots.js`.
     assert_eq!(count("script"), plots.len() + 2);
     assert_eq!(count("link") + count("img") + count("iframe"), 0);
     for Element {
