@@ -20,11 +20,11 @@ const FILE_SIZE: usize = JOURNAL_FILE_SIZE as usize;
 
 #[derive(Clone, Copy, Debug)]
 enum Layout {
-    /// Today's: overwrite the journal, and append to a segment in the background.
+    /// Overwrite the journal, and append a copy to a segment in the background.
     JournalAndSegment,
     /// Write once, into a new preallocated file.
     OncePreallocated,
-    /// Write once, over a file that retention has released.
+    /// Write once, over a file that retention has reclaimed.
     OnceRecycled,
 }
 
@@ -35,7 +35,7 @@ fn open(path: &Path, flags: OFlags) -> File {
     options.open(path).expect("the disk supports direct I/O")
 }
 
-/// Makes `size` bytes durable in synced writes of `batch`.
+/// Writes `size` bytes durably, `batch` bytes per write.
 fn write(layout: Layout, dir: &Path, bytes: &[u8], batch: usize, size: usize) {
     let file = match layout {
         Layout::JournalAndSegment | Layout::OnceRecycled => open(&dir.join("old"), OFlags::DSYNC),
@@ -45,7 +45,7 @@ fn write(layout: Layout, dir: &Path, bytes: &[u8], batch: usize, size: usize) {
             file
         }
     };
-    // The copy may lag by 16 MiB.
+    // The channel's capacity lets the segment copy lag behind the journal by up to 16 MiB.
     let (due, copies) = sync_channel::<u64>(8);
     scope(|threads| {
         threads.spawn(|| {

@@ -1,6 +1,7 @@
-//! What each way to use io_uring spares one thread, in CPU time a turn: a few frames out, the same in, and a
-//! page written. Nobody sleeps and nobody else is involved, so it shows what a whole cluster's noise hides.
-//! Rings with and without a lever take turns, for a machine is not equally fast for long.
+//! Measures the CPU time per turn that each io_uring optimisation saves. A turn sends and receives
+//! a few frames and writes one page, on one thread that never sleeps, so it shows gains that a
+//! cluster's noise would hide. Rings with and without the optimisation alternate, because the
+//! machine's speed drifts.
 //!
 //! `cargo bench -p ringwood-bench --bench rings` measures; as a test it only runs each once.
 
@@ -15,7 +16,7 @@ use ringwood_net::ring::{
 };
 use rustix::time::{ClockId, clock_gettime};
 
-/// Streams of a turn: clients and peers that have something to say at a time.
+/// Number of connections that are active in each turn.
 const STREAM_COUNT: usize = 8;
 
 /// Bytes of a frame.
@@ -23,12 +24,12 @@ const FRAME_SIZE: usize = 256;
 
 const PAGE_SIZE: usize = 4096;
 
-/// Turns of one ring before it is the next one's time.
+/// Consecutive turns of one ring before switching to the other.
 const TURN_COUNT: u32 = 100;
 
 const ROUND_COUNT: usize = 200;
 
-/// A ring that talks to itself.
+/// A ring that owns both ends of its connections.
 struct Loop {
     ring: Ring,
     out: Vec<Socket>,
@@ -38,7 +39,7 @@ struct Loop {
 }
 
 impl Loop {
-    /// What it writes lies in that memory.
+    /// Creates a ring without the given lever, and registers `memory` as the source of its writes.
     fn new(without: Option<Lever>, memory: &Arenas) -> Self {
         let mut options = RingOptions {
             spin: SpinMode::Never,
@@ -110,7 +111,7 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// CPU time of one ring's turns.
+/// Mean CPU time of `count` turns.
 fn spent(own: &mut Loop, frame: &Bytes, page: &Bytes, count: u32) -> Duration {
     let began = cpu_time();
     for _ in 0..count {
@@ -130,7 +131,7 @@ fn main() {
     assert!(memory.make_room(PAGE_SIZE), "nothing is in it");
     memory.current().put_bytes(7, PAGE_SIZE);
     let page = memory.cut().freeze();
-    // What DeferTaskrun makes needless is not used beside it.
+    // Skip CoopTaskrun: DeferTaskrun supersedes it, so disabling it changes nothing.
     let levers = Lever::ALL
         .into_iter()
         .filter(|lever| *lever != Lever::CoopTaskrun);

@@ -1,4 +1,4 @@
-//! A block: built from its appends, and checked.
+//! Benchmarks of building and validating a block.
 
 use std::hint::black_box;
 

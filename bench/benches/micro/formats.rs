@@ -1,7 +1,7 @@
-//! The same append in formats that others use: protocol buffers, by prost, and bincode, by wincode.
+//! Baselines for frame encoding: the same append in Protocol Buffers (prost) and bincode (wincode).
 //!
-//! Both leave the payload where it arrived, as frames do, and their messages have a sum of it. What else
-//! a frame has, a tag of its cluster and a sum of its body, they lack.
+//! Like frames, both decode without copying the payload, and carry a payload checksum. Unlike
+//! frames, they have no cluster tag and no body checksum.
 
 use std::hint::black_box;
 
@@ -13,7 +13,7 @@ use wincode::{SchemaRead, SchemaWrite};
 
 use crate::frame::{APPEND, Format};
 
-/// Messages behind their sizes, as streams of protocol buffers are.
+/// A stream of length-prefixed Protocol Buffers messages.
 pub(crate) struct Protobuf {
     append: ProtobufAppend,
     out: Vec<u8>,
@@ -83,7 +83,7 @@ impl Format for Protobuf {
     }
 }
 
-/// Messages one behind the other: each says how long its payload is.
+/// A stream of concatenated bincode messages, each of which includes its payload's length.
 pub(crate) struct Bincode {
     payload: Vec<u8>,
     out: Vec<u8>,

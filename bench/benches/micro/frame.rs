@@ -1,5 +1,4 @@
-//! A frame on its way out and in: written, cut from what a socket gives, and checked. Beside it the same
-//! append as `formats` has it.
+//! Benchmarks of encoding, reassembling and validating frames, against the baselines in `formats`.
 
 use std::hint::black_box;
 
@@ -15,13 +14,13 @@ use ringwood_core::id::ClusterId;
 use crate::formats::{Bincode, Protobuf};
 use crate::payload;
 
-/// Bytes a socket gives at a time under load.
+/// Typical size of one socket read under load.
 const CHUNK_SIZE: usize = 16 << 10;
 
-/// Appends of one stream.
+/// Number of appends in a decoded stream.
 const APPEND_COUNT: usize = 64;
 
-/// What is said of every append.
+/// The header fields of every append.
 pub(crate) const APPEND: Append = Append {
     request: 7,
     producer: 11,
@@ -32,16 +31,16 @@ pub(crate) const APPEND: Append = Append {
     epoch: 0,
 };
 
-/// A way to write an append, with a sum of its payload.
+/// An encoding of an append, with a checksum of its payload.
 pub(crate) trait Format {
-    /// Writes one.
+    /// Encodes one append.
     fn encode(&mut self) -> &[u8];
 
-    /// Reads those that stand one behind the other, and checks their sums; says how many there are.
+    /// Decodes all appends in `stream`, verifies their checksums, and returns their number.
     fn check(&mut self, stream: &Bytes) -> usize;
 }
 
-/// Ringwood's own.
+/// Ringwood's frame format.
 struct Frames {
     writer: FrameWriter,
     assembler: Assembler<Bytes>,
@@ -83,7 +82,7 @@ impl Format for Frames {
     }
 }
 
-/// What comes of a stream from a socket, one piece after the other.
+/// Splits `stream` into chunks, as socket reads would.
 pub(crate) fn chunks(stream: &Bytes) -> impl Iterator<Item = Bytes> {
     let starts = (0..stream.len()).step_by(CHUNK_SIZE);
     starts.map(|start| stream.slice(start..stream.len().min(start + CHUNK_SIZE)))

@@ -1,4 +1,4 @@
-//! The generator of load that `ringwood bench` is.
+//! Benchmarks of the load generator behind `ringwood bench`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use ringwood_net::ring::SpinMode;
 
 use crate::RECORD_SIZE;
 
-/// What the instrument itself costs for each append, against a target that costs next to nothing.
+/// Measures the generator's own CPU time per append, against a fake target with negligible cost.
 pub(crate) fn generators(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("generator");
     group.throughput(Throughput::Elements(1));

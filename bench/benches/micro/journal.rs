@@ -1,4 +1,4 @@
-//! The journal: blocks in a run, the run sealed, written and forgotten.
+//! Benchmarks of the journal: filling, sealing, storing and reclaiming write batches.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use ringwood_core::log::ring::Ring;
 use crate::block::{append_header, block_start};
 use crate::payload;
 
-/// A journal whose every write is done at once, and whose files are free as soon as they are
-/// written: it goes round its ring for ever.
+/// A journal whose writes complete instantly and whose files are reclaimed at once, so it never
+/// fills up.
 struct Wheel {
     journal: Journal,
     index: u64,
@@ -33,7 +33,7 @@ impl Wheel {
         wheel
     }
 
-    /// A leader's hop "block": one block of `append_count` appends in the open run.
+    /// Adds a block of `append_count` appends to the open write batch, as a leader would.
     fn block(&mut self, append_count: u64) {
         let start = block_start(self.index + 1, self.offset, self.previous_sum);
         let size = self.payload.len();
@@ -53,7 +53,7 @@ impl Wheel {
         self.previous_sum = entry.sum;
     }
 
-    /// All that is sealed is written, and nothing of it needed any more.
+    /// Completes all pending writes, and reclaims their space.
     fn store(&mut self) {
         while let Some(store) = self.journal.next_store() {
             self.journal.stored(store.write);

@@ -1,7 +1,7 @@
-//! The short loops of the data path, one record's way through memory, without disk and network.
+//! Micro-benchmarks of the data path, without disk or network. They locate regressions; end-to-end
+//! figures come from `ringwood bench`.
 //!
-//! `cargo bench -p ringwood-bench` measures, `cargo bench -p ringwood-bench -- --test` only runs
-//! each once. Figures that matter to users come from `ringwood bench`; these find what moved.
+//! `cargo bench -p ringwood-bench` measures. With `-- --test`, it only runs each benchmark once.
 
 mod block;
 mod formats;
@@ -20,7 +20,7 @@ use journal::journals;
 use quorum::quorums;
 use turn::turns;
 
-/// Bytes of a record in all of them.
+/// The record size in all benchmarks.
 const RECORD_SIZE: usize = 256;
 
 /// One record as the payload of an append.

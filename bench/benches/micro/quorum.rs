@@ -1,4 +1,4 @@
-//! The rule by which entries are committed.
+//! Benchmarks of computing the commit index from the voters' acknowledgements.
 
 use std::hint::black_box;
 

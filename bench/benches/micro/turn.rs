@@ -1,9 +1,9 @@
-//! Turns of whole shards: what appends cost the one that leads, from their frames to their answers, and
-//! what they cost one that follows.
+//! Benchmarks of whole shard turns: what appends cost a leader, from request to reply, and a
+//! follower.
 //!
-//! Three shards in memory, each driven as a node's loop drives its own: what has arrived is stepped, then
-//! the turn ends. Disks have done at once what they are given. What runs within a shard is timed, with its
-//! share in segments and checkpoints; what carries frames from one to another is not.
+//! Three in-memory shards are driven as by the event loop: step each input, then end the turn. Disk
+//! writes complete instantly. Only time inside a shard is measured, including its segment and
+//! checkpoint work; delivering frames is not.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,32 +30,32 @@ const CLUSTER: ClusterId = ClusterId(1);
 const NODE_COUNT: usize = 3;
 const CLIENT: ConnectionId = ConnectionId(0);
 
-/// Between nodes.
+/// The lanes of a connection between nodes.
 const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 
 /// Three nodes and a client.
 struct Cluster {
     nodes: [Node; NODE_COUNT],
-    /// Stands still once there is a leader: nothing is ever late.
+    /// Frozen once a leader is elected, so that no timeout fires.
     now: Nanos,
-    /// Who last sent blocks.
+    /// The node that last sent blocks.
     leader: Option<usize>,
     writer: FrameWriter,
     payload: Vec<u8>,
     next_sequence: u64,
-    /// What the client is told.
+    /// The stream of replies to the client.
     answers: Assembler<Bytes>,
 }
 
 struct Node {
     shard: Shard,
     effects: Effects,
-    /// What its disk has done.
+    /// Pending inputs other than frames, mainly completed disk writes.
     done: Vec<Input<'static>>,
-    /// What its sockets have received.
+    /// Received bytes that are not yet processed.
     received: Vec<(ConnectionId, Bytes)>,
     streams: BTreeMap<ConnectionId, Assembler<Bytes>>,
-    /// Time that its turns took.
+    /// Total time spent in this node's turns.
     spent: Duration,
 }
 
@@ -63,7 +63,7 @@ fn node_id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-/// Of what a node receives from another.
+/// The id under which a node receives from `from` on `lane`.
 fn connection(from: usize, lane: Lane) -> ConnectionId {
     ConnectionId((node_id(from).0 << 8) | u64::from(lane.code()))
 }
@@ -108,7 +108,7 @@ impl Node {
         }
     }
 
-    /// Takes a new connection, on which this comes first.
+    /// Accepts a new connection whose first frame is `hello`.
     fn accept(&mut self, connection: ConnectionId, hello: Bytes) {
         let policy = TagPolicy::ExactOrHello(ClusterTag::of(CLUSTER));
         self.streams.insert(connection, Assembler::new(policy));
@@ -119,7 +119,7 @@ impl Node {
         !self.done.is_empty() || !self.received.is_empty()
     }
 
-    /// Steps all that has happened, and ends the turn.
+    /// Steps all pending inputs, and ends the turn.
     fn turn(&mut self, now: Nanos) {
         let started = Instant::now();
         for input in self.done.drain(..) {
@@ -184,7 +184,7 @@ impl Cluster {
         self.nodes[node].accept(CLIENT, out.freeze());
     }
 
-    /// Goes on to what is planned next.
+    /// Advances the clock to the next deadline, and runs all nodes.
     fn pass_time(&mut self) {
         let deadlines = self.nodes.iter().map(|node| node.shard.deadline());
         self.now = deadlines.min().expect("there are nodes").max(self.now);
@@ -194,7 +194,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Turn after turn, until nobody has news.
+    /// Runs turns until no node has pending input.
     fn settle(&mut self) {
         while self.nodes.iter().any(Node::has_news) {
             for node in 0..NODE_COUNT {
@@ -205,7 +205,7 @@ impl Cluster {
         }
     }
 
-    /// A node's turn, and all that it wants done.
+    /// Runs a node's turn and performs its effects.
     fn turn(&mut self, node: usize) {
         self.nodes[node].turn(self.now);
         let mut effects = std::mem::take(&mut self.nodes[node].effects);
@@ -228,7 +228,7 @@ impl Cluster {
         self.nodes[node].done.push(done);
     }
 
-    /// Hands a frame over, if there is a connection for it.
+    /// Delivers a frame, or drops it if the connection does not exist yet.
     fn send(&mut self, from: usize, to: NodeId, lane: Lane, frame: Outgoing) {
         let connection = connection(from, lane);
         let peer = &mut self.nodes[to.0 as usize - 1];
@@ -243,8 +243,8 @@ impl Cluster {
         peer.received.extend(chunks);
     }
 
-    /// Has the client append to the leader, one frame for each append, and goes on until nobody has
-    /// anything left to do.
+    /// Sends `append_count` append frames to the leader, and runs the cluster until all are
+    /// committed.
     fn append(&mut self, append_count: usize) {
         let mut stream = BytesMut::new();
         for _ in 0..append_count {
@@ -263,7 +263,7 @@ impl Cluster {
         assert_eq!(self.take_committed_count(), append_count);
     }
 
-    /// Appends that were answered as committed since this was last asked.
+    /// Consumes the pending replies, and counts those that report a commit.
     fn take_committed_count(&mut self) -> usize {
         let mut count = 0;
         while let Some(frame) = self.answers.next().expect("sound frames") {
