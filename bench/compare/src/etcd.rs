@@ -1,8 +1,7 @@
-//! etcd: each record is a put, alone or with others in one transaction.
+//! The etcd target: each record is a put, sent alone or batched in a transaction.
 //!
-//! A put overwrites one of a few keys: etcd keeps every revision all the same. The leader is asked,
-//! which spares the hop from a follower. The protocol's messages are written down here as far as
-//! they are needed.
+//! Puts overwrite a few keys, but etcd still stores every revision. Requests go to the leader,
+//! which saves a forwarding hop. Only the protobuf fields that are needed are defined here.
 
 use std::error::Error;
 use std::path::Path;
@@ -43,7 +42,7 @@ pub(crate) async fn start(
         command.args(["--listen-peer-urls", &peer(number)]);
         command.args(["--initial-advertise-peer-urls", &peer(number)]);
         command.args(["--initial-cluster", &cluster.join(",")]);
-        // Its limits, and no log of each slow request.
+        // Raise the storage quota to 8 GiB, and do not log slow requests.
         command.args([
             "--quota-backend-bytes",
             "8589934592",
@@ -71,7 +70,7 @@ pub(crate) async fn start(
     })
 }
 
-/// Asks all: a cluster is complete when each names the same leader.
+/// Returns the leader's channel and version. Fails while any node does not know a leader.
 async fn find_leader(
     client: impl Fn(u16) -> String,
 ) -> Result<(Channel, String), Box<dyn Error + Send + Sync>> {
@@ -128,7 +127,7 @@ where
         .map(tonic::Response::into_inner)
 }
 
-/// A message without fields, or one whose fields do not matter: that it came is the answer.
+/// A message that has no fields, or whose fields are ignored.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Empty {}
 
@@ -141,7 +140,8 @@ struct Put {
 }
 
 impl Put {
-    /// Within a transaction no key may be put twice.
+    /// Derives the key from the position in the batch, because a transaction may put each key only
+    /// once.
     fn new((place, value): (usize, Bytes)) -> Self {
         Self {
             key: format!("log/{place:04}").into(),
@@ -152,7 +152,7 @@ impl Put {
 
 #[derive(Clone, PartialEq, Message)]
 struct Transaction {
-    /// What is done where nothing was to be compared.
+    /// The operations to run if all comparisons succeed. There are none, so these always run.
     #[prost(message, repeated, tag = "2")]
     success: Vec<Operation>,
 }

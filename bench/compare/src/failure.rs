@@ -1,6 +1,4 @@
-//! `Failure`: why a comparison did not come about, and what helps.
-//!
-//! Knows not whether a system is left out or the run ends: `main` decides that.
+//! `Failure`: why a comparison could not be run.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,64 +7,65 @@ use std::time::Duration;
 use ringwood_bench::floor::FloorError;
 use ringwood_net::config::ConfigError;
 
-/// Why not. Whatever was started by then has ended, and its directory is gone.
+/// An error of a comparison. Any servers already started are stopped, and their directory is
+/// removed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A system is not installed, so it is left out.
     #[error("{program} is not installed")]
     Absent {
-        /// What was looked for.
+        /// The missing program.
         program: &'static str,
-        /// How it comes to be there.
+        /// The command that installs it.
         install: &'static str,
     },
     /// Ringwood's own binary is missing.
     #[error("{} does not exist\n  fix: cargo build --release, or --ringwood PATH", .0.display())]
     NotBuilt(PathBuf),
-    /// Ringwood did not start, and without it there is nothing to compare with.
+    /// Ringwood did not start, so no comparison is possible.
     #[error("ringwood: {0}")]
     Ringwood(Box<Self>),
-    /// Somebody has had enough.
+    /// SIGINT or SIGTERM arrived.
     #[error("interrupted")]
     Interrupted,
-    /// Somebody else listens where our servers are to.
+    /// A port that the servers need is in use.
     #[error("port {0} is in use\n  fix: set --port to the start of a free range")]
     Taken(u16),
-    /// A server did not want to.
+    /// A server exited during start-up.
     #[error("{name} exited before it was ready; its last output was:\n{words}")]
     Ended {
-        /// Which.
+        /// The server's name.
         name: String,
         /// The end of its log.
         words: String,
     },
-    /// Servers run, and do not do what they are there for.
+    /// The servers are running, but did not become ready in time.
     #[error("no answer from {name} within {patience:?}; the last try: {error}")]
     Silent {
-        /// One of them.
+        /// The first server's name.
         name: String,
-        /// How long they had.
+        /// The timeout.
         patience: Duration,
-        /// What came instead.
+        /// The error of the last attempt.
         error: String,
     },
-    /// The machine refused.
+    /// A system call failed.
     #[error("{doing}: {error}")]
     Io {
         /// What was being done.
         doing: String,
-        /// Why not.
+        /// The cause.
         error: io::Error,
     },
-    /// No directory for a node of ours.
+    /// A Ringwood node's directory could not be initialised.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// No floor, no steady machine.
+    /// The latency floor, which shows whether the machine is stable, could not be measured.
     #[error(transparent)]
     Floor(#[from] FloorError),
 }
 
-/// What an error of the machine is an error of.
+/// Returns a function that wraps an I/O error with the context `doing`.
 pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Failure {
     let doing = doing.into();
     move |error| Failure::Io { doing, error }

@@ -1,4 +1,5 @@
-//! What the programs of this package append, and how Ringwood's journal takes it.
+//! The record type shared by this package's programs, and a helper that appends it to Ringwood's
+//! journal.
 
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{Epoch, ProducerId, Sequence};
@@ -10,16 +11,17 @@ use ringwood_core::log::journal::Journal;
 /// Bytes of every record.
 pub const RECORD_SIZE: usize = 256;
 
-/// What is appended.
+/// A fixed-size record.
 pub type Record = [u8; RECORD_SIZE];
 
 /// Bytes of a record as an append's payload.
 const PAYLOAD_SIZE: usize = size_of::<u32>() + RECORD_SIZE;
 
-/// Puts a block with an append for each record into the open run, sums that clients make included.
+/// Adds a block with one append per record to the open write batch, and computes the checksums that
+/// a client would.
 ///
 /// # Panics
-/// If the journal is full, or takes no block of so many records.
+/// If the journal is full, or the records do not fit in one block.
 pub fn put_records(journal: &mut Journal, start: BlockStart, records: &[Record]) -> Entry {
     let place = journal.begin_block(start, PAYLOAD_SIZE);
     place.expect("a journal with room");

@@ -1,19 +1,11 @@
-//! Ringwood beside other replicated logs, in the same minutes on the same machine.
+//! Compares Ringwood with other replicated logs, in alternating runs on one machine.
 //!
 //! ```text
 //! cargo build --release
 //! cargo run --release --manifest-path bench/compare/Cargo.toml -- --help
 //! ```
-//! A package and a workspace of its own: the drivers of other systems bring more dependencies than
-//! all of Ringwood, and nobody who builds that needs them.
-//!
-//! ```text
-//!   rounds    floor, ringwood, the other, ringwood, floor; again
-//!   report    ratios within a round, told by their median
-//!   ringwood  etcd  nats  rabbitmq  zookeeper     clusters, and how each takes a record
-//!   requests  rival                               what the others have in common
-//!   servers   failure                             processes, and how they end
-//! ```
+//! This is a separate workspace, because the other systems' clients have more dependencies than
+//! Ringwood itself.
 
 mod etcd;
 mod failure;
@@ -47,13 +39,13 @@ use crate::rival::{Durability, Ports, Rival};
 use crate::rounds::Loads;
 use crate::servers::NODE_COUNT;
 
-/// Records that one request carries where a system gathers them.
+/// Maximum records per request for the systems that are batched.
 const GATHERED_COUNT_MAX: usize = 128;
 
-/// Requests in flight then: one is on its way while others are written and synced.
+/// Batched requests in flight, so that sending overlaps with the server's writes and syncs.
 const GATHERED_REQUEST_COUNT: usize = 8;
 
-/// How this ends. The numbers are those of `ringwood`.
+/// Exit codes, the same as those of `ringwood`.
 const FAILED: u8 = 1;
 const REFUSED: u8 = 5;
 const INTERRUPTED: u8 = 130;
@@ -136,7 +128,7 @@ enum Output {
     Json,
 }
 
-/// With whom, and how it is used.
+/// A system to compare with, and its configuration.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum System {
     /// A put for each record
@@ -170,8 +162,8 @@ fn main() -> ExitCode {
             .error(ErrorKind::ArgumentConflict, text)
             .exit();
     }
-    // One thread for the generator and all clients, as `ringwood bench` has it; and the main one, to
-    // which the servers' lives are bound.
+    // The generator and all clients share one thread, as in `ringwood bench`. It must be the main
+    // thread, because the servers are killed when the thread that started them exits.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -190,7 +182,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whatever ends this drops the servers. What was compared by then is told all the same.
+/// Runs the comparisons until they finish, fail or are interrupted. In each case the servers are
+/// stopped, and completed results are printed.
 async fn compare_or_stop(args: &Args) -> Result<u8, Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("listening for Ctrl-C"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("listening for SIGTERM"))?;
@@ -227,7 +220,7 @@ fn tell(args: &Args, report: &Report) -> Result<(), Failure> {
         Output::Table => report.to_string(),
         Output::Json => json.clone(),
     };
-    // A reader that has left changes nothing about how it went.
+    // A closed pipe must not change the exit code.
     let _ = writeln!(std::io::stdout(), "{text}");
     match &args.save {
         Some(path) => std::fs::write(path, json).map_err(io(path.display().to_string())),
@@ -257,14 +250,14 @@ async fn compare(args: &Args, loads: &Loads, report: &mut Report) -> Result<(), 
 }
 
 impl System {
-    /// As it is written on the command line.
+    /// The name used on the command line.
     fn name(self) -> String {
         let value = self.to_possible_value().expect("none is hidden");
         value.get_name().to_owned()
     }
 }
 
-/// One system's turn.
+/// The comparison with one system.
 struct Comparing<'a> {
     args: &'a Args,
     loads: &'a Loads,

@@ -1,5 +1,5 @@
-//! NATS JetStream: each record is a message of a stream with three replicas on disk, published
-//! alone, or with others as an atomic batch.
+//! The NATS JetStream target: each record is a message in a file-backed stream with three replicas,
+//! published alone or in an atomic batch.
 //!
 //! A log is a stream. Its messages go to the stream's leader, which spares a hop.
 
@@ -29,7 +29,7 @@ struct Stream {
     context: Context,
 }
 
-/// Starts a cluster whose client publishes each record by itself, as many at a time as it is given.
+/// Starts a cluster whose client publishes each record separately, with pipelining.
 pub(crate) async fn start(
     dir: &Path,
     ports: Ports,
@@ -147,7 +147,7 @@ async fn open(contexts: &[Context], number: usize) -> Result<Stream, Box<dyn Err
     })
 }
 
-/// The client's own pipelining.
+/// A target that relies on the client's own pipelining.
 #[derive(Debug)]
 pub(crate) struct Messages(Vec<Stream>);
 
@@ -176,7 +176,7 @@ impl Store for Batches {
         let (count, id) = (records.len(), context.client().new_inbox());
         for (place, record) in records.into_iter().enumerate() {
             let mut headers = HeaderMap::new();
-            // One that is alone is a message like any other.
+            // A single message is published without batch headers.
             if count > 1 {
                 headers.insert("Nats-Batch-Id", id.as_str());
                 headers.insert("Nats-Batch-Sequence", (place + 1).to_string());

@@ -1,8 +1,8 @@
-//! RabbitMQ: each record is a persistent message to a quorum queue, confirmed by the broker.
+//! The RabbitMQ target: each record is a persistent message to a quorum queue, with publisher
+//! confirms.
 //!
-//! Nodes of Erlang find each other by a process of their own, epmd, which they would leave behind:
-//! ours is started first, and ends with them. The queue's leader is the node that the client is
-//! connected to.
+//! Erlang nodes find each other through the epmd daemon, which would outlive them. So a private
+//! epmd is started first and stopped with the nodes. The client connects to the queue's leader.
 
 use std::error::Error;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::servers::{Servers, command, find};
 
 const INSTALL: &str = "apt-get install rabbitmq-server";
 
-/// Where Debian has the scripts themselves; those on the PATH insist on a user of their own.
+/// The location of Debian's real scripts. The wrappers on the PATH insist on the rabbitmq user.
 const SCRIPTS: &str = "/usr/lib/rabbitmq/bin";
 
 /// Name of the queue.
@@ -51,7 +51,7 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
         &ports.other(0).to_string(),
     ]);
     servers.start("epmd", names)?;
-    // A node that does not find it would start one that outlives us.
+    // Wait for epmd, or a node would start its own, which would outlive this process.
     let names = ("127.0.0.1", ports.other(0));
     servers
         .answer(async || TcpStream::connect(names).await)
@@ -64,7 +64,7 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
     }
     let config = servers.write("rabbitmq.conf", &config)?;
     let plugins = servers.write("enabled_plugins", "[].\n")?;
-    // Schedulers that sleep when there is nothing to do: its guide has that for cores that are shared.
+    // Disable the schedulers' busy-waiting, as RabbitMQ's guide recommends for shared cores.
     let erlang = format!(
         "-setcookie {COOKIE} -kernel inet_dist_use_interface {{127,0,0,1}} \
          +sbwt none +sbwtdcpu none +sbwtdio none"
@@ -83,14 +83,14 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
             .env("RABBITMQ_LOG_BASE", servers.home().join(&name))
             .env("RABBITMQ_LOGS", "-")
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", &erlang)
-            // The script then becomes the server, instead of watching over it.
+            // This makes the script exec the server, instead of supervising it.
             .env("RUNNING_UNDER_SYSTEMD", "true");
         servers.start(&name, command)?;
     }
     servers.answer(async || listen(ports).await).await?;
 
     let home = servers.home().to_owned();
-    // A queue made before all are there would have a replica less, for good.
+    // Wait for all nodes: a queue declared earlier would permanently lack a replica.
     let all = nodes().count().to_string();
     let complete = ["await_online_nodes", &all, "--timeout", "5"];
     servers
@@ -113,7 +113,7 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
     })
 }
 
-/// What every program of the cluster must know to find the others, and only them.
+/// Sets the environment that isolates this cluster from any other RabbitMQ on the machine.
 fn in_cluster(command: &mut Command, home: &Path, ports: Ports) {
     command
         .env("HOME", home)
@@ -122,7 +122,7 @@ fn in_cluster(command: &mut Command, home: &Path, ports: Ports) {
         .env("ERL_EPMD_PORT", ports.other(0).to_string());
 }
 
-/// What the first node's own tool has to say.
+/// Runs `rabbitmqctl` against the first node, and returns its output.
 async fn ask(
     control: &Path,
     words: &[&str],
@@ -143,7 +143,7 @@ async fn ask(
     }
 }
 
-/// Nodes listen once they are in the cluster.
+/// Checks that all nodes accept connections, which they do once they have joined the cluster.
 async fn listen(ports: Ports) -> std::io::Result<()> {
     for (number, _) in nodes() {
         TcpStream::connect(("127.0.0.1", ports.client(number))).await?;
@@ -174,11 +174,11 @@ async fn open(ports: Ports) -> lapin::Result<Queue> {
     })
 }
 
-/// The queue, reached by the client's own pipelining.
+/// A target that relies on the client's own pipelining.
 #[derive(Debug)]
 pub(crate) struct Queue {
     channel: Channel,
-    /// Ends with its last handle.
+    /// Keeps the connection open.
     _connection: Connection,
 }
 

@@ -1,7 +1,7 @@
-//! `Report`: every comparison as rows, for people and for programs.
+//! The results of all comparisons, as a table or JSON.
 //!
-//! A ratio is of one round, and told by the median of all that count and by its range. Above 1 it
-//! speaks for Ringwood: more appends, or less time. Knows not how anything was measured.
+//! Ratios are computed per round, and reported as the median and range of the valid rounds. A ratio
+//! above 1 favours Ringwood: higher throughput or lower latency.
 
 use std::fmt;
 
@@ -15,10 +15,9 @@ use crate::failure::Failure;
 use crate::rival::{Durability, Facts};
 use crate::rounds::{Loads, Round, Visit};
 
-/// A client that needs more of its thread than this may be what limits the rate.
+/// A client that uses more than this share of its thread may be the bottleneck.
 const BUSY_SHARE_MAX: f64 = 0.9;
 
-/// All that a run has to say.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
     schema: &'static str,
@@ -32,7 +31,7 @@ pub(crate) struct Report {
     environment: Environment,
 }
 
-/// Ringwood beside one system.
+/// The results for one other system.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     system: String,
@@ -42,16 +41,16 @@ pub(crate) struct Comparison {
     rounds: Vec<Round>,
 }
 
-/// A system that is not here, or did not start.
+/// A system that is not installed, or did not start.
 #[derive(Clone, Debug, Serialize)]
 struct Skipped {
     system: String,
     reason: String,
-    /// How it comes to be here.
+    /// The command that installs it, if it is missing.
     install: Option<&'static str>,
 }
 
-/// One figure of both. `None`: no round counts, or a percentile has too few samples above it.
+/// One metric of both systems; `None` if no round is valid, or a percentile has too few samples.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 struct Row {
     load: String,
@@ -64,7 +63,7 @@ struct Row {
 }
 
 impl Report {
-    /// Nothing yet.
+    /// Creates an empty report.
     pub(crate) fn new(loads: &Loads, environment: Environment, command: String) -> Self {
         Self {
             schema: "ringwood.compare/v1",
@@ -93,7 +92,7 @@ impl Report {
         });
     }
 
-    /// Leaves a system out for a reason of its own. What concerns all comes back.
+    /// Records `system` as skipped if the failure is specific to it. Otherwise returns the failure.
     pub(crate) fn skip(&mut self, system: String, failure: Failure) -> Result<(), Failure> {
         let install = match failure {
             Failure::Absent { install, .. } => Some(install),
@@ -108,26 +107,26 @@ impl Report {
         Ok(())
     }
 
-    /// Whether a system is here and did not start.
+    /// Whether an installed system failed to start.
     pub(crate) fn has_failed(&self) -> bool {
         self.skipped.iter().any(|skipped| skipped.install.is_none())
     }
 
-    /// Whether there was nobody to compare with.
+    /// Whether no system has been compared.
     pub(crate) fn is_empty(&self) -> bool {
         self.comparisons.is_empty()
     }
 }
 
 impl Comparison {
-    /// What the other system's client needed of its thread, by the median of the rounds that count.
+    /// The CPU share of the other system's client, as the median of the valid rounds.
     fn client_busy(&self) -> Option<f64> {
         let counted = self.rounds.iter().filter(|round| round.doubt.is_none());
         median(&sorted(counted.map(|round| round.rival.client_busy)))
     }
 }
 
-/// Of the rounds that count.
+/// Computes the metrics from the valid rounds.
 fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
     let counted: Vec<_> = rounds
         .iter()
@@ -151,7 +150,7 @@ fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
             ratio_max: ratios.last().copied(),
         }
     };
-    // One round has too few appends for a p99, all together may have enough.
+    // Pool the rounds, because a single one has too few samples for a p99.
     let p99 = |visits: &mut dyn Iterator<Item = &Visit>| {
         let mut all = Latencies::default();
         visits.for_each(|visit| all.add(&visit.latencies));
@@ -271,7 +270,7 @@ impl Comparison {
     }
 }
 
-/// What a reader of the figures must know.
+/// Prints the settings, warnings and excluded rounds.
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.system, self.facts.settings)?;
@@ -307,7 +306,7 @@ mod tests {
     use super::*;
     use crate::rounds::tests::visit;
 
-    /// The other system has 100 appends/s at 400 us.
+    /// A round in which the other system has 100 appends/s at 400 us.
     fn round(ringwood: [(u64, f64); 2], doubt: Option<&str>) -> Round {
         Round {
             floor_us: [300.0; 2],

@@ -1,8 +1,7 @@
-//! `Requests`: a target for systems whose clients send one request after the other, or many at once,
-//! and gather nothing by themselves.
+//! `Requests`: adds batching and concurrency to clients that do not batch by themselves.
 //!
-//! As many requests as allowed are in flight; the next takes all that was queued while those were,
-//! up to what one may carry. Knows no protocol.
+//! A fixed number of tasks each keep one request in flight. Each request takes all queued records,
+//! up to the batch limit.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -16,25 +15,25 @@ use ringwood_bench::target::Target;
 use ringwood_net::client::{Durability, Outcome};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-/// Keeps records, by one request for some of them.
+/// A system that stores a batch of records with one request.
 pub(crate) trait Store: Clone + Send + Sync + 'static {
-    /// Ready once all are durable, as the system understands it.
+    /// Completes when the system reports all records as durable.
     fn store(
         &self,
         records: Vec<Bytes>,
     ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send;
 }
 
-/// How many requests, and how large.
+/// Limits on concurrency and batch size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     /// Requests in flight at a time.
     pub(crate) request_count_max: usize,
-    /// Records in each.
+    /// Maximum records per request.
     pub(crate) record_count_max: usize,
 }
 
-/// Records that wait for a request, and the tasks that send those.
+/// The queue that feeds records to the sending tasks.
 #[derive(Debug)]
 pub(crate) struct Requests {
     queue: mpsc::UnboundedSender<Waiting>,
@@ -47,7 +46,7 @@ struct Waiting {
 }
 
 impl Requests {
-    /// To `store`, from tasks of this runtime, which end with this value.
+    /// Spawns the sending tasks on the current runtime. They end when this value is dropped.
     pub(crate) fn new<S: Store>(store: &S, shape: Shape) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(waiting));
@@ -59,7 +58,7 @@ impl Requests {
     }
 }
 
-/// One request after the other.
+/// One task's loop: sends batches until the queue closes.
 async fn send<S: Store>(
     store: S,
     waiting: Arc<Mutex<mpsc::UnboundedReceiver<Waiting>>>,
@@ -77,7 +76,7 @@ async fn send<S: Store>(
             taken.drain(..).map(|one| (one.record, one.answer)).unzip();
         let outcome = outcome(store.store(records).await);
         for answer in answers {
-            // Whoever does not wait any more has counted it as unknown.
+            // The receiver is gone if the generator has given up and counted the append as unknown.
             let _ = answer.send(outcome);
         }
     }
@@ -96,8 +95,8 @@ impl Target for Requests {
     }
 }
 
-/// An answer in the generator's words. The first failure of a run is told; the others are counted,
-/// and hardly ever different.
+/// Converts a client's result to an `Outcome`. Only the first error is printed, because later ones
+/// are usually the same.
 pub(crate) fn outcome<T, E: Display>(answer: Result<T, E>) -> Outcome {
     static TOLD: Once = Once::new();
     match answer {

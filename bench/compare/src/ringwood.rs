@@ -1,6 +1,6 @@
-//! Ringwood itself, as its users run it: three processes of the binary, and the client library.
+//! The Ringwood target: three processes of the real binary, and the client library.
 //!
-//! Keeps no more than the newest gigabyte, so that a long comparison finds room on the disk.
+//! Retention is limited to 1 GiB, so that a long comparison does not fill the disk.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::servers::{Servers, command};
 /// Bytes kept of all logs together.
 const RETAINED_SIZE: usize = 1 << 30;
 
-/// A cluster that takes appends.
+/// A running Ringwood cluster.
 #[derive(Debug)]
 pub(crate) struct Ringwood {
     pub(crate) target: ClusterTarget,
@@ -24,7 +24,7 @@ pub(crate) struct Ringwood {
 }
 
 impl Ringwood {
-    /// Starts `program`, three times.
+    /// Starts three nodes of `program`, and waits until every log accepts appends.
     pub(crate) async fn start(
         program: &Path,
         dir: &Path,

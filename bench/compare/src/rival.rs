@@ -1,4 +1,4 @@
-//! `Rival`: a running cluster of another system, and what must be said with its figures.
+//! `Rival`: a running cluster of another system, its configuration, and its port layout.
 //!
 //! ```text
 //!   ports   first      clients, one node after the other
@@ -10,33 +10,34 @@ use serde::Serialize;
 
 use crate::servers::{NODE_COUNT, Servers};
 
-/// Started, answering, and with a log to append to.
+/// A cluster that is ready for appends.
 #[derive(Debug)]
 pub(crate) struct Rival<T> {
-    /// Before the servers, so that clients leave first.
+    /// Declared before `servers`, so that the clients are dropped first.
     pub(crate) target: T,
     pub(crate) facts: Facts,
     #[expect(dead_code, reason = "kept for its end, which is the servers'")]
     pub(crate) servers: Servers,
 }
 
-/// Without these a figure is a rumour.
+/// The version and configuration that are reported with a system's results.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Facts {
-    /// As the system itself tells it.
+    /// The version that the system reports.
     pub(crate) version: String,
     pub(crate) durability: Durability,
-    /// Of servers and client, where they matter.
+    /// The relevant settings of its servers and client.
     pub(crate) settings: String,
 }
 
-/// What an answer means.
+/// What an acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Durability {
-    /// A majority has synced it, as Ringwood's has.
+    /// A majority has synced the record to disk, as with Ringwood.
     Synced,
-    /// A majority has written it, and syncs it later: power lost at the same time loses it.
+    /// A majority has written the record but not synced it, so a simultaneous power failure can
+    /// lose it.
     Written,
 }
 
@@ -47,27 +48,26 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// From `first` on.
     pub(crate) fn new(first: u16) -> Self {
         Self { first }
     }
 
-    /// Where clients go to node `number`, counted from 0.
+    /// The client port of node `number`, counted from 0.
     pub(crate) fn client(self, number: u16) -> u16 {
         self.at(0, number)
     }
 
-    /// Where other nodes go.
+    /// The port for traffic between nodes.
     pub(crate) fn peer(self, number: u16) -> u16 {
         self.at(10, number)
     }
 
-    /// For something else.
+    /// An additional port, for example for elections or epmd.
     pub(crate) fn other(self, number: u16) -> u16 {
         self.at(20, number)
     }
 
-    /// All of these.
+    /// All ports of all nodes.
     pub(crate) fn all(self) -> impl Iterator<Item = u16> {
         (0..NODE_COUNT)
             .flat_map(move |number| [self.client(number), self.peer(number), self.other(number)])

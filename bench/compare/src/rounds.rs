@@ -1,7 +1,7 @@
-//! `Round`: the floor, Ringwood, another system, Ringwood, the floor. What the machine does to one
-//! it does to the others, so ratios within a round hold where figures do not.
+//! Runs the rounds of a comparison: the floor, Ringwood, the other system, Ringwood, the floor.
+//! Machine noise affects a whole round, so its ratios are more stable than absolute values.
 //!
-//! Both clusters run all the time, and one of them has nothing to do. Knows no system's name.
+//! Both clusters run throughout, and one is idle while the other is loaded.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -23,20 +23,21 @@ use tokio::time::sleep;
 
 use crate::failure::{Failure, io};
 
-/// A floor that moves by more within a round tells of a machine that was not the same for both.
+/// A round is excluded if the floor changes by more than this factor during it.
 const FLOOR_MOVE_MAX: f64 = 1.25;
 
-/// The same of Ringwood's own figures, before and after the other system: a disk that was disturbed
-/// between two floors. In quiet rounds they differ by up to 1.25.
+/// The same limit for Ringwood's results before and after the other system. It catches a
+/// disturbance between the two floor measurements. Undisturbed rounds differ by a factor of up to
+/// 1.25.
 const RINGWOOD_MOVE_MAX: f64 = 1.5;
 
-/// How long the other system is loaded before the first round: some compile their code as it runs.
+/// Warm-up of the other system before the first round, for JIT compilation.
 const PRACTICE: Duration = Duration::from_secs(5);
 
-/// Of each load, uncounted.
+/// The unmeasured start of each load.
 const WARMUP: Duration = Duration::from_secs(1);
 
-/// How long a system has after its load to finish what it put off.
+/// Idle time after a load, for the system to finish its deferred work.
 const REST: Duration = Duration::from_secs(1);
 
 /// How long the last appends are waited for.
@@ -47,9 +48,9 @@ const DRAIN: Duration = Duration::from_secs(10);
 pub(crate) struct Loads {
     /// Where the floor is measured: on the disk of all nodes.
     pub(crate) dir: PathBuf,
-    /// Rounds that count; as many again are played where some do not.
+    /// Number of valid rounds wanted. Up to twice as many are run.
     pub(crate) round_count: usize,
-    /// Records in flight of the second load. The first has one.
+    /// Records in flight for the throughput load. The latency load has one.
     pub(crate) window: usize,
     /// Logs, appended to in turn.
     pub(crate) log_count: usize,
@@ -57,36 +58,36 @@ pub(crate) struct Loads {
     pub(crate) duration: Duration,
 }
 
-/// What one round came to.
+/// The results of one round.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Round {
-    /// Before and after.
+    /// The floor before and after the round.
     pub(crate) floor_us: [f64; 2],
-    /// Before and after the other system.
+    /// Ringwood's results before and after the other system.
     pub(crate) ringwood: [Visit; 2],
     pub(crate) rival: Visit,
-    /// Why the round does not count.
+    /// Why the round is excluded, if it is.
     pub(crate) doubt: Option<String>,
 }
 
-/// What both loads came to at one system.
+/// One system's results for the latency load and the throughput load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Visit {
-    /// With one append in flight.
+    /// The median latency with one append in flight.
     pub(crate) p50_us: f64,
-    /// With the whole window.
+    /// The throughput with the full window in flight.
     pub(crate) appends_per_s: f64,
-    /// Appends of both without an acknowledgement.
+    /// Unacknowledged appends of both loads.
     pub(crate) failed: u64,
-    /// With the whole window: the share of the time that the thread of generator and client needed.
+    /// The CPU share of the generator and client thread during the throughput load.
     pub(crate) client_busy: f64,
-    /// With one append in flight.
+    /// The latencies with one append in flight.
     #[serde(skip)]
     pub(crate) latencies: Latencies,
 }
 
 impl Loads {
-    /// Plays rounds until enough of them count, or twice as many as that.
+    /// Runs rounds until `round_count` are valid, or twice that many have run.
     pub(crate) async fn play(
         &self,
         ringwood: &impl Target,
@@ -114,7 +115,7 @@ impl Loads {
         Ok(rounds)
     }
 
-    /// On a thread of its own, so that clients go on telling their servers that they are alive.
+    /// Measures the floor on another thread, so that the clients keep sending their heartbeats.
     async fn floor(&self) -> Result<f64, Failure> {
         let options = FloorOptions {
             round_count: 5,
@@ -138,7 +139,8 @@ impl Loads {
         })
     }
 
-    /// What a system left to the kernel to write is written now, and not while others are measured.
+    /// Pauses and flushes the page cache, so that deferred writes do not fall into the next
+    /// measurement.
     async fn settle(&self) -> Result<(), Failure> {
         sleep(REST).await;
         let dir = File::open(&self.dir).map_err(io(self.dir.display().to_string()))?;
@@ -199,7 +201,7 @@ impl Round {
         }
     }
 
-    /// Ringwood's, before and after taken together.
+    /// The mean of a metric over Ringwood's two visits.
     pub(crate) fn ringwood(&self, figure: impl Fn(&Visit) -> f64) -> f64 {
         self.ringwood.iter().map(figure).sum::<f64>() / self.ringwood.len() as f64
     }
@@ -222,7 +224,7 @@ impl Round {
     }
 }
 
-/// How many times one is the other.
+/// The ratio of the larger value to the smaller.
 fn moved(before: f64, after: f64) -> f64 {
     before.max(after) / before.min(after)
 }
@@ -233,7 +235,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// With as many appends, all alike, as the second figure says.
+    /// A visit with `appends_per_s` samples of `p50_us` each.
     pub(crate) fn visit(p50_us: u64, appends_per_s: f64) -> Visit {
         let mut latencies = Latencies::default();
         (0..appends_per_s as u64).for_each(|_| latencies.record(Nanos(p50_us * 1_000)));

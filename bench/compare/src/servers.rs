@@ -1,10 +1,7 @@
-//! `Servers`: the processes of a cluster, and the directory that they write to. Both are gone when
-//! this is.
+//! `Servers`: a cluster's processes and their temporary directory, which are both removed on drop.
 //!
-//! A value that is dropped kills them; so do a panic and a signal that `main` hears. Against
-//! `kill -9` each of them asked the kernel, before it became a server, to be killed with its parent;
-//! then only the directory stays.
-//! Knows no protocol.
+//! Drop also runs after a panic, and after a signal that `main` handles. To cover `kill -9`, each
+//! server sets a parent-death signal before it execs; only the directory then remains.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -26,24 +23,24 @@ use crate::rival::Ports;
 /// Nodes of every cluster.
 pub(crate) const NODE_COUNT: u16 = 3;
 
-/// First argument of a process of ours that is about to become a server.
+/// The first argument that makes this program exec a server; see `become_server`.
 const BOUND: &str = "--bound-to";
 
-/// How long a cluster may take to answer: three Java or Erlang machines start on few cores.
+/// Start-up timeout. Three JVMs or Erlang VMs start slowly on few cores.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How long one try may take, and the time between two.
+/// The timeout of one readiness check, and the pause between two.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Lines of a log that are told.
+/// Number of log lines to show when a server exits early.
 const WORDS_LINE_COUNT: usize = 8;
 
-/// Those that were started, in their order.
+/// The running servers, in start order.
 #[derive(Debug)]
 pub(crate) struct Servers {
     running: Vec<Running>,
-    /// After the servers, so that it goes when nobody writes to it any more.
+    /// Declared after `running`, so that it is removed after the servers have been killed.
     home: TempDir,
 }
 
@@ -55,14 +52,14 @@ struct Running {
 }
 
 impl Servers {
-    /// None yet, with a directory in `dir`. Whoever listens at one of `ports` already would be taken
-    /// for one of them.
+    /// Creates a temporary directory in `dir`. Fails if any of `ports` is in use, because that
+    /// listener would be mistaken for one of the servers.
     pub(crate) fn new(dir: &Path, ports: Ports) -> Result<Self, Failure> {
         let is_taken = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_err();
         if let Some(port) = ports.all().find(is_taken) {
             return Err(Failure::Taken(port));
         }
-        // A whole path: the servers, which get it as an argument, run in there.
+        // The path must be absolute, because the servers run with it as their working directory.
         let home = dir.canonicalize().and_then(|dir| {
             tempfile::Builder::new()
                 .prefix("ringwood-compare-")
@@ -74,7 +71,7 @@ impl Servers {
         })
     }
 
-    /// Where they may write.
+    /// The servers' temporary directory.
     pub(crate) fn home(&self) -> &Path {
         self.home.path()
     }
@@ -89,8 +86,8 @@ impl Servers {
         Ok(path)
     }
 
-    /// Starts `command`, which `command` below has begun, in a process group of its own: Ctrl-C is
-    /// for us.
+    /// Spawns a command built by the `command` function in its own process group, so that Ctrl-C
+    /// reaches only this process.
     pub(crate) fn start(&mut self, name: &str, mut command: Command) -> Result<(), Failure> {
         let log = self.home().join(format!("{name}.out"));
         let out = File::create(&log).and_then(|out| Ok((out.try_clone()?, out)));
@@ -111,7 +108,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Asks until there is an answer. Ends early where a server has.
+    /// Retries `ask` until it succeeds. Fails if a server exits, or after `PATIENCE`.
     pub(crate) async fn answer<T, E: Display>(
         &mut self,
         mut ask: impl AsyncFnMut() -> Result<T, E>,
@@ -145,8 +142,8 @@ impl Servers {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The whole group: some have helpers. It is not reaped yet, so the number is still its own.
-        // What fails here had ended by itself.
+        // Kill the whole group, because some servers have helper processes. The child is not reaped
+        // yet, so its id cannot have been reused. An error means that it has already exited.
         if let Some(group) = Pid::from_raw(self.child.id().cast_signed()) {
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -154,8 +151,8 @@ impl Drop for Running {
     }
 }
 
-/// The beginning of a command line that becomes `program`, bound to this process. To be started on
-/// the main thread: it is a thread's end that the kernel tells.
+/// A command that runs `program` and kills it when this process dies. Spawn it on the main thread:
+/// the parent-death signal fires when the spawning thread exits.
 pub(crate) fn command(program: &Path) -> Result<Command, Failure> {
     let mut command = Command::new(std::env::current_exe().map_err(io("finding this program"))?);
     command
@@ -164,8 +161,8 @@ pub(crate) fn command(program: &Path) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// If this process was started to become a server, it does. Returns where it was not, or why it
-/// could not.
+/// If this process was started by `command`, sets the parent-death signal and execs the server.
+/// Returns `None` for a normal start, or the error if that fails.
 pub(crate) fn become_server() -> Option<io::Error> {
     let mut words = std::env::args_os().skip(1);
     if words.next()? != BOUND {
@@ -178,7 +175,7 @@ pub(crate) fn become_server() -> Option<io::Error> {
     if let Err(errno) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return Some(errno.into());
     }
-    // It may have died before the kernel was asked.
+    // The parent may have died before the signal was set.
     let alive = getppid().is_some_and(|pid| *parent == *pid.as_raw_nonzero().to_string());
     match alive {
         true => Some(Command::new(program).args(rest).exec()),

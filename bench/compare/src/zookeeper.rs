@@ -1,8 +1,7 @@
-//! ZooKeeper: each record is the new data of one node of its tree, alone or with others in one
-//! `multi`.
+//! The ZooKeeper target: each record overwrites one znode, alone or batched in a `multi`.
 //!
-//! Overwriting is the least that it can be asked to make durable: nodes made for each record would
-//! stay in its memory. The leader is asked.
+//! An overwrite is its cheapest durable operation; a znode per record would stay in its memory.
+//! Requests go to the leader.
 
 use std::error::Error;
 use std::path::Path;
@@ -20,8 +19,9 @@ use crate::servers::{Servers, command, find};
 
 const INSTALL: &str = "apt-get install zookeeper";
 
-/// Of its administrator's guide. The window must fit: beyond a thousand requests it stops reading.
-/// And no request is handed from thread to thread, which costs more than it brings where cores are few.
+/// Tuning from the administrator's guide. The default limit of 1,000 outstanding requests is below
+/// the window. Worker threads are disabled, because handing requests between threads is a loss on
+/// few cores.
 const OPTIONS: [&str; 4] = [
     "-Xmx1g",
     "-Dzookeeper.globalOutstandingLimit=100000",
@@ -29,7 +29,7 @@ const OPTIONS: [&str; 4] = [
     "-Dzookeeper.nio.numWorkerThreads=0",
 ];
 
-/// The node of the tree whose data the records are.
+/// The znode that the records overwrite.
 const PATH: &str = "/log";
 
 /// Starts a cluster whose client sends requests of this shape.
@@ -94,7 +94,7 @@ pub(crate) async fn start(
     })
 }
 
-/// Asks all, by the word that each answers in text.
+/// Finds the leader's port and version, by sending `srvr` to every node.
 async fn find_leader(ports: Ports) -> Result<(u16, String), Box<dyn Error + Send + Sync>> {
     let mut leader = None;
     for (number, name) in nodes() {

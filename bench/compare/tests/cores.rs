@@ -1,5 +1,4 @@
-//! The cores as they are compared, without valgrind: each ends badly if one of its nodes does not
-//! know everything to be committed.
+//! Runs `cores` without valgrind. Each implementation fails if any of its nodes misses a commit.
 
 use std::process::Command;
 

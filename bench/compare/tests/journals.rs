@@ -1,9 +1,9 @@
-//! Both journals as they are compared, on the disk of the build.
+//! Runs `journals` on the build directory's disk.
 
 use std::process::Command;
 
-/// A batch of one entry that is durable has cost a page of the disk at least. Where nothing is synced
-/// a page is changed by many batches before it is written, and counts once.
+/// A synced batch of one entry writes at least one page. Without syncs, many batches would share a
+/// page write, and the amplification would be lower.
 const WRITTEN_BY_PAYLOAD_MIN: f64 = 4_096.0 / 256.0;
 
 #[test]

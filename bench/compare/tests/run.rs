@@ -1,4 +1,5 @@
-//! The program as it is called, without any other system: what is missing, and what ends with it.
+//! Runs `ringwood-compare` with no other system installed, and checks that servers die with their
+//! parent.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -29,8 +30,8 @@ fn a_system_that_is_not_installed_is_left_out_with_a_hint() {
 
 #[test]
 fn a_server_dies_with_its_parent() {
-    // The parent is killed before it can tell anybody. A server that lives on says so as soon as its
-    // input ends.
+    // The parent gets SIGKILL, so it cannot clean up. A surviving server would print "late" when
+    // its input closes.
     let server = "echo up; read line; echo late";
     let parent = format!("exec 3<&0; {PROGRAM} --bound-to $$ sh -c '{server}' <&3 & wait");
     let mut parent = Command::new("sh")

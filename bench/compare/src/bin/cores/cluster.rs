@@ -1,28 +1,27 @@
-//! `Cluster`: three nodes of one core in memory, and what is asked of all of them.
+//! `Cluster`: the common interface of the Raft implementations under comparison.
 //!
-//! Knows no core. Messages are handed over as they are, disks are done at once, and one batch is
-//! committed before the next is proposed.
+//! Three nodes run in memory. Messages are passed without encoding, writes complete instantly, and
+//! each batch is committed before the next is proposed.
 
 use ringwood_compare::{RECORD_SIZE, Record};
 
 /// Nodes of each cluster.
 pub(crate) const NODE_COUNT: usize = 3;
 
-/// Three nodes of one core, the first of which leads.
+/// Three nodes of one Raft implementation. The first is the leader.
 pub(crate) trait Cluster {
-    /// Proposes a batch to the leader, each item as one entry of its log, and goes on until nobody
-    /// has anything left to do.
+    /// Proposes each item of `entries` as one log entry, and runs the cluster until it is idle.
     fn append(&mut self, entries: &[&[Record]]);
 
-    /// Tells the followers what is committed, and how many records each node then knows to be.
+    /// Propagates the commit index, and returns the number of records that each node knows to be
+    /// committed.
     fn committed(&mut self) -> [u64; NODE_COUNT];
 }
 
-/// Appends `record_count` records in batches, `entry_record_count` of them in each of the log's
-/// entries.
+/// Appends `record_count` records in batches, with `entry_record_count` records per log entry.
 ///
 /// # Panics
-/// If one of the nodes does not know all of them to be committed.
+/// If any node does not see all records committed.
 pub(crate) fn play(
     mut cluster: impl Cluster,
     record_count: usize,

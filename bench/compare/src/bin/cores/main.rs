@@ -1,17 +1,11 @@
-//! Consensus cores beside each other: what a record costs in instructions and in allocations.
+//! Compares Raft implementations by instructions and allocations per record.
 //!
 //! ```text
 //! cargo run --release --manifest-path bench/compare/Cargo.toml --bin cores
 //! ```
-//! Unlike times, both are the same on a busy machine. Each core runs in a process of its own, once
-//! for a short while and once for longer; what is told is the difference, so that starting and
-//! ending fall out.
-//!
-//! ```text
-//!   report    rows, for people and for programs
-//!   measure   processes under callgrind
-//!   cluster   what is asked of a core: ringwood  raft_rs  openraft
-//! ```
+//! Unlike times, these counts do not depend on the machine's load. Each implementation runs in a
+//! short and a long process, and the difference is reported, which cancels out start-up and
+//! shutdown.
 
 mod cluster;
 mod measure;
@@ -74,7 +68,7 @@ enum Output {
     Json,
 }
 
-/// A core, and how it is used.
+/// A Raft implementation, and how records are packed into its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum Core {
@@ -93,13 +87,13 @@ enum Core {
 }
 
 impl Core {
-    /// As it is written on the command line.
+    /// The name used on the command line.
     fn name(self) -> String {
         let value = self.to_possible_value().expect("none is hidden");
         value.get_name().to_owned()
     }
 
-    /// Runs a cluster of it in this process.
+    /// Runs a cluster of this implementation in this process.
     fn play(self, record_count: usize, batch_size: usize) {
         match self {
             Self::Ringwood => play(Ringwood::start(), record_count, batch_size, batch_size),
@@ -130,7 +124,7 @@ fn main() -> ExitCode {
                 Output::Table => report.to_string(),
                 Output::Json => serde_json::to_string_pretty(&report).expect("plain data"),
             };
-            // A reader that has left changes nothing about how it went.
+            // A closed pipe must not change the exit code.
             let _ = writeln!(std::io::stdout(), "{text}");
             ExitCode::SUCCESS
         }

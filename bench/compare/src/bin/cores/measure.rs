@@ -1,6 +1,4 @@
-//! `Cost`: what a record costs, from two processes of different length.
-//!
-//! Knows callgrind, and no core.
+//! `Cost`: the cost per record, from the difference between a short and a long process.
 
 use std::io;
 use std::process::{Command, Output};
@@ -9,7 +7,7 @@ use serde::Serialize;
 
 use crate::Core;
 
-/// Whatever grows with the first records has grown by then.
+/// Records in the short process: enough for buffers to reach their steady size.
 const WARMUP_RECORD_COUNT: usize = 20_000;
 
 /// What one record costs all three nodes.
@@ -20,7 +18,7 @@ pub(crate) struct Cost {
     pub(crate) allocations: f64,
 }
 
-/// What a process needed from its start to its end.
+/// The counts of one whole process.
 struct Total {
     instruction_count: Option<u64>,
     allocation_count: u64,
@@ -36,7 +34,7 @@ pub(crate) enum Instrument {
 }
 
 impl Instrument {
-    /// What is installed.
+    /// Uses callgrind if valgrind is installed.
     pub(crate) fn find() -> Self {
         match Command::new("valgrind").arg("--version").output() {
             Ok(_) => Self::Callgrind,
@@ -44,7 +42,7 @@ impl Instrument {
         }
     }
 
-    /// What each of `record_count` records costs, in batches.
+    /// Measures the mean cost of `record_count` records, appended in batches of `batch_size`.
     pub(crate) fn measure(
         self,
         core: Core,
@@ -69,7 +67,8 @@ impl Instrument {
             Self::Callgrind => {
                 let mut command = Command::new("valgrind");
                 command.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
-                // Callgrind counts one that copies any number of bytes as one for each byte.
+                // Keep memcpy from using `rep movsb`, which callgrind counts as one instruction per
+                // byte.
                 command.env(
                     "GLIBC_TUNABLES",
                     "glibc.cpu.x86_rep_movsb_threshold=1073741824",
@@ -88,7 +87,7 @@ impl Instrument {
     }
 }
 
-/// None if the process failed, or tells something else.
+/// Parses a process's counts. `None` if it failed or printed something unexpected.
 fn total(output: &Output, instrument: Instrument) -> Option<Total> {
     if !output.status.success() {
         return None;
@@ -104,7 +103,7 @@ fn total(output: &Output, instrument: Instrument) -> Option<Total> {
     })
 }
 
-/// From callgrind's last words: `==1234== Collected : 5678`.
+/// Parses callgrind's summary line: `==1234== Collected : 5678`.
 fn collected(told: &str) -> Option<u64> {
     let (_, count) = told.split_once("Collected :")?;
     count.lines().next()?.trim().parse().ok()

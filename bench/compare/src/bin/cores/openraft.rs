@@ -1,8 +1,8 @@
-//! `openraft` on one thread, with the store and the network of its authors' own benchmark.
+//! `openraft` on one thread, with a store and network like those of its own benchmark.
 //!
-//! A batch is one `client_write_many`, the cheapest way in. Counted are openraft, the tasks and
-//! channels of tokio that it consists of, and a state machine that counts. Nothing is encoded,
-//! neither for the wire nor for the disk, and nothing is summed. No timer runs.
+//! A batch is one `client_write_many`, its cheapest API. The counts include openraft, its tokio
+//! tasks and channels, and a state machine that counts records. There is no encoding, checksumming
+//! or timer.
 
 mod network;
 mod store;
@@ -22,13 +22,13 @@ use network::Network;
 use store::{Log, Machine};
 
 openraft::declare_raft_types!(
-    /// Records in, nothing out.
+    /// Requests carry records, and responses are empty.
     Types: D = Records, R = (), Node = EmptyNode
 );
 
 type Node = Raft<Types, Machine>;
 
-/// What an entry holds. The nodes share it.
+/// An entry's payload, shared by all nodes without copying.
 #[derive(Clone, Debug)]
 struct Records(Bytes);
 

@@ -1,9 +1,8 @@
-//! `raft`, which is TiKV's: its `RawNode` on its own storage in memory.
+//! TiKV's `raft` crate: `RawNode` with its own `MemStorage`.
 //!
-//! Counted is what its documentation has an application do with a `Ready`, without the application:
-//! decided entries are handed out and dropped. Nothing is encoded, neither for the wire nor for the
-//! disk, and nothing is summed. It gets a batch in one proposal, sends without waiting for answers,
-//! and does not send a message only to tell what is committed.
+//! The counts cover the documented handling of a `Ready`; committed entries are only counted and
+//! dropped. There is no encoding or checksumming. Each batch is one proposal, replication is
+//! pipelined, and no message is sent only to announce the commit index.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
@@ -13,7 +12,7 @@ use slog::{Discard, Logger, o};
 
 use crate::cluster::{Cluster, NODE_COUNT};
 
-/// Bytes in one message, as much as TiKV allows.
+/// Maximum message size, the same as in TiKV.
 const MESSAGE_SIZE_MAX: u64 = 1 << 20;
 
 /// Three nodes of raft-rs.
@@ -37,7 +36,7 @@ impl RaftRs {
         cluster
     }
 
-    /// Turn after turn, until nobody has anything to say.
+    /// Delivers messages until none are left.
     fn settle(&mut self) {
         let mut messages = Vec::new();
         loop {
@@ -95,7 +94,7 @@ impl Node {
         }
     }
 
-    /// One `Ready`, as the documentation has it.
+    /// Handles one `Ready`, as the crate's documentation describes.
     fn end_turn(&mut self, messages: &mut Vec<Message>) {
         if !self.raw.has_ready() {
             return;

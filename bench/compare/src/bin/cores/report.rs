@@ -1,4 +1,4 @@
-//! `Report`: every core as a row, for people and for programs.
+//! The results, one row per implementation, as a table or JSON.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,6 @@ use serde::Serialize;
 use crate::Core;
 use crate::measure::{Cost, Instrument};
 
-/// All that a run has to say.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     schema: &'static str,
@@ -58,7 +57,7 @@ impl Report {
         })
     }
 
-    /// Instructions of a row, by those of Ringwood as it is.
+    /// A row's instruction count relative to that of `Core::Ringwood`.
     fn ratio(&self, row: &Row) -> Option<f64> {
         let mut rows = self.cores.iter();
         let ringwood = rows.find(|row| row.core == Core::Ringwood)?;

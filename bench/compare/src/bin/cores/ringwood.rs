@@ -1,9 +1,9 @@
-//! Ringwood's core: `raft` with the blocks and the journal that it never comes without.
+//! Ringwood's Raft core, with the blocks and journal that it always needs.
 //!
-//! As little of a shard as will do, in the order of `core/src/shard`; an entry of the log is a block,
-//! with an append for each record. Counted are what a client does for an append's sum, the leader's
-//! copy into its journal, each follower's checks and copy, and every run as it would be written.
-//! Not counted are frames, sessions and segments.
+//! A minimal shard that follows the order of `core/src/shard`. A log entry is a block with one
+//! append per record. The counts include the client's checksum, the leader's copy into its journal,
+//! each follower's validation and copy, and sealing each write batch. They exclude frames, sessions
+//! and segments.
 
 use bytes::Bytes;
 use ringwood_compare::{Record, put_records};
@@ -23,11 +23,11 @@ const GROUP: GroupId = GroupId(1);
 /// Three nodes of Ringwood.
 pub(crate) struct Ringwood {
     nodes: [Node; NODE_COUNT],
-    /// Stands still once there is a leader: nothing is ever late.
+    /// Frozen once a leader is elected, so that no timeout fires.
     now: Nanos,
 }
 
-/// What one node sends to another.
+/// A message between two nodes.
 struct Letter {
     from: NodeId,
     to: NodeId,
@@ -39,7 +39,7 @@ enum Content {
     Blocks { claim: Claim, blocks: Vec<Bytes> },
 }
 
-/// What a leader says of blocks.
+/// The fields of an AppendEntries request, other than its entries.
 #[derive(Clone, Copy)]
 struct Claim {
     term: Term,
@@ -48,7 +48,7 @@ struct Claim {
     commit: Index,
 }
 
-/// Blocks that a peer is to get.
+/// A range of blocks to send to a peer.
 struct Replicate {
     to: NodeId,
     claim: Claim,
@@ -77,7 +77,7 @@ impl Ringwood {
         cluster
     }
 
-    /// Turn after turn, until nobody has anything to say.
+    /// Delivers messages until none are left.
     fn settle(&mut self) {
         let mut letters = Vec::new();
         loop {
@@ -165,7 +165,7 @@ impl Node {
         }
     }
 
-    /// Calls Raft, and notes or does what it wants.
+    /// Calls Raft, then performs or queues its outputs.
     fn call<R>(&mut self, call: impl FnOnce(&mut Raft, &mut Outbox) -> R) -> R {
         self.outbox.lsn = self.journal.open_lsn().expect("a journal with room");
         let result = call(&mut self.raft, &mut self.outbox);
@@ -180,7 +180,7 @@ impl Node {
     fn carry_out(&mut self, output: Output) {
         match output {
             Output::Persist(hard) => self.journal.put_hard_state(GROUP, hard),
-            // Nothing leaves before the turn's end, and by then all is durable.
+            // Messages leave at the end of the turn, when everything is already durable.
             Output::Send { to, message, .. } => self.messages.push((to, message)),
             Output::Replicate {
                 to,
@@ -205,12 +205,12 @@ impl Node {
                 });
             }
             Output::BecameLeader { .. } => self.propose_no_op(),
-            // Of interest to clients and readers, or of what does not happen here.
+            // Other outputs concern clients, readers or faults, which do not occur here.
             _ => {}
         }
     }
 
-    /// Sends what is new, and stores it.
+    /// Ends a turn: replicates new blocks, stores the journal, and sends the queued messages.
     fn end_turn(&mut self, now: Nanos, letters: &mut Vec<Letter>) {
         self.call(|raft, out| raft.flush(now, out));
         self.journal.seal();
@@ -237,8 +237,8 @@ impl Node {
         }));
     }
 
-    /// Writes what is sealed. What is committed needs neither journal nor tail any more, as if
-    /// segments had it.
+    /// Completes all pending writes. Committed entries are then dropped from the journal and the
+    /// tail, as if they had been copied to segments.
     fn store(&mut self, now: Nanos) {
         let before = self.journal.durable();
         while let Some(store) = self.journal.next_store() {

@@ -1,7 +1,7 @@
-//! `Disk`: the one under both journals, and what it has been given to write.
+//! `Disk`: reads the device's count of written bytes.
 //!
-//! It counts for everybody. The kernel's count for a process would not do: where the page cache works
-//! in large pieces, that takes each of them for written as soon as a byte of it is changed.
+//! That count includes other processes. The per-process count would be wrong, though: with large
+//! folios in the page cache, changing one byte is accounted as writing the whole folio.
 
 use std::fs::{File, read_to_string};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{fstat, major, minor, syncfs};
 
-/// Bytes that the kernel means by a sector, whatever the disk's are.
+/// The kernel's statistics use 512-byte sectors, regardless of the device.
 const SECTOR_SIZE: u64 = 512;
 
 /// The disk that a directory is on.
@@ -23,17 +23,17 @@ impl Disk {
         Ok(Self { directory })
     }
 
-    /// What was left to the kernel to write is written now, and not while others are measured.
+    /// Flushes the page cache, so that deferred writes do not fall into the next measurement.
     pub(crate) fn settle(&self) -> io::Result<()> {
         Ok(syncfs(&self.directory)?)
     }
 
-    /// Bytes written since the machine started. None of a file system that is on no disk of its own.
+    /// Bytes written since boot; `None` if the file system has no block device of its own.
     pub(crate) fn written_size(&self) -> Option<u64> {
         let device = fstat(&self.directory).ok()?.st_dev;
         let (major, minor) = (major(device), minor(device));
         let counts = read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
-        // The seventh count is of sectors written.
+        // The seventh field is the number of sectors written.
         let sector_count: u64 = counts.split_whitespace().nth(6)?.parse().ok()?;
         Some(sector_count * SECTOR_SIZE)
     }

@@ -1,17 +1,10 @@
-//! Journals beside each other: what it takes to make entries durable on a real disk.
+//! Compares Ringwood's journal with raft-engine, by the cost of durable appends on a real disk.
 //!
 //! ```text
 //! cargo run --release --manifest-path bench/compare/Cargo.toml --bin journals
 //! ```
-//! Both live in this process and take turns, so that what the machine does to one it does to the
-//! other: a ratio is of one round, and told by the median of all.
-//!
-//! ```text
-//!   report    rows, for people and for programs
-//!   rounds    who is measured when
-//!   visit     what is asked of a journal, and what it took: ringwood  raft_engine
-//!   disk      the one under both
-//! ```
+//! Both run alternately in this process, so that machine noise affects them alike. Ratios are
+//! computed per round, and their median is reported.
 
 mod disk;
 mod raft_engine;
@@ -78,7 +71,7 @@ enum Output {
 fn main() -> ExitCode {
     match compare(&Args::parse()) {
         Ok(text) => {
-            // A reader that has left changes nothing about how it went.
+            // A closed pipe must not change the exit code.
             let _ = writeln!(std::io::stdout(), "{text}");
             ExitCode::SUCCESS
         }

@@ -1,8 +1,7 @@
-//! `raft-engine`, which is TiKV's, with the entries that TiKV puts into it.
+//! TiKV's `raft-engine`, with TiKV's entry type.
 //!
-//! Its files are as many and as large as Ringwood's. They are written before they are used and used
-//! again afterwards, which it can do where it is told to: so a sync has no metadata to write. Nothing
-//! is compressed, as the records are random.
+//! Its files match Ringwood's in number and size. They are prefilled and recycled, so that a sync
+//! writes no metadata. Compression is off, because the records are random.
 
 use std::error::Error;
 use std::path::Path;
@@ -21,16 +20,16 @@ const GROUP: u64 = 1;
 pub(crate) struct RaftEngine {
     engine: Engine,
     settings: String,
-    /// Batches are the first of them.
+    /// Prepared entries. Each batch is a prefix of them.
     entries: Vec<Entry>,
     next_index: u64,
-    /// Memory of the batch that is being written.
+    /// The batch buffer, reused for every write.
     batch: LogBatch,
     /// Bytes that were written since the last release.
     kept_size: u64,
 }
 
-/// What an entry is to the engine.
+/// Tells the engine the entry type and how to get its index.
 struct Entries;
 
 impl MessageExt for Entries {
@@ -42,7 +41,7 @@ impl MessageExt for Entries {
 }
 
 impl RaftEngine {
-    /// Makes its files in a new directory. Batches are the first of `records`.
+    /// Creates the engine in a new directory. Each batch is a prefix of `records`.
     pub(crate) fn new(dir: &Path, records: &[Record]) -> Result<Self, Box<dyn Error>> {
         let dir = dir
             .to_str()
@@ -50,7 +49,8 @@ impl RaftEngine {
         let config = Config {
             dir: dir.to_owned(),
             target_file_size: ReadableSize(JOURNAL_FILE_SIZE),
-            // It keeps half as many files again for later use, and makes the first one beside them.
+            // The engine prefills 1.5 times this size for recycling, and creates one more file to
+            // start with.
             purge_threshold: ReadableSize(JOURNAL_FILE_SIZE * u64::from(JOURNAL_FILE_COUNT / 2)),
             enable_log_recycle: true,
             prefill_for_recycle: true,
@@ -98,7 +98,7 @@ impl Journal for RaftEngine {
         Ok(())
     }
 
-    /// Once for each file: TiKV does it every ten seconds, on another thread.
+    /// Purges once per file written. TiKV does so every ten seconds, on another thread.
     fn release(&mut self) -> Result<(), Box<dyn Error>> {
         if self.kept_size >= JOURNAL_FILE_SIZE {
             self.engine.compact_to(GROUP, self.next_index);

@@ -1,4 +1,4 @@
-//! `Report`: each figure of both journals as a row, for people and for programs.
+//! The results, one row per batch size and metric, as a table or JSON.
 
 use std::error::Error;
 use std::fmt;
@@ -14,7 +14,6 @@ use serde::Serialize;
 use crate::rounds::{Loads, Pair, Round};
 use crate::visit::Visit;
 
-/// All that a run has to say.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     schema: &'static str,
@@ -28,18 +27,19 @@ pub(crate) struct Report {
     environment: Environment,
 }
 
-/// One figure of both, by the median of the rounds. None of a percentile: too few batches are above it.
+/// One metric of both journals, as the median of the rounds. A percentile is `None` with too few
+/// samples.
 #[derive(Debug, Serialize)]
 struct Row {
     batch: usize,
     figure: &'static str,
     ringwood: Option<f64>,
     raft_engine: Option<f64>,
-    /// Ringwood's by the other's, within each round.
+    /// Ringwood's value divided by raft-engine's, per round.
     ratio: Option<Spread>,
 }
 
-/// What is told of a journal, by its name.
+/// A metric's name, and the function that computes it.
 type Figure = (&'static str, fn(&Visit) -> Option<f64>);
 
 const FIGURES: [Figure; 6] = [
@@ -52,7 +52,7 @@ const FIGURES: [Figure; 6] = [
 ];
 
 impl Report {
-    /// Has both journals take turns in a directory of their own, which is removed afterwards.
+    /// Measures both journals in a temporary directory under `dir`.
     pub(crate) fn measure(dir: &Path, loads: &Loads) -> Result<Self, Box<dyn Error>> {
         let environment = Environment::look();
         let home = tempfile::Builder::new()
@@ -111,7 +111,8 @@ impl Row {
     }
 }
 
-/// The median. Where one visit has too few batches for a percentile, all together may have enough.
+/// The median of a metric. If any visit has too few samples for it, uses the pooled samples
+/// instead.
 fn of_all<'a>(
     visits: impl Iterator<Item = &'a Visit> + Clone,
     figure: fn(&Visit) -> Option<f64>,

@@ -1,7 +1,7 @@
-//! Ringwood's journal as a node has it: files, ring and way of writing are the node's own.
+//! Ringwood's journal, with the same files, io_uring and write mode as in a node.
 //!
-//! A batch is a block with an append for each record, in a run of its own. Measured is what a client
-//! does for an append's sum, the copy into the run, and the run's way to the disk.
+//! A batch is one block with an append per record, written on its own. The measurement includes the
+//! client's checksum, the copy into the write buffer, and the durable write.
 
 use std::error::Error;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub(crate) struct Ringwood {
 }
 
 impl Ringwood {
-    /// Makes its files in a new directory. Batches are the first of `records`.
+    /// Creates the journal in a new directory. Each batch is a prefix of `records`.
     pub(crate) fn new(dir: &Path, records: Vec<Record>) -> Result<Self, Box<dyn Error>> {
         let directory = Directory::create(dir, Access::Direct)?;
         directory.create_journal(JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE)?;

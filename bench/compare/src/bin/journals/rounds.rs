@@ -1,6 +1,4 @@
-//! `Pair`: Ringwood's journal and raft-engine on one disk, in turns.
-//!
-//! Knows neither how they work nor what is told of them.
+//! `Pair`: runs Ringwood's journal and raft-engine alternately on one disk.
 
 use std::error::Error;
 use std::path::Path;
@@ -17,23 +15,23 @@ use crate::raft_engine::RaftEngine;
 use crate::ringwood::Ringwood;
 use crate::visit::{Journal, Visit};
 
-/// Most entries in a batch.
+/// Maximum number of entries in a batch.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_024;
 
 /// What is appended, and for how long.
 #[derive(Clone, Debug)]
 pub(crate) struct Loads {
-    /// Entries in a batch, of each load.
+    /// The batch sizes to measure.
     pub(crate) batch_sizes: Vec<usize>,
-    /// Turns of both with each.
+    /// Rounds per batch size.
     pub(crate) round_count: usize,
-    /// Of a turn.
+    /// Duration of one journal's part of a round.
     pub(crate) duration: Duration,
-    /// Raised when there is to be no more.
+    /// Set by a signal to interrupt the run.
     pub(crate) stop: Arc<AtomicBool>,
 }
 
-/// A turn of both.
+/// One measurement of each journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Round {
     pub(crate) ringwood: Visit,
@@ -48,11 +46,11 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    /// Makes both in an empty directory, and writes as much as a file takes to each: raft-engine
-    /// makes its first one only then.
+    /// Creates both journals in an empty directory, and warms each up with one file's worth of
+    /// data. raft-engine's first file is not prefilled, so it must not be measured.
     pub(crate) fn new(home: &Path) -> Result<Self, Box<dyn Error>> {
         let mut records: Vec<Record> = vec![[0; RECORD_SIZE]; BATCH_SIZE_MAX];
-        // Not zeros: some devices make those cheap.
+        // Use random data, because some devices optimise writes of zeros.
         clock::fill_random(records.as_flattened_mut());
         let mut pair = Self {
             raft_engine: RaftEngine::new(&home.join("raft-engine"), &records)?,
@@ -64,12 +62,13 @@ impl Pair {
         Ok(pair)
     }
 
-    /// How both make things durable.
+    /// The settings of both journals, as text.
     pub(crate) fn settings(&self) -> [String; 2] {
         [self.ringwood.settings(), self.raft_engine.settings()]
     }
 
-    /// Plays all rounds of all loads, a load's rounds as far apart as can be.
+    /// Runs all rounds. Batch sizes are interleaved, to spread each size's rounds over the whole
+    /// run.
     pub(crate) fn play(&mut self, loads: &Loads) -> Result<Vec<Vec<Round>>, Box<dyn Error>> {
         let mut played = vec![Vec::new(); loads.batch_sizes.len()];
         for number in 1..=loads.round_count {

@@ -1,6 +1,4 @@
-//! `Visit`: batch after batch, for a while, and what that took.
-//!
-//! Knows no journal.
+//! `Visit`: one timed series of batches on one journal.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -14,37 +12,37 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::disk::Disk;
 
-/// A journal, and what is asked of it.
+/// The common interface of the journals under comparison.
 pub(crate) trait Journal {
-    /// How it makes things durable, for whoever reads its figures.
+    /// Describes the journal's settings, for the report.
     fn settings(&self) -> String;
 
     /// Appends a batch of entries, and returns once all are durable.
     fn append(&mut self, entry_count: usize) -> Result<(), Box<dyn Error>>;
 
-    /// Needs nothing any more of what was appended, so that files can be written anew.
+    /// Discards everything appended so far, so that files can be recycled.
     fn release(&mut self) -> Result<(), Box<dyn Error>>;
 }
 
-/// What a journal did, and what the whole process took for it.
+/// The results of one measurement.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Visit {
     entry_count: u64,
-    /// One for each batch.
+    /// The latency of each batch.
     latencies: Latencies,
-    /// The sum of those.
+    /// The sum of those latencies.
     span: Duration,
-    /// On all threads and in the kernel, releases included.
+    /// User and system CPU time of all threads, including `release`.
     cpu: Duration,
-    /// Bytes that the disk has written. None where it does not count them.
+    /// Bytes written to the device; `None` if it has no counter.
     written_size: Option<u64>,
 }
 
 impl Visit {
-    /// Appends batches until they took `duration`.
+    /// Appends batches until their latencies add up to `duration`.
     ///
     /// # Errors
-    /// The journal's, the disk's, and `Interrupted` once `stop` is raised.
+    /// Any error of the journal or the disk, or `Interrupted` once `stop` is set.
     pub(crate) fn make(
         journal: &mut impl Journal,
         disk: &Disk,
@@ -75,7 +73,7 @@ impl Visit {
         Ok(visit)
     }
 
-    /// All of them as one.
+    /// Pools several measurements into one.
     pub(crate) fn together<'a>(visits: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut visits = visits.into_iter().cloned();
         let mut all = visits.next().unwrap_or_default();
@@ -98,7 +96,7 @@ impl Visit {
         self.entry_count as f64 / self.span.as_secs_f64()
     }
 
-    /// Of a batch; none with too few above it.
+    /// A percentile of the batch latency; `None` with too few samples.
     pub(crate) fn percentile_us(&self, share: Share) -> Option<f64> {
         self.latencies.percentile(share).map(micros)
     }
@@ -107,7 +105,7 @@ impl Visit {
         self.cpu.as_secs_f64() * 1e6 / self.entry_count as f64
     }
 
-    /// Bytes for each byte of a record.
+    /// Write amplification: device bytes per payload byte.
     pub(crate) fn written_by_payload(&self) -> Option<f64> {
         let payload_size = self.entry_count * RECORD_SIZE as u64;
         Some(self.written_size? as f64 / payload_size as f64)

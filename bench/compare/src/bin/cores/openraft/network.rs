@@ -1,4 +1,4 @@
-//! `Network`: calls in place of connections.
+//! An in-process network for openraft, in which RPCs are direct calls.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,14 +12,14 @@ use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use super::{Node, Types};
 
-/// Who is reached. Set once all nodes are there.
+/// All nodes, set once after they have been created.
 #[derive(Clone, Default)]
 pub(super) struct Network {
     nodes: Arc<OnceLock<Vec<Node>>>,
 }
 
 impl Network {
-    /// From now on they reach each other, by their places.
+    /// Makes the nodes reachable. A node's id is its index.
     pub(super) fn connect(&self, nodes: &[Node]) {
         let is_first = self.nodes.set(nodes.to_vec()).is_ok();
         assert!(is_first, "nodes are connected once");
@@ -35,7 +35,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// One node, for another.
+/// A connection to one node.
 pub(super) struct Peer(Node);
 
 impl RaftNetworkV2<Types> for Peer {

@@ -1,4 +1,4 @@
-//! `Log` and `Machine`: what openraft wants an application to keep, in memory and as little as will do.
+//! A minimal in-memory log store and state machine for openraft.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -109,7 +109,7 @@ impl Machine {
         self.applied().last.map(|last| last.index())
     }
 
-    /// Records in all that was applied.
+    /// Number of records applied.
     pub(super) fn record_count(&self) -> u64 {
         self.applied().record_count
     }
