@@ -1,7 +1,7 @@
-//! Frames of every kind, byte for byte as files under `core/tests/golden/`.
+//! Compares a frame of every kind, byte for byte, with its file in `core/tests/golden/`.
 //!
-//! Bytes that were ever published stay readable: a changed file is a changed format, and wants a
-//! new kind or a new version, not a rewrite.
+//! Published frames must stay readable. A change needs a new frame kind or version, not a rewritten
+//! file.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ fn name(sample: &Sample) -> String {
     format!("frame_{}.hex", sample.kind)
 }
 
-/// A comment with the body as people read it, then 16 bytes a line.
+/// Formats a golden file: a comment with the body's debug output, then 16 hex bytes per line.
 fn hex(sample: &Sample) -> String {
     let mut text = format!("# {}\n", sample.text);
     for line in sample.bytes.chunks(16) {
@@ -115,7 +115,7 @@ fn the_format_document_has_every_kind_code_and_golden_hello() {
     }
 }
 
-/// The frame, copied into own structs and written again.
+/// Decodes the frame into owned structs and encodes it again.
 fn written_back(frame: &Frame<'_>) -> Vec<u8> {
     let claim = PayloadClaim {
         size: frame.header.payload_size,

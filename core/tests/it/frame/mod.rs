@@ -1,4 +1,5 @@
-//! Frames from outside: fixed bytes, streams cut everywhere, every refusal.
+//! Black-box tests of the frame codec: golden bytes, streams split at every position, and every
+//! refusal.
 
 mod golden;
 mod refusals;

@@ -1,4 +1,5 @@
-//! Each way of being refused, reached; and what is refused before it costs anything.
+//! Triggers each kind of frame refusal, and checks that bad headers are refused before the body is
+//! buffered.
 
 use bytes::BytesMut;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
@@ -21,7 +22,7 @@ fn assembler() -> Assembler<Vec<u8>> {
     Assembler::new(TagPolicy::Exact(tag()))
 }
 
-/// What the stream that begins with these bytes is refused for.
+/// The refusal, if any, for the first frame of a stream that consists of `bytes`.
 fn refusal(bytes: &[u8]) -> Option<Refusal> {
     let mut assembler = assembler();
     assembler.push(bytes.to_vec());
@@ -41,7 +42,7 @@ fn sample(kind: Kind) -> Sample {
         .expect("every kind has a sample")
 }
 
-/// A frame of `kind` whose bytes from `at` on are `value`, with right sums.
+/// The sample frame of `kind` with `value` written at `at` and its checksums recomputed.
 fn changed(kind: Kind, at: usize, value: &[u8]) -> Vec<u8> {
     let mut bytes = sample(kind).bytes;
     let body_size = u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
@@ -51,7 +52,7 @@ fn changed(kind: Kind, at: usize, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn each_misdeed_has_its_variant() {
+fn each_kind_of_invalid_frame_has_its_own_refusal() {
     let kind = Kind::Append;
     let good = sample(kind).bytes;
     assert_eq!(refusal(&good), None);
@@ -103,7 +104,7 @@ fn each_misdeed_has_its_variant() {
     bytes[HEADER_SIZE] ^= 1;
     assert!(matches!(refusal(&bytes), Some(Refusal::BodySum { .. })));
 
-    // The length of a vector, in the last bytes of a refusal's body.
+    // Corrupt the vector length in the last bytes of a `Refused` body.
     let malformed = changed(Kind::Refused, HEADER_SIZE + 20 + 4, &[0xFF; 4]);
     assert_eq!(
         refusal(&malformed),
@@ -120,7 +121,7 @@ fn each_misdeed_has_its_variant() {
 }
 
 #[test]
-fn each_place_of_zeros_is_looked_at() {
+fn reserved_fields_and_padding_must_be_zero() {
     let refused = |place| Some(Refusal::ReservedBits { place });
     for at in [10, 11] {
         assert_eq!(
@@ -323,7 +324,7 @@ fn a_body_too_large_for_its_kind_is_not_written() {
 }
 
 #[test]
-fn a_refused_stream_stays_silent_and_gives_everything_back() {
+fn a_refused_stream_yields_no_frames_and_releases_all_buffers() {
     let mut assembler = assembler();
     let good = sample(Kind::Fetch).bytes;
     let mut bad = good.clone();
@@ -348,7 +349,7 @@ fn tagged<B: Body>(cluster_tag: ClusterTag, body: &B) -> Vec<u8> {
     out.to_vec()
 }
 
-/// Whether each of the frames in turn passes a stream with this policy.
+/// Whether an assembler with `policy` accepts the cluster tags of all `frames`, in order.
 fn passes(policy: TagPolicy, frames: &[Vec<u8>]) -> bool {
     let mut assembler = Assembler::new(policy);
     for frame in frames {
@@ -363,7 +364,7 @@ fn passes(policy: TagPolicy, frames: &[Vec<u8>]) -> bool {
 }
 
 #[test]
-fn a_tag_passes_only_where_its_policy_says() {
+fn cluster_tags_are_accepted_according_to_the_policy() {
     let (own, other) = (tag(), ClusterTag::of(ClusterId(99)));
     let unknown = ClusterTag::UNKNOWN;
     let newcomer = || tagged(unknown, &Hello::default());
@@ -399,8 +400,8 @@ fn a_tag_passes_only_where_its_policy_says() {
 }
 
 #[test]
-fn a_payload_is_not_judged_by_its_sum() {
-    // Whoever copies the payload checks it on the way, so that it is read only once.
+fn the_assembler_does_not_verify_payload_checksums() {
+    // The code that copies the payload verifies it, so that the bytes are read only once.
     let append = sample(Kind::Append);
     let mut bytes = append.bytes.clone();
     let at = HEADER_SIZE + 48;

@@ -1,4 +1,4 @@
-//! One frame of every kind, with fields that tell each other apart.
+//! One sample frame of every kind. Fields have distinct values, so that swapped fields are noticed.
 
 use bytes::BytesMut;
 use ringwood_core::frame::Kind;
@@ -26,13 +26,13 @@ use ringwood_core::id::ClusterId;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0F0E_0D0C_0B0A_0908_0706_0504_0302_0100);
 
-/// A whole frame as it stands on the wire.
+/// A complete encoded frame.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     pub(crate) kind: Kind,
     pub(crate) bytes: Vec<u8>,
     pub(crate) payload: Vec<u8>,
-    /// The body, as people read it.
+    /// The body's debug output.
     pub(crate) text: String,
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn frame<B: Body + std::fmt::Debug>(body: &B, payload: &[u8]) -> Samp
     }
 }
 
-/// Bytes that are all different from their neighbours, and from zero.
+/// Returns `size` non-zero bytes in which neighbours differ.
 pub(crate) fn filled(size: usize) -> Vec<u8> {
     (0..size).map(|i| (i % 251 + 1) as u8).collect()
 }

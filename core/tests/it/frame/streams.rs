@@ -1,4 +1,4 @@
-//! Whole streams: cut at every place, misaligned, dripping, large, full of noise.
+//! Frame reassembly from streams that are split, misaligned, slow, large or random.
 
 use bytes::Bytes;
 use rand_xoshiro::SplitMix64;
@@ -14,14 +14,14 @@ use ringwood_core::limits::{FRAME_ALIGN, FRAME_PAYLOAD_SIZE_MAX};
 
 use super::samples::{filled, frame, hello, samples, tag};
 
-/// What one frame came to: its kind, its body as text, its payload.
+/// A decoded frame: its kind, its body's debug output and its payload.
 type Seen = (Kind, String, Vec<u8>);
 
 fn assembler() -> Assembler<Bytes> {
     Assembler::new(TagPolicy::Exact(tag()))
 }
 
-/// Takes all frames there are; returns them, and how many leases came back.
+/// Appends all complete frames to `seen`, and returns the number of released buffers.
 fn drain(assembler: &mut Assembler<Bytes>, seen: &mut Vec<Seen>) -> Result<usize, Refusal> {
     while let Some(frame) = assembler.next()? {
         let message = format!("{:?}", frame.message()?);
@@ -47,7 +47,7 @@ fn seen_in(chunks: impl IntoIterator<Item = Bytes>) -> Result<Vec<Seen>, Refusal
     Ok(seen)
 }
 
-/// `bytes` in a buffer of their own, so many bytes off the alignment of frames.
+/// Copies `bytes` into a new buffer, `shift` bytes past a frame alignment boundary.
 fn shifted(bytes: &[u8], shift: usize) -> Bytes {
     let mut buffer = vec![0; bytes.len() + 2 * FRAME_ALIGN];
     let at = buffer.as_ptr().align_offset(FRAME_ALIGN) + shift;
@@ -55,7 +55,7 @@ fn shifted(bytes: &[u8], shift: usize) -> Bytes {
     Bytes::from(buffer).slice(at..at + bytes.len())
 }
 
-/// Four small frames: without payload, with an odd one, without, with a padded one.
+/// Four small frames. The second and fourth have payloads that need padding.
 fn small_stream() -> Bytes {
     let append = Append {
         request: 1,
@@ -103,7 +103,7 @@ fn a_stream_cut_once_or_twice_anywhere_yields_the_same_frames() {
 }
 
 #[test]
-fn a_stream_that_ends_within_a_payload_still_gives_what_came_of_it() {
+fn a_stream_that_ends_within_a_payload_yields_the_partial_frame() {
     let stream = small_stream();
     let whole = seen_in([stream.clone()]).unwrap();
     let mut cut_count = 0;
@@ -125,12 +125,12 @@ fn a_stream_that_ends_within_a_payload_still_gives_what_came_of_it() {
         let came = frame.payload().contiguous();
         assert!(!came.is_empty() && payload.starts_with(&came));
     }
-    // Every byte of the payloads, and of the padding behind them, but each frame's last.
+    // A cut after any byte of a padded payload yields a partial frame, except after the last byte.
     assert_eq!(cut_count, 16 - 1 + 32 - 1);
 }
 
 #[test]
-fn what_came_of_a_damaged_frame_is_not_given() {
+fn a_partial_frame_with_a_corrupt_body_is_not_returned() {
     let body = AppendEntries::default();
     let mut bytes = frame(&body, &filled(48)).bytes;
     bytes[HEADER_SIZE] ^= 1;
@@ -141,7 +141,7 @@ fn what_came_of_a_damaged_frame_is_not_given() {
 }
 
 #[test]
-fn a_stream_reads_the_same_at_every_alignment_and_grain() {
+fn a_stream_reads_the_same_at_every_alignment_and_chunk_size() {
     let stream = samples()
         .into_iter()
         .flat_map(|sample| sample.bytes)
@@ -176,7 +176,7 @@ fn a_stream_reads_the_same_at_every_alignment_and_grain() {
 }
 
 #[test]
-fn a_body_is_read_in_place_where_it_lies_right_and_copied_where_not() {
+fn a_body_is_read_in_place_if_aligned_and_copied_otherwise() {
     let sample = frame(&TimeoutNow { term: 3, group: 4 }, &[]);
     for shift in 0..FRAME_ALIGN {
         let chunk = shifted(&sample.bytes, shift);
@@ -224,7 +224,7 @@ fn a_payload_stays_in_the_chunks_it_arrived_in() {
 }
 
 #[test]
-fn a_large_frame_in_drips_holds_few_leases() {
+fn a_large_frame_in_small_chunks_holds_few_buffers() {
     let sample = frame(&AppendEntries::default(), &filled(300_000));
     let stream = Bytes::from([sample.bytes.clone(), sample.bytes].concat());
     let (mut assembler, mut seen) = (assembler(), Vec::new());
@@ -248,7 +248,7 @@ fn a_large_frame_in_drips_holds_few_leases() {
 }
 
 #[test]
-fn a_frame_held_back_comes_again() {
+fn a_held_back_frame_is_returned_again() {
     let stream = small_stream();
     let (mut assembler, mut seen) = (assembler(), Vec::new());
     assembler.push(stream.slice(..200));
@@ -268,7 +268,7 @@ fn a_frame_held_back_comes_again() {
 }
 
 #[test]
-fn a_chunk_comes_back_with_its_last_frame_and_not_before() {
+fn a_chunk_is_released_only_after_its_last_frame() {
     let one = frame(&AppendEntriesAck::default(), &[]).bytes;
     let mut assembler = assembler();
     assembler.push(Bytes::from([&one[..], &one[..], &one[..10]].concat()));
@@ -336,7 +336,7 @@ impl Noise {
 }
 
 #[test]
-fn noise_never_panics_and_never_passes() {
+fn random_bytes_are_refused_without_a_panic() {
     for seed in 1..=200 {
         let noise = Bytes::from(Noise::new(seed).bytes(64 << 10));
         let grain = 1 + Noise::new(seed).next() as usize % 5000;
@@ -369,7 +369,7 @@ fn a_changed_byte_changes_the_payload_or_is_refused() {
 }
 
 #[test]
-fn a_body_of_noise_under_right_sums_never_panics() {
+fn a_random_body_with_valid_checksums_never_panics() {
     let (mut accepted, mut malformed) = (0, 0);
     for sample in samples() {
         let body_at = HEADER_SIZE;
@@ -378,7 +378,7 @@ fn a_body_of_noise_under_right_sums_never_panics() {
             let mut noise = Noise::new(seed);
             let mut bytes = sample.bytes.clone();
             if seed % 2 == 0 {
-                // A few bytes only, so that lengths and distances are nearly right.
+                // Change only a few bytes, so that lengths and relative pointers stay nearly valid.
                 for _ in 0..=seed % 3 {
                     let at = body_at + noise.next() as usize % body_size;
                     bytes[at] = noise.next() as u8;
@@ -400,7 +400,7 @@ fn a_body_of_noise_under_right_sums_never_panics() {
     );
 }
 
-/// Puts the sums of a changed frame right.
+/// Recomputes the body and header checksums of a modified frame.
 pub(crate) fn stamp(bytes: &mut [u8], body_size: usize) {
     let sum = crc32c(&bytes[HEADER_SIZE..HEADER_SIZE + body_size]);
     bytes[24..28].copy_from_slice(&sum.to_le_bytes());
