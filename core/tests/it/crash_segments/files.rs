@@ -1,7 +1,5 @@
-//! A node's files, and the states that a crash may leave them in: some pieces of what was in flight
-//! are there, others are not.
-//!
-//! Knows files by name, bytes and size, not what is in them.
+//! A model of a node's files and their crash states, in which any subset of the in-flight pieces
+//! has reached the disk. File contents are opaque here.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +9,7 @@ use ringwood_core::shard::Source;
 
 use crate::crash_states::Part;
 
-/// A file of the node, as `Source` names it.
+/// Identifies a file: the group and number of a segment, or `None` and a number for other files.
 pub(crate) type FileName = (Option<u32>, u32);
 
 pub(super) fn name_of(source: Source) -> FileName {
@@ -23,11 +21,11 @@ pub(super) fn name_of(source: Source) -> FileName {
     }
 }
 
-/// All files as they are for good.
+/// The durable contents of all files.
 #[derive(Clone, Default)]
 pub(crate) struct Files(pub(super) BTreeMap<FileName, Vec<u8>>);
 
-/// A piece of what is in flight, in its file: bytes, or the file's deletion.
+/// A piece of an in-flight operation: bytes for a file, or the file's deletion.
 #[derive(Clone)]
 pub(super) struct Piece {
     pub(super) file: FileName,
@@ -58,11 +56,11 @@ impl Piece {
     }
 }
 
-/// Files with some pieces of what was in flight.
+/// One crash state: the durable files plus some in-flight pieces.
 pub(crate) struct State<'f> {
     pub(super) files: &'f Files,
     pub(super) pieces: Vec<&'f Piece>,
-    /// Sizes that files have already, whatever of their bytes is there.
+    /// File sizes that already reached the disk, even if the data did not.
     pub(super) sizes: BTreeMap<FileName, usize>,
 }
 
@@ -132,7 +130,7 @@ impl State<'_> {
     }
 }
 
-/// Copies what of `from`, which stands at a position, belongs into `to`, which stands at another.
+/// Copies the bytes in which `from` overlaps `to`. `from_at` and `to_at` are their file positions.
 fn copy_overlap(to: &mut [u8], to_at: usize, from: &[u8], from_at: usize) {
     let begin = to_at.max(from_at);
     let end = (to_at + to.len()).min(from_at + from.len());

@@ -1,4 +1,4 @@
-//! What must hold of a node's files in every state that a crash may leave.
+//! The invariants that a node's files must satisfy in every crash state.
 
 use ringwood_core::id::{GroupId, Index};
 use ringwood_core::log::checkpoint::Checkpoint;
@@ -22,14 +22,15 @@ pub(crate) fn recovered(state: &State<'_>) -> Recovered {
     found.expect("nothing that was promised is lost")
 }
 
-/// That what is there of a log is one sound chain, and not less than was promised.
+/// Checks that each log in `found` is one valid chain, is a prefix of `truth`, and includes
+/// everything acknowledged. `truth` is the recovery with all writes in flight applied.
 pub(crate) fn judge(world: &World, state: &State<'_>, truth: &Recovered, found: &Recovered) {
     for (id, group) in &found.groups {
         let truth = &truth.groups[id];
         audit(state, *id, group.checkpoint.as_ref());
         let (last, base) = (group.tail.last_index(), group.tail.base());
         assert!(last <= truth.tail.last_index());
-        // Each block names the one before it by its sum, so the last one tells of all.
+        // Blocks are chained by checksum, so comparing the last one covers all of them.
         if let Some(sum) = sum_at(truth, last) {
             let ours = sum_at(group, last).expect("its own last block");
             assert_eq!(ours, sum, "group {id} block {last} above {}", base.index);
@@ -40,7 +41,8 @@ pub(crate) fn judge(world: &World, state: &State<'_>, truth: &Recovered, found: 
             end >= acknowledged,
             "group {id}: acknowledged through {acknowledged}, found {end}"
         );
-        // What is decided and lies only in the journal is known to be once there is a leader.
+        // A committed trim that is only in the journal is not known as committed until there is a
+        // leader, so check the latest trim instead of the start.
         let trimmed = world.trimmed.get(&id.0).copied().unwrap_or_default();
         let (start, latest) = (group.trims.start().0, group.trims.latest().0);
         assert!(

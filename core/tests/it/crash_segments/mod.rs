@@ -1,14 +1,15 @@
-//! What a crash may leave of a whole shard: its journal and its logs' segments.
+//! Crash states of a whole shard: its journal and its logs' segments.
 //!
-//! A shard that is its logs' only voter, so that what it acknowledges is on its disk or nowhere. Its
-//! writes stay in flight, and at moments every state that the disk may then be in is judged: all
-//! subsets of the parts of what is in flight, as in `crash_states.rs`, and for a segment that grows
-//! besides whether the file has its new size already. In each of them
-//! - the journal is recovered, with all that was stored and all that was acknowledged;
-//! - every segment that a checkpoint vouches for is one sound chain up to that checkpoint;
-//! - what is in the journal above it goes on where it ends.
+//! The shard is the only voter of its logs, so acknowledged data exists only on its disk. At
+//! sampled points, the test checks every state that the writes in flight could leave: each subset
+//! of their parts, as in `crash_states.rs`, with and without the new size of a growing segment. In
+//! each state:
 //!
-//! Now and then one of the states is what the shard begins with again.
+//! - the journal recovers everything that was stored or acknowledged;
+//! - the segments that a checkpoint covers form one valid chain up to that checkpoint;
+//! - the journal's later blocks continue that chain.
+//!
+//! Occasionally the shard restarts from one of these states.
 
 pub(crate) mod files;
 pub(crate) mod judge;
@@ -30,7 +31,7 @@ use world::{World, Write, journal_store, open};
 pub(crate) const GROUPS: u32 = 2;
 const SECTOR: usize = 4096;
 
-/// Whether a write puts a trim.
+/// Whether a journal write contains a trim block.
 fn holds_trim(store: &Store) -> bool {
     let is_trim =
         |item: ItemSeen| matches!(item, ItemSeen::Block(header) if header.kind == BlockKind::Trim);
@@ -38,7 +39,7 @@ fn holds_trim(store: &Store) -> bool {
     items.map(|item| item.item.expect("sound")).any(is_trim)
 }
 
-/// Whether a write puts blocks again.
+/// Whether a journal write contains relocated blocks.
 fn holds_copies(store: &Store) -> bool {
     store.runs.iter().any(|run| flush_of(run).header.copies)
 }
@@ -109,7 +110,7 @@ fn explore(world: &World, census: &mut Census) {
             };
             let found = recovered(&state);
             judge(world, &state, &truth, &found);
-            // That the heads of the segments are taken, too.
+            // Sometimes open a whole shard, which also validates the segment headers.
             if census.states.is_multiple_of(37) {
                 open(world.now, &state);
             }
@@ -121,7 +122,8 @@ fn explore(world: &World, census: &mut Census) {
     }
 }
 
-/// States of which a sample takes moments with few of them, so as to have more moments.
+/// A search for fewer states than this skips crash points with many pieces, so that it visits more
+/// points.
 const SAMPLE_COUNT_MAX: u64 = 100_000;
 
 fn search(wanted: u64) -> Census {
@@ -173,7 +175,7 @@ fn search(wanted: u64) -> Census {
 }
 
 #[test]
-fn every_state_of_journal_and_segments_that_a_crash_may_leave_is_one_chain() {
+fn journal_and_segments_form_one_chain_in_every_crash_state() {
     let wanted = number("CRASH_STATES").unwrap_or(2_000);
     let census = search(wanted);
     println!("{census:#?}");

@@ -1,7 +1,7 @@
-//! A shard that is its logs' only voter, its client, and the writes of both that are in flight.
+//! A single-voter shard, its client, and its disk writes in flight.
 //!
-//! Whoever plays with it says which write is done when, and when all ends. Knows what was
-//! acknowledged, not whether it is still there.
+//! The test decides when each write completes and when the process crashes. This module records
+//! what was acknowledged; `judge` checks that it survives.
 
 use std::collections::BTreeMap;
 
@@ -54,16 +54,17 @@ pub(crate) struct World {
     writer: FrameWriter,
     inbox: Vec<Bytes>,
     next_request: u64,
-    /// Group of each request that waits.
+    /// The group of each pending request, by request id.
     asked: BTreeMap<u64, u32>,
     next_sequence: BTreeMap<u32, u64>,
-    /// The offset behind the last record that was acknowledged.
+    /// The offset after the last acknowledged record, by group.
     pub(crate) acknowledged: BTreeMap<u32, u64>,
     /// Refused appends, by reason.
     pub(crate) refusals: BTreeMap<u8, u64>,
-    /// An append was refused: those behind it would leave a gap.
+    /// Set after a refused append. Later sequence numbers would leave a gap, so a new epoch is
+    /// needed.
     is_refused: bool,
-    /// The first offset, by the last trim that was acknowledged.
+    /// Each group's first offset after its last acknowledged trim.
     pub(super) trimmed: BTreeMap<u32, u64>,
     epoch: u32,
 }
@@ -129,7 +130,7 @@ impl World {
         world
     }
 
-    /// The process is gone, and another begins with one of the states that the disk may be in.
+    /// Crashes the process, and restarts it with a random subset of the in-flight pieces on disk.
     pub(crate) fn crash(&mut self) {
         let pieces = self.pieces();
         let state = State {
@@ -146,7 +147,7 @@ impl World {
         self.begin();
     }
 
-    /// Until it leads its logs and takes appends, of a new life of its producer.
+    /// Starts a new producer epoch, and runs until the shard leads its logs and accepts appends.
     pub(crate) fn begin(&mut self) {
         self.begin_life();
         for _ in 0..3 {
@@ -212,7 +213,7 @@ impl World {
         self.say(&append, &payload);
     }
 
-    /// Wants a log to begin a little before its end.
+    /// Requests a trim to an offset shortly before the log's acknowledged end.
     pub(crate) fn trim(&mut self, group: u32) {
         let end = self.acknowledged.get(&group).copied().unwrap_or_default();
         self.next_request += 1;
@@ -256,7 +257,7 @@ impl World {
         for effect in effects.list {
             match effect {
                 Effect::Store(store) => self.flying.push(Write::Journal(store)),
-                // What is known of starts has a test of its own.
+                // Completed at once: crashes during writes to the pins file are tested separately.
                 Effect::StorePins { position, sector } => {
                     let pins = self.files.0.entry(name_of(Source::Pins)).or_default();
                     let end = position as usize + sector.len();
@@ -264,7 +265,7 @@ impl World {
                     pins[position as usize..end].copy_from_slice(&sector);
                     self.step(Input::PinsStored);
                 }
-                // And so has the persist record.
+                // The durable-LSN marker is also tested separately.
                 Effect::StorePersist { .. } => self.step(Input::PersistStored),
                 Effect::SegmentWrite {
                     write,
@@ -364,7 +365,7 @@ impl World {
         }
     }
 
-    /// The disk has no space for the oldest write of a segment.
+    /// Fails the in-flight segment write at position `at` for lack of space.
     pub(crate) fn refuse(&mut self, at: usize) {
         let Write::Segment { write, .. } = self.flying.remove(at) else {
             panic!("only segments find no space")
@@ -372,13 +373,13 @@ impl World {
         self.step(Input::SegmentRefused(write, Shortage::Space));
     }
 
-    /// Time passes, and nothing is asked for.
+    /// Advances the clock by `span` and runs one turn.
     pub(crate) fn rest(&mut self, span: Nanos) {
         self.now = self.now.after(span);
         self.turn();
     }
 
-    /// The producer begins anew, whatever became of its appends.
+    /// Starts a new producer epoch, regardless of the outcome of earlier appends.
     fn begin_life(&mut self) {
         self.epoch += 1;
         self.next_sequence.clear();
@@ -390,7 +391,7 @@ impl World {
         }
     }
 
-    /// What is in flight, in parts that are there or not.
+    /// Splits the operations in flight into pieces that reach the disk independently.
     pub(super) fn pieces(&self) -> Vec<Piece> {
         let mut pieces = Vec::new();
         let journal: Vec<Store> = self
@@ -416,7 +417,8 @@ impl World {
             else {
                 continue;
             };
-            // The first sector may be the segment's header, the last has a cut block's end.
+            // Split off the first sector, which may be the segment header, and the last, where the
+            // final block ends.
             let last = (buffer.len() - SECTOR).max(SECTOR.min(buffer.len()));
             let cuts = [0, SECTOR.min(buffer.len()), last, buffer.len()];
             for cut in cuts.windows(2).filter(|cut| cut[0] < cut[1]) {
