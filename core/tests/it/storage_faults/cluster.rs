@@ -1,8 +1,8 @@
-//! Three whole nodes on a perfect network, with disks that can be spoilt: only the disks are at
-//! fault here, so that a case is over in milliseconds.
+//! Three nodes on a perfect network, with disks that tests can corrupt. Only disks fail here, so a
+//! case takes milliseconds.
 //!
-//! A clock moves to whatever is due next. Knows nothing of damage but what a start finds, and what
-//! nodes say.
+//! The simulated clock jumps to the next deadline. Damage is observed only through recovery and
+//! through what the nodes report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -32,7 +32,7 @@ pub(super) const NODE_COUNT: usize = 3;
 pub(super) const GROUP: GroupId = GroupId(1);
 const CLIENT: ConnectionId = ConnectionId(1);
 const PRODUCER: u64 = 5;
-/// Some elections take place within it, if anybody can be elected.
+/// Long enough for several elections, if any node can be elected.
 const PATIENCE: Nanos = Nanos::from_millis(2_000);
 const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 
@@ -40,18 +40,18 @@ const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 struct Node {
     disk: Disk,
     shard: Option<Shard>,
-    /// Why it did not start, or whom it turned away.
+    /// Startup errors, and connections that this node closed.
     refusals: Vec<String>,
     inbox: Vec<(ConnectionId, Bytes)>,
-    /// Peers and lanes that it has greeted.
+    /// The peers and lanes to which this node has sent a `Hello`.
     greeted: BTreeSet<(usize, u8)>,
     replies: Vec<Bytes>,
 }
 
-/// What a read of a whole log came to.
+/// The result of reading a whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
-    /// All of it, as it was acknowledged.
+    /// Every acknowledged record was read back unchanged.
     Whole,
     /// A part was refused as damaged.
     Damaged,
@@ -64,32 +64,32 @@ pub(super) struct Cluster {
     now: Nanos,
     writer: FrameWriter,
     next_request: u64,
-    /// Counts starts: no two processes draw the same number.
+    /// Counts process starts, to give each a unique start number.
     start_count: u64,
-    /// What was acknowledged, by offset.
+    /// The acknowledged records, by offset.
     pub(super) records: Vec<Vec<u8>>,
-    /// Where the log begins: the first that was not trimmed.
+    /// The first offset that was not trimmed.
     pub(super) first: u64,
     next_sequence: u64,
     pub(super) leader: usize,
-    /// Starts that noticed damage to their journal.
+    /// Number of starts at which recovery found journal damage.
     pub(super) damaged_start_count: u64,
-    /// A node that is sent no blocks.
+    /// A node that receives only control messages, and so no blocks.
     pub(super) starved: Option<usize>,
-    /// One that dials nobody.
+    /// A node that opens no connections to its peers.
     pub(super) shy: Option<usize>,
 }
 
-/// What is left when all processes have ended.
+/// The state of a stopped cluster, from which test cases start.
 #[derive(Clone)]
 pub(super) struct Base {
     pub(super) disks: Vec<Disk>,
     pub(super) records: Vec<Vec<u8>>,
-    /// Where the log begins: the first that was not trimmed.
+    /// The first offset that was not trimmed.
     pub(super) first: u64,
     next_sequence: u64,
     start_count: u64,
-    /// Who led last.
+    /// The last leader.
     pub(super) leader: usize,
     now: Nanos,
 }
@@ -144,7 +144,7 @@ impl Cluster {
         Self::on(&base)
     }
 
-    /// Nodes that are not started, on what others left.
+    /// Creates a cluster of stopped nodes from the state in `base`.
     pub(super) fn on(base: &Base) -> Self {
         let node = |disk: &Disk| Node {
             disk: disk.clone(),
@@ -170,12 +170,12 @@ impl Cluster {
         }
     }
 
-    /// The disks as they are.
+    /// Copies of all nodes' disks.
     pub(super) fn disks(&self) -> Vec<Disk> {
         self.nodes.iter().map(|node| node.disk.clone()).collect()
     }
 
-    /// All processes end; what is left.
+    /// Stops all processes and returns the remaining state.
     pub(super) fn end(self) -> Base {
         Base {
             disks: self.nodes.into_iter().map(|node| node.disk).collect(),
@@ -192,7 +192,7 @@ impl Cluster {
         &mut self.nodes[node].disk
     }
 
-    /// Starts every process anew.
+    /// Starts or restarts every node.
     pub(super) fn start(&mut self) {
         (0..NODE_COUNT).for_each(|node| self.open(node));
         self.run(20);
@@ -206,7 +206,7 @@ impl Cluster {
         self.greet_as_client(node);
     }
 
-    /// A process ends at once, and the others see that.
+    /// Kills a node. Its peers see their connections close.
     pub(super) fn kill(&mut self, node: usize) {
         self.nodes[node].shard = None;
         for peer in 0..NODE_COUNT {
@@ -254,14 +254,14 @@ impl Cluster {
         self.nodes[node].shard.is_some()
     }
 
-    /// Why nodes did not start, or were turned away.
+    /// All nodes' startup errors and closed connections.
     pub(super) fn refusals(&self) -> impl Iterator<Item = &String> {
         self.nodes.iter().flat_map(|node| &node.refusals)
     }
 
-    // ---- what happens
+    // ---- event loop
 
-    /// So many turns of all loops.
+    /// Runs `turn_count` event-loop turns on every running node.
     pub(super) fn run(&mut self, turn_count: usize) {
         for _ in 0..turn_count {
             self.turn();
@@ -282,7 +282,7 @@ impl Cluster {
         }
     }
 
-    /// Links to the others that are up.
+    /// Connects `node` to each running peer, on every lane that is not connected yet.
     fn greet(&mut self, node: usize) {
         for peer in (0..NODE_COUNT).filter(|peer| *peer != node) {
             for lane in LANES {
@@ -418,7 +418,7 @@ impl Cluster {
         }
     }
 
-    // ---- what a client wants
+    // ---- client requests
 
     fn say<B: Body>(&mut self, node: usize, body: &B, payload: &[u8]) {
         let sum = if payload.is_empty() {
@@ -442,7 +442,7 @@ impl Cluster {
         self.next_request
     }
 
-    /// What a node answers to the last request, within some turns.
+    /// Runs up to 300 turns, until `take` accepts a reply from `node`.
     fn answer<T>(
         &mut self,
         node: usize,
@@ -470,7 +470,7 @@ impl Cluster {
         None
     }
 
-    /// Appends one record, to whoever leads. False if nobody takes it in a long time.
+    /// Appends one record at the leader. Returns false if no node commits it within `PATIENCE`.
     pub(super) fn append(&mut self, record: &[u8]) -> bool {
         let mut payload = Vec::new();
         write_record(&mut payload, record);
@@ -511,7 +511,7 @@ impl Cluster {
         false
     }
 
-    /// Cuts the log off below a record, at whoever leads.
+    /// Trims the log below offset `before`, at the leader.
     pub(super) fn trim(&mut self, before: u64) {
         let (node, request) = (self.leader, self.next_request());
         let trim = TrimRequest {
@@ -530,7 +530,7 @@ impl Cluster {
         self.first = before;
     }
 
-    /// An operator would rather go on, and tells every node.
+    /// Sends `AcceptLoss` to every node, as an operator would to resume the log.
     pub(super) fn accept_loss(&mut self) {
         for node in 0..NODE_COUNT {
             let (request, group) = (self.next_request(), GROUP.0);
@@ -539,7 +539,7 @@ impl Cluster {
         self.run(100);
     }
 
-    /// What a node says that needs attention.
+    /// The alarms in a node's status.
     pub(super) fn alarms(&mut self, node: usize) -> Vec<String> {
         let request = self.next_request();
         if !self.is_up(node) {
@@ -556,7 +556,7 @@ impl Cluster {
         answer.unwrap_or_default()
     }
 
-    /// What a node gives from a record on; none if it says nothing.
+    /// Fetches from offset `from` on `node`. Returns `None` if the node does not reply.
     fn fetch(&mut self, node: usize, from: u64) -> Option<(FetchOutcome, Vec<u8>)> {
         let request = self.next_request();
         let fetch = Fetch {
@@ -580,7 +580,7 @@ impl Cluster {
         })
     }
 
-    /// Reads a node's whole log, and judges every record of it.
+    /// Reads a node's whole log and verifies every record.
     pub(super) fn read(&mut self, node: usize) -> Reading {
         match self.read_around(node) {
             None => Reading::Short,
@@ -589,8 +589,8 @@ impl Cluster {
         }
     }
 
-    /// The same, and goes on behind what is refused as damaged: which records those are. None if the node
-    /// does not have everything else, or does not answer.
+    /// Like `read`, but returns the offsets refused as damaged. Returns `None` if the node lacks
+    /// other records or does not reply.
     pub(super) fn read_around(&mut self, node: usize) -> Option<BTreeSet<u64>> {
         let mut refused = BTreeSet::new();
         let mut from = self.first;
@@ -617,7 +617,7 @@ impl Cluster {
             at += block.bytes().len();
             for (offset, bytes) in block.records().filter(|(offset, _)| offset.0 >= from) {
                 assert_eq!(offset.0, next, "offsets are dense");
-                // What was appended and not acknowledged may be there, too.
+                // The log may also hold records that were never acknowledged.
                 if let Some(record) = self.records.get(next as usize) {
                     assert!(
                         bytes == record,
@@ -631,8 +631,8 @@ impl Cluster {
         next
     }
 
-    /// Has a node read all that its disk keeps. Says how many damaged places it found since its
-    /// start, and how many it healed.
+    /// Runs a full scrub on `node`. Returns how many damaged places it has found and repaired since
+    /// it started.
     pub(super) fn scrub(&mut self, node: usize) -> Option<(u64, u64)> {
         let mut passes_wanted = None;
         for _ in 0..200 {

@@ -1,33 +1,32 @@
-//! What a disk can do to a file, sector by sector, or to the whole of it.
+//! The kinds of damage that tests inject into a sector or a whole file.
 
 use std::rc::Rc;
 
 use super::disk::{Disk, FileName, SECTOR};
 
-/// Kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Damage {
-    /// A bit is turned over.
+    /// One bit is flipped.
     Flip,
-    /// A sector is zeros.
+    /// The sector is zeroed.
     Zero,
-    /// A sector is noise.
+    /// The sector is overwritten with random bytes.
     Garbage,
-    /// Its last write is not there.
+    /// The sector's last write is lost.
     Lost,
-    /// Its last write went to a sector before it, and is not there.
+    /// The sector's last write went to an earlier sector instead.
     Misdirected,
-    /// It cannot be read.
+    /// Reading the sector fails.
     Unreadable,
-    /// The file ends before it.
+    /// The file is truncated at the start of the sector.
     Truncated,
-    /// The file is not there.
+    /// The file is deleted.
     Deleted,
-    /// The segment is not there, nor the one behind it.
+    /// The segment and its successor are deleted.
     DeletedPair,
-    /// No segment is there.
+    /// All segments are deleted.
     DeletedAll,
-    /// The file is as it was some time ago.
+    /// The file is replaced by an older version.
     Stale,
 }
 
@@ -46,7 +45,7 @@ impl Damage {
         Self::Stale,
     ];
 
-    /// Whether it takes a whole file, wherever it is aimed at.
+    /// Whether the damage affects a whole file, regardless of the chosen sector.
     pub(super) fn is_of_file(self) -> bool {
         matches!(
             self,
@@ -54,7 +53,7 @@ impl Damage {
         )
     }
 
-    /// Does it. `old` is the disk as it was some time ago. False if nothing is other than before.
+    /// Applies the damage. `old` is an earlier copy of the disk. Returns false if nothing changed.
     pub(super) fn harm(self, disk: &mut Disk, old: &Disk, name: FileName, sector: usize) -> bool {
         let was = disk.files[&name].clone();
         let begin = sector * SECTOR;
@@ -74,7 +73,8 @@ impl Damage {
             }
             Self::Lost => file[range.clone()].copy_from_slice(&before[..range.len()]),
             Self::Misdirected => {
-                // What lies behind may be all that bears witness of it.
+                // Pick an earlier sector: later ones may hold the only evidence that this write was
+                // durable.
                 let elsewhere = sector / 2 * SECTOR;
                 let bytes = file[range.clone()].to_vec();
                 file[elsewhere..elsewhere + bytes.len()].copy_from_slice(&bytes);
@@ -108,7 +108,7 @@ impl Damage {
     }
 }
 
-/// The segment behind one.
+/// The segment after `name`. Other files map to themselves.
 pub(super) fn next(name: FileName) -> FileName {
     match name {
         FileName::Segment(number) => FileName::Segment(number + 1),

@@ -1,7 +1,6 @@
-//! A node's files, some sectors of which may not be readable, and what its journal says to whoever
-//! starts on it.
+//! A model of a node's files, with unreadable sectors, and journal recovery on top of it.
 //!
-//! Writes are done at once. Knows nothing else of damage.
+//! Writes complete at once. Other kinds of damage are in `damage.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,13 +18,12 @@ use super::cluster::CLUSTER;
 pub(super) const SECTOR: usize = 4096;
 const IO_ERROR: DiskFault = DiskFault { errno: 5 };
 
-/// Marks a node's files.
+/// The directory tag that marks a node's files.
 pub(super) fn tag_of(node: usize) -> u32 {
     let incarnation = Incarnation(7 + node as u64);
     directory_tag(CLUSTER, NodeId(node as u64 + 1), incarnation)
 }
 
-/// A file of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FileName {
     Journal(u32),
@@ -43,15 +41,15 @@ pub(super) fn name_of(source: Source) -> FileName {
     }
 }
 
-/// A disk. Copies share what neither writes.
+/// A node's disk. Clones share each file until one of them writes to it.
 #[derive(Clone, Default)]
 pub(super) struct Disk {
     pub(super) files: BTreeMap<FileName, Rc<Vec<u8>>>,
-    /// What stood in a sector before it was last written, where it was not nothing.
+    /// Each overwritten sector's previous contents, unless they were all zeros.
     pub(super) before: BTreeMap<(FileName, usize), Vec<u8>>,
     /// Sectors that cannot be read, until they are written.
     pub(super) unreadable: BTreeSet<(FileName, usize)>,
-    /// The file that is to take a segment's place.
+    /// The rebuilt file that will replace a corrupt segment.
     pub(super) mended: Vec<u8>,
 }
 
@@ -67,7 +65,7 @@ impl Disk {
         }
     }
 
-    /// The first segment that is there.
+    /// The existing segment with the lowest number.
     pub(super) fn first_segment(&self) -> Option<FileName> {
         let mut names = self.files.keys();
         names
@@ -108,7 +106,8 @@ impl Disk {
         Ok(Bytes::copy_from_slice(&file[begin..end]))
     }
 
-    /// The same as a running node reads: zeros for what cannot be read, and nothing if that is all.
+    /// Reads as a running node does: unreadable sectors become zeros, and the result is empty if no
+    /// sector is readable.
     pub(super) fn read_around(&self, name: FileName, position: u64, size: usize) -> Bytes {
         if let Ok(bytes) = self.read(name, position, size) {
             return bytes;
@@ -133,7 +132,7 @@ impl Disk {
     }
 }
 
-/// What a start on a node's journal finds.
+/// Runs journal recovery on `disk`, as a starting node would.
 pub(super) fn recovered(disk: &Disk, node: usize) -> Result<Recovered, RecoveryError> {
     let node_tag = tag_of(node);
     let record = disk.read(FileName::Persist, 0, PERSIST_FILE_SIZE);
@@ -147,7 +146,8 @@ pub(super) fn recovered(disk: &Disk, node: usize) -> Result<Recovered, RecoveryE
     recover_recorded(&identity, &recorded, &mut read)
 }
 
-/// Whether recovery noticed damage. What was never promised, or is not needed, is none.
+/// Whether recovery found damage. Dropping writes not known to be durable, or skipping unneeded
+/// data, does not count.
 pub(super) fn is_damaged(found: &Recovered) -> bool {
     let is_damage =
         |finding: &Finding| !matches!(finding, Finding::Dropped { .. } | Finding::Skipped { .. });

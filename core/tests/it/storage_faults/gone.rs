@@ -1,7 +1,8 @@
-//! What no disk has any more: those records are refused, by every node and after every start, and
-//! `status` says which blocks they were and where. Everything else is read, and appends go on.
+//! Records that are lost on all replicas. Every node must refuse to read them, also after a
+//! restart, and `status` must name their blocks and segment. All other records stay readable, and
+//! appends continue.
 //!
-//! The other cases leave somebody a copy of each thing; here the last one is taken.
+//! The other storage-fault tests always leave one intact copy; this one destroys the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,13 +16,13 @@ use super::disk::{Disk, FileName, SECTOR, tag_of};
 use super::is_soon;
 use crate::log_disk::Rng;
 
-/// Kinds that take a whole sector and leave the rest of a file as it was.
+/// The kinds of damage that destroy one sector and leave the rest of the file intact.
 const DAMAGES: [Damage; 3] = [Damage::Zero, Damage::Garbage, Damage::Unreadable];
 
-/// So many records are of different sizes; all others fill several sectors.
+/// The first this many records vary in size. Each later one fills several sectors.
 const SMALL_COUNT: u64 = 80;
 
-/// A block with records, and where a disk has it.
+/// A block's record offsets, and the locations of its copies on one disk.
 #[derive(Clone, Debug)]
 struct Copies {
     offsets: Range<u64>,
@@ -75,7 +76,7 @@ fn blocks(disk: &Disk, node: usize) -> BTreeMap<u64, Copies> {
     blocks
 }
 
-/// Three disks whose journals have forgotten the first blocks: only segments have them.
+/// Builds three disks on which the first blocks have left the journal and exist only in segments.
 fn make_base(seed: u64) -> Base {
     let mut rng = Rng::new(seed);
     let mut cluster = Cluster::new();
@@ -92,11 +93,12 @@ fn make_base(seed: u64) -> Base {
     cluster.end()
 }
 
-/// Blocks that each disk loses: all of them this one, and one disk others that the others have, around it or
-/// in a row with it.
+/// Chooses the blocks that each disk loses. All lose `index`. One also loses nearby or adjacent
+/// blocks, which the others still have.
 fn hits(number: usize, index: u64) -> [Vec<u64>; NODE_COUNT] {
     let mut hits = match number % 2 {
-        // Where records are small, blocks share sectors: what stands before would go with them.
+        // Small blocks share sectors, so damaging an earlier block could also destroy its
+        // neighbours.
         _ if index < SMALL_COUNT + 10 => [vec![index, index + 6], vec![index], vec![index]],
         0 => [vec![index - 2, index, index + 2], vec![index], vec![index]],
         _ => [
@@ -109,7 +111,7 @@ fn hits(number: usize, index: u64) -> [Vec<u64>; NODE_COUNT] {
     hits
 }
 
-/// Damages every copy of these blocks that a disk has. Says which records each disk has no more.
+/// Damages every copy of the blocks in `hits`. Returns the offsets that each disk has lost.
 fn spoil(
     cluster: &mut Cluster,
     hits: &[Vec<u64>; NODE_COUNT],
@@ -140,14 +142,15 @@ fn spoil(
     })
 }
 
-/// Every node refuses what nobody has, gives all that any disk has, and says so; appends go on.
+/// Checks that appends continue, and that every node refuses and reports the records lost on all
+/// replicas, while serving all others.
 fn judge(cluster: &mut Cluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) {
     assert!(cluster.append(b"after"), "a majority goes on");
     let lost = gone[1..]
         .iter()
         .fold(gone[0].clone(), |lost, gone| &lost & gone);
     assert!(!lost.is_empty(), "a block has records");
-    // What one gives another may stand behind what it must be given itself.
+    // Scrub several times: a node may need a repair itself before it can serve a peer's repair.
     for _ in 0..4 {
         (0..NODE_COUNT).for_each(|node| assert!(cluster.scrub(node).is_some(), "it is up"));
     }
@@ -174,7 +177,7 @@ fn judge(cluster: &mut Cluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) 
     }
 }
 
-/// Whether an alarm says that a block is lost, and in which file.
+/// Whether `alarm` reports block `index` as lost and names its segment.
 fn names(alarm: &str, index: u64) -> bool {
     let Some((_, told)) = alarm.split_once("blocks ") else {
         return false;
@@ -188,12 +191,13 @@ fn names(alarm: &str, index: u64) -> bool {
 }
 
 #[test]
-fn what_no_disk_has_is_refused_and_the_rest_is_read() {
+fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
     let base = make_base(0);
     let known: Vec<_> = (0..NODE_COUNT)
         .map(|node| blocks(&base.disks[node], node))
         .collect();
-    // What a journal loses may take votes with it: the other cases have that.
+    // Use blocks that are only in segments. Journal damage can also lose votes; other tests cover
+    // that.
     let is_in_segments = |index: &&u64| {
         let has = |blocks: &BTreeMap<u64, Copies>| {
             let is_segment = |place: &(FileName, _)| matches!(place, (FileName::Segment(_), _));

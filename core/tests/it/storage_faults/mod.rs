@@ -1,9 +1,10 @@
-//! Everything that a disk can do to a file, at every sector of every file of a node: at rest and
-//! under a running process, on one node, on two, on all three at places that have nothing in common.
+//! A matrix of storage faults: each kind of damage at each sector of each file, on stopped and
+//! running nodes. It hits one, two or all three nodes, at different places so that an intact copy
+//! remains.
 //!
-//! Each case begins with the same three disks. What must come of it stands in one place, in
-//! [`expected`]; whatever comes of it, nobody is given anything wrong, nothing acknowledged is missing
-//! where a majority runs, and no damage is left that nobody spoke of.
+//! The cases of one seed start from the same three disks, and [`expected`] lists their allowed
+//! outcomes. In every case, no read returns wrong data, nothing acknowledged is missing while a
+//! majority runs, and no damage goes unreported.
 
 mod cluster;
 mod damage;
@@ -22,10 +23,11 @@ use cluster::{Base, CLUSTER, Cluster, GROUP, NODE_COUNT, Reading};
 use damage::{Damage, next};
 use disk::{Disk, FileName, SECTOR, is_damaged, recovered, tag_of};
 
-/// What `status` says of what cannot be had again. Here others have all that is lost on one disk.
+/// Alarm texts for unrecoverable loss. They must not appear, because a peer always has an intact
+/// copy.
 const LOST: [&str; 2] = ["the snapshot in segment", "are lost in segment"];
 
-/// Cases of the plain test command.
+/// Default number of cases.
 const SAMPLE_COUNT: usize = 250;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,7 @@ impl Kind {
     }
 }
 
-/// Whose disks are hit.
+/// The nodes whose disks are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Whose {
     Leader,
@@ -60,11 +62,11 @@ enum Whose {
 enum Moment {
     /// Before the processes start.
     AtRest,
-    /// While they run; then they end, and start again.
+    /// While the processes run. They are restarted afterwards.
     InUse,
 }
 
-/// One place: whose, which file, which sector.
+/// A place to damage: node, file and sector.
 type Hit = (usize, FileName, usize);
 
 #[derive(Clone, Debug)]
@@ -74,40 +76,40 @@ struct Case {
     whose: Whose,
     moment: Moment,
     hits: Vec<Hit>,
-    /// A majority loses the log's end before it starts.
+    /// Whether a majority of the nodes loses the log's end before starting.
     loses_ends: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// What was hit is needed by nobody, or was written anew.
+    /// The damaged data was not needed, or was overwritten.
     Unharmed,
-    /// It was found and healed, and everything is whole.
+    /// The damage was found and fully repaired.
     Repaired,
-    /// A node does not start, or is not taken, and says why.
+    /// A node fails to start, is rejected by its peers or needs an operator, and reports why.
     Refused,
 }
 
-/// What may come of a case.
+/// The allowed outcomes of a case.
 fn expected(case: &Case) -> &'static [Outcome] {
     use Outcome::{Refused, Repaired, Unharmed};
     let is_at_rest = case.moment == Moment::AtRest;
     match (case.kind, case.damage) {
-        // It only ever says less.
+        // A damaged durable-LSN marker can only understate what is durable.
         (Kind::Persist, _) => &[Unharmed],
-        // A node without its last start may be taken for another one.
+        // A node that lost the record of its last start may be mistaken for another directory.
         (Kind::Pins, _) => &[Unharmed, Refused],
-        // What a running node writes may make the file as long as it was.
+        // A running node's writes may extend the file to its original size again.
         (Kind::Journal, Damage::Truncated | Damage::Deleted) if is_at_rest => &[Refused],
         (Kind::Journal, Damage::Truncated | Damage::Deleted) => &[Repaired, Refused],
-        // Until an operator accepts the loss.
+        // The log is unavailable until an operator accepts the loss.
         (Kind::Journal, _) if case.loses_ends => &[Refused],
         (Kind::Journal, _) => &[Unharmed, Repaired],
         (Kind::Segment, _) => &[Unharmed, Repaired],
     }
 }
 
-/// Three nodes' disks with some hundred blocks, and the same disks when it was half of them.
+/// Builds three disks with about a hundred blocks. Also returns copies taken halfway through.
 fn make_base(seed: u64) -> (Base, Vec<Disk>) {
     let mut rng = Rng::new(seed);
     let mut cluster = Cluster::new();
@@ -123,7 +125,7 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
         }
     }
     cluster.run(400);
-    // Every other log has lost its beginning.
+    // Trim the log for every other seed.
     if seed % 2 == 1 {
         cluster.trim(count / 2);
         cluster.run(400);
@@ -131,7 +133,7 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
     (cluster.end(), old)
 }
 
-/// Every sector of every file of a kind, those behind its last content left out.
+/// Every sector of every file of `kind`, except trailing all-zero sectors.
 fn places(disk: &Disk, kind: Kind) -> Vec<(FileName, usize)> {
     let files = disk
         .files
@@ -147,7 +149,7 @@ fn places(disk: &Disk, kind: Kind) -> Vec<(FileName, usize)> {
     sectors.collect()
 }
 
-/// All cases of three disks.
+/// Generates all cases for the disks in `base`.
 fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
     let mut cases = Vec::new();
     for kind in [Kind::Segment, Kind::Journal, Kind::Pins, Kind::Persist] {
@@ -167,7 +169,7 @@ fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
                         let (name, sector) = all[(at + step * all.len() / part) % all.len()];
                         (*node, name, sector)
                     };
-                    // It is the same wherever it is aimed at.
+                    // `DeletedAll` ignores the position, so one case is enough.
                     if damage == Damage::DeletedAll && at > 0 {
                         continue;
                     }
@@ -194,7 +196,7 @@ fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
     cases
 }
 
-/// Whether what is to be taken with the file is there.
+/// Whether the segments that `damage` would delete exist.
 fn is_there(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
     let is_pair = |(node, name, _): &Hit| {
         let behind = next(*name);
@@ -209,7 +211,8 @@ fn is_there(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
     }
 }
 
-/// Whether some disk has an intact copy of each thing that is hit, and each file is taken away once.
+/// Whether an intact copy of all damaged data remains. Also skips duplicate cases of whole-file
+/// damage.
 fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
     let takes_rest = damage.is_of_file() || damage == Damage::Truncated;
     if damage.is_of_file() && hits[0].2 > 0 {
@@ -224,16 +227,17 @@ fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
     match hits.len() {
         1 => true,
         _ if damage == Damage::DeletedAll => false,
-        // Nobody has another's.
+        // These files are local to each node, so they have no replicas to preserve.
         _ if matches!(kind, Kind::Pins | Kind::Persist) => true,
-        // One file of three has nearly all of a small journal.
+        // One file holds nearly all of a small journal, so losing it on all nodes would leave no
+        // copy.
         3 if takes_rest && kind == Kind::Journal => false,
         _ => !takes_rest || hits.iter().enumerate().all(is_other),
     }
 }
 
-/// Whether a majority loses the log's end to journal files that are as they were. Then nobody can know what
-/// else they had committed.
+/// Whether stale journal files make a majority lose the log's end. Then no node can know what else
+/// was committed.
 fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
     let is_lost = |(node, name, sector): &&Hit| {
         let last = |disk: &Disk| {
@@ -248,7 +252,7 @@ fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
     hits.iter().filter(is_lost).count() > NODE_COUNT / 2
 }
 
-/// How a case ends, and why nodes did not start, or were turned away.
+/// Runs one case. Returns its outcome, and the nodes' startup errors and closed connections.
 fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
     let mut cluster = Cluster::on(base);
     if case.moment == Moment::InUse {
@@ -280,7 +284,8 @@ fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
     (outcome, cluster.refusals().cloned().collect())
 }
 
-/// A journal that lost something says so, or nothing that it said is missing.
+/// Checks that recovery either reports the damage or returns the same hard state and blocks as
+/// before.
 fn judge_start(was: &Disk, disk: &Disk, node: usize) {
     let was = recovered(was, node).expect("nothing was wrong with it");
     assert!(!is_damaged(&was), "nothing was wrong with it");
@@ -294,8 +299,8 @@ fn judge_start(was: &Disk, disk: &Disk, node: usize) {
     }
 }
 
-/// What becomes of the cluster: every node that runs has everything, and its disk is whole. Where a majority
-/// has lost the log's end, that is so once an operator accepts it: a disk has everything.
+/// Waits for repairs, and checks that every running node has all records and valid segments. If a
+/// majority lost the log's end, this first accepts the loss; one disk still has every record.
 fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
     let up: Vec<usize> = (0..NODE_COUNT)
         .filter(|node| cluster.is_up(*node))
@@ -317,7 +322,7 @@ fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
     }
     let mut found = cluster.damaged_start_count;
     for node in up {
-        // Whoever is taken by nobody gets nothing, and is told nothing.
+        // A node that its peers reject receives neither blocks nor state reports.
         let is_whole = is_soon(cluster, |cluster| cluster.read(node) == Reading::Whole);
         assert!(
             is_whole || has_refused(cluster),
@@ -333,7 +338,7 @@ fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
             let (found, healed) = cluster.scrub(node).expect("it is up");
             found == healed
         });
-        // What a mend could not bring back is seen when what it wrote is read.
+        // Scrub again: an incomplete repair only shows when the rebuilt file is read.
         let (found_count, healed_count) = cluster.scrub(node).expect("it is up");
         let alarms = cluster.alarms(node);
         assert_eq!(
@@ -354,7 +359,7 @@ fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
     }
 }
 
-/// Within some time.
+/// Runs the cluster until `is_so` holds. Returns false after 40 attempts.
 fn is_soon(cluster: &mut Cluster, mut is_so: impl FnMut(&mut Cluster) -> bool) -> bool {
     (0..40).any(|_| {
         let is_so = is_so(cluster);
@@ -370,8 +375,8 @@ fn says(cluster: &mut Cluster, node: usize, words: &str) -> bool {
     alarms.iter().any(|alarm| alarm.contains(words))
 }
 
-/// Nothing is taken, for a node was refused, and another does not take the third any more, or is unsure.
-/// What is read is right all the same.
+/// Checks that there is a reason why appends fail: a node was refused or the log's end was lost,
+/// and a running node reports that it is unsure or rejected. Reads must still return correct data.
 fn judge_refusal(cluster: &mut Cluster, up: &[usize], loses_ends: bool) {
     for node in up {
         cluster.read(*node);
@@ -386,9 +391,9 @@ fn judge_refusal(cluster: &mut Cluster, up: &[usize], loses_ends: bool) {
     );
 }
 
-/// No segment that the journal vouches for has anything wrong.
+/// Checks that all segments covered by the journal's checkpoint are valid.
 fn audit(disk: &Disk, node: usize) {
-    // A journal that has lost a file under a running process is refused at the next start.
+    // Recovery fails if a journal file was lost while the node ran. The next start reports that.
     let Ok(found) = recovered(disk, node) else {
         return;
     };
@@ -400,7 +405,8 @@ fn audit(disk: &Disk, node: usize) {
         return;
     };
     let mut audit = Audit::new(CLUSTER, tag_of(node), GROUP);
-    // The checkpoint that had segments deleted may be what a journal lost under a running process.
+    // If the journal was damaged while the node ran, its checkpoint may be outdated and name
+    // segments that were since deleted. Start at the first segment that exists.
     let first = match disk.first_segment() {
         Some(FileName::Segment(first)) if is_damaged(&found) => first,
         _ => checkpoint.first_segment,
@@ -426,7 +432,7 @@ fn audit(disk: &Disk, node: usize) {
 }
 
 #[test]
-fn what_a_disk_does_is_repaired_or_refused() {
+fn every_storage_fault_is_harmless_repaired_or_refused() {
     let wanted = number("STORAGE_FAULTS").map_or(SAMPLE_COUNT, |count| count as usize);
     let first = number("STORAGE_FIRST").unwrap_or(0);
     let mut table: BTreeMap<(Kind, Damage, Whose, Moment), [usize; 3]> = BTreeMap::new();
@@ -436,12 +442,12 @@ fn what_a_disk_does_is_repaired_or_refused() {
         end += 1;
         let (base, old) = make_base(seed);
         let all = cases(&base, &old);
-        // A sample has some of everything, of a log that was trimmed and of one that was not: the step
-        // has no factor of what is counted inside.
+        // Sample two seeds, one with a trimmed log and one without. The step is odd so that it does
+        // not align with the even-sized inner loops of `cases`.
         let step = (all.len() * 2 / wanted.max(1)).max(1) | 1;
         for case in all.iter().step_by(step) {
             let ended = std::panic::catch_unwind(|| play(&base, &old, case));
-            // Playing all of them takes most of an hour.
+            // Print failures at once, because the full matrix takes most of an hour.
             let mut tell = |what: String| {
                 println!("{what}");
                 wrong.push(what);
@@ -455,7 +461,8 @@ fn what_a_disk_does_is_repaired_or_refused() {
                     tell(format!("seed {seed}: {outcome:?} {why:?} {case:?}"));
                 }
                 Err(why) => {
-                    // A panic's text is printed where it happens.
+                    // The panic hook has already printed the message, so a missing one here loses
+                    // nothing.
                     let why = why.downcast_ref::<String>().cloned();
                     tell(format!("seed {seed}: {} {case:?}", why.unwrap_or_default()));
                 }

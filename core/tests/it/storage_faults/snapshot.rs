@@ -1,22 +1,24 @@
-//! A directory that comes back as it was some time before, from a snapshot of the running node or because its
-//! disk has lost the last writes. Nothing in it tells; a node that was told how far it was durable does.
+//! A directory is rolled back, by restoring a snapshot of a running node or by losing its last
+//! writes. The directory itself looks valid. Only a peer that remembers the node's durable LSN can
+//! detect this.
 
 use super::cluster::{Cluster, NODE_COUNT, Reading};
 use super::disk::Disk;
 use super::{is_soon, says};
 use crate::log_disk::Rng;
 
-/// What whoever runs the node reads in `status`.
+/// The alarm text that an operator sees in `status`.
 const UNSURE: &str = "this replica is unsure";
 
-/// Two of three nodes have the last records; the third knows only how far their journals were durable.
+/// The leader and one follower have the last records. The third node, the witness, knows only their
+/// durable LSNs.
 struct Story {
     cluster: Cluster,
     leader: usize,
     witness: usize,
-    /// Has the last records, too.
+    /// The follower that has the last records.
     neighbour: usize,
-    /// Its disk before them.
+    /// A copy of `neighbour`'s disk from before the last records were appended.
     before: Disk,
 }
 
@@ -39,7 +41,7 @@ impl Story {
         for _ in 0..last_count {
             append(&mut cluster, rng);
         }
-        // The witness is told with the next heartbeat.
+        // The witness learns the durable LSNs with the next heartbeat.
         cluster.run(100);
         cluster.starved = None;
         Self {
@@ -51,7 +53,7 @@ impl Story {
         }
     }
 
-    /// The neighbour comes back without the last records.
+    /// Restarts the neighbour on its old disk, without the last records.
     fn set_back(&mut self) {
         self.cluster.kill(self.neighbour);
         *self.cluster.disk(self.neighbour) = self.before.clone();
@@ -62,7 +64,7 @@ impl Story {
         says(&mut self.cluster, self.neighbour, UNSURE)
     }
 
-    /// All nodes have all that was acknowledged, and are sure of it.
+    /// Asserts that every node gets all acknowledged records and stops being unsure.
     fn assert_whole(&mut self) {
         assert!(self.cluster.append(b"after"));
         for node in 0..NODE_COUNT {
@@ -75,27 +77,29 @@ impl Story {
 }
 
 #[test]
-fn who_was_set_back_helps_to_elect_nobody_without_what_it_had() {
+fn a_rolled_back_node_does_not_help_elect_a_leader_that_lacks_its_records() {
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut story = Story::new(&mut rng, 1 + seed / 4);
         story.cluster.kill(story.leader);
-        // In every other story the witness hears more before it can say what it knows.
+        // For odd seeds, delay the witness's handshake, which carries the durable LSN that it
+        // remembers. It then first receives newer messages from the rolled-back node.
         story.cluster.shy = (seed % 2 == 1).then_some(story.witness);
         story.set_back();
         story.cluster.run(10);
         if seed % 4 == 3 {
-            // By then the journal is as long as it was.
+            // Restart again, now that the journal has grown back to its old length.
             story.cluster.kill(story.neighbour);
             story.cluster.start_node(story.neighbour);
         }
         story.cluster.shy = None;
         assert!(!story.cluster.append(b"early"), "nobody can lead");
         assert!(story.is_unsure());
-        // The leader's copy comes back, and with it everything.
+        // The old leader returns with the only copy of the last records.
         story.cluster.start_node(story.leader);
         story.assert_whole();
-        // That was settled once, and nobody comes back to it, though the journal is shorter than it was.
+        // The rollback is resolved and must not be detected again, although the journal is shorter
+        // than it was.
         story.cluster.kill(story.neighbour);
         story.cluster.start_node(story.neighbour);
         story.cluster.kill(story.leader);
@@ -104,9 +108,10 @@ fn who_was_set_back_helps_to_elect_nobody_without_what_it_had() {
     }
 }
 
-/// The others go on meanwhile, and then the leader is gone before or after it has given back everything.
+/// The other nodes keep running. The leader is then killed, before or after it has resent
+/// everything.
 #[test]
-fn who_was_set_back_beside_a_leader_gets_all_again() {
+fn a_node_rolled_back_under_a_live_leader_catches_up() {
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
         let mut story = Story::new(&mut rng, 1 + seed);
@@ -120,7 +125,7 @@ fn who_was_set_back_beside_a_leader_gets_all_again() {
 }
 
 #[test]
-fn who_has_all_that_it_had_is_sure() {
+fn a_restart_without_rollback_does_not_make_a_node_unsure() {
     let mut story = Story::new(&mut Rng::new(0), 2);
     story.cluster.kill(story.leader);
     story.cluster.kill(story.neighbour);
