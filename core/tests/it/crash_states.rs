@@ -1,17 +1,17 @@
-//! What a crash may leave, all of it, in the manner of ALICE (Pillai et al., OSDI 2014).
+//! Exhaustive crash states of the journal, in the manner of ALICE (Pillai et al., OSDI 2014).
 //!
-//! The journal's random crashes (`log_crash.rs`) draw one state from each crash. Here a run of the
-//! same world stops at moments with writes in flight, and every state that the disk may then be in
-//! is made and recovered: all subsets of the parts of what is in flight, and tearings within a part.
-//! Then the next life's first flush is in flight, and torn in every way as well.
+//! `log_crash.rs` draws one random disk state per crash. This test pauses the same workload while
+//! writes are in flight, and recovers every state that the disk could be left in: each subset of
+//! the parts of those writes, and torn writes within one part. For some of those states, it also
+//! recovers each subset of the next generation's opening flush.
 //!
 //! ```text
-//!  in flight:   | run | run      | run |          two writes, some runs
+//!  in flight:   | run | run      | run |          two writes, holding several runs (write batches)
 //!  parts:       |h|   |h|b| b |v| |h|b|           headers, bodies, second copies of votes
-//!  a state:      x     -  x  x  -  x  -           any subset; and one part, cut within a sector
+//!  a state:      x     -  x  x  -  x  -           any subset; or one part torn within a sector
 //! ```
-//! What is recovered must be what was put, cut at a run at or beyond what was durable; and again the
-//! same, whatever of the new life's first flush is there.
+//! Recovery must return a prefix of what was written that ends on a run boundary, at or after the
+//! durable LSN. A partly written opening flush must not change that result.
 
 use std::collections::BTreeMap;
 
@@ -25,14 +25,14 @@ use crate::environment::number;
 use crate::log_crash::{RING, World};
 use crate::log_disk::recover_image;
 
-/// Parts in flight of which all subsets are tried. With more, neighbours count as one.
+/// Maximum number of parts whose subsets are all tried. Above it, adjacent parts are merged.
 const PART_COUNT_MAX: usize = 9;
-/// Runs of which the parts are told apart: as many writes as ALICE's reordering looks at.
+/// Maximum number of runs in flight at an explored crash point: the reordering depth of ALICE.
 const RUN_COUNT_MAX: usize = 6;
 const SECTOR: usize = 4096;
 const UNIT: usize = 512;
 
-/// Bytes of one write that are there or not.
+/// A byte range of one write that either reaches the disk or does not.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) slot: usize,
@@ -40,26 +40,26 @@ pub(crate) struct Part {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// What was seen.
+/// Coverage statistics of a search.
 #[derive(Debug, Default)]
 struct Census {
     moments: u64,
     states: u64,
     runs_max: usize,
-    /// Moments by what was in flight.
+    /// Number of crash points at which each kind of write was in flight.
     in_flight: BTreeMap<&'static str, u64>,
 }
 
 type Image = Vec<Vec<u8>>;
 type Groups = BTreeMap<GroupId, GroupRecovered>;
 
-/// The parts of what is in flight, in the order in which they were asked for.
+/// Splits the writes in flight into parts, in submission order.
 pub(crate) fn parts(stores: &[Store]) -> Vec<Part> {
     let mut parts = Vec::new();
     for store in stores {
         let mut position = store.position as usize;
         for run in &store.runs {
-            // The first sector has the header, the last the second copy of votes, if there is one.
+            // The first sector holds the header; the last holds the second copy of any votes.
             let last = run.len() - SECTOR;
             let cuts = [
                 0,
@@ -83,7 +83,7 @@ pub(crate) fn parts(stores: &[Store]) -> Vec<Part> {
     parts
 }
 
-/// Makes one part of the two smallest that are neighbours on disk; of any two, if none are.
+/// Merges the smallest pair of parts that are adjacent on disk.
 fn merge_neighbours(parts: &mut Vec<Part>) {
     let adjoin = |at: &usize| {
         let (one, next) = (&parts[*at], &parts[at + 1]);
@@ -96,18 +96,18 @@ fn merge_neighbours(parts: &mut Vec<Part>) {
     parts[at].bytes.extend(next.bytes);
 }
 
-/// Puts a part, or its first bytes, into an image.
+/// Writes at most the first `size` bytes of `part` into `image`.
 fn put(image: &mut Image, part: &Part, size: usize) {
     let size = size.min(part.bytes.len());
     image[part.slot][part.position..part.position + size].copy_from_slice(&part.bytes[..size]);
 }
 
-/// A state of the disk that is being made and taken back.
+/// A scratch disk image, to which parts are applied and then reverted.
 struct Bench<'w> {
     world: &'w World,
     base: Image,
     image: Image,
-    /// What recovery found at each head that came out, checked against what was put.
+    /// Recovery results that were already checked against the model, by journal head.
     known: BTreeMap<Lsn, Groups>,
 }
 
@@ -128,7 +128,8 @@ impl<'w> Bench<'w> {
         }
     }
 
-    /// Recovers the image, and checks that it is what was put, cut at a run.
+    /// Recovers the image and checks that it is a prefix of what was written, ending on a run
+    /// boundary.
     fn recover(&mut self) -> Recovered {
         let durable = self.world.journal.durable();
         let recovered = match recover_image(&self.world.disk.identity, &self.image) {
@@ -136,7 +137,7 @@ impl<'w> Bench<'w> {
             Err(error) => panic!("{error}: durable {durable}"),
         };
         let head = recovered.journal.head();
-        // Before the first flush of a life is stored, nothing of it counts as durable.
+        // Recovered data only counts as durable once the new generation's opening flush is stored.
         let promised = if self.world.journal.is_open() {
             durable
         } else {
@@ -156,7 +157,8 @@ impl<'w> Bench<'w> {
         recovered
     }
 
-    /// The next life's first flush in flight, in every way, over what a crash has left.
+    /// Reopens the recovered journal, and checks that no subset of its opening flush changes what a
+    /// second recovery finds.
     fn reopen(&mut self, found: Recovered, census: &mut Census) {
         let (head, groups) = (found.journal.head(), found.groups);
         let mut journal = Journal::open(found.journal);
@@ -192,11 +194,12 @@ fn assert_same(one: &Groups, other: &Groups) {
     }
 }
 
-/// Makes and recovers all states of a world that has writes in flight.
+/// Builds and recovers every crash state of the writes that `world` has in flight.
 fn explore(world: &World, census: &mut Census) {
     let parts = parts(world.disk.flying());
     note_what_is_in_flight(world, census);
-    // What a crash left may be only in the drive's cache, until the new life's first flush is stored.
+    // Data that survived a crash may be only in the drive's cache until the opening flush is
+    // stored.
     let mut bases = vec![&world.disk.visible];
     if world.disk.stable() != &world.disk.visible {
         bases.push(world.disk.stable());
@@ -211,7 +214,7 @@ fn explore(world: &World, census: &mut Census) {
             }
             let found = bench.recover();
             census.states += 1;
-            // All prefixes of what was asked for, and a few others: a crash in the reopening too.
+            // Also crash during reopening: for every prefix of the parts, and a few other subsets.
             if state.count_ones() == state.trailing_ones() || state % 61 == 0 {
                 bench.reopen(found, census);
             }
@@ -223,10 +226,11 @@ fn explore(world: &World, census: &mut Census) {
     }
 }
 
-/// One part cut within a sector, the others there, gone, or only those before it there.
+/// Tears one part within a sector. Of the other parts, none, all or only the earlier ones are
+/// written.
 fn tear(bench: &mut Bench<'_>, parts: &[Part], torn: usize, census: &mut Census) {
     let size = parts[torn].bytes.len();
-    // Every unit of the first and of the last sector.
+    // Tear at every 512-byte boundary of the first and the last sector.
     let first = (UNIT..SECTOR.min(size)).step_by(UNIT);
     let last = (size.saturating_sub(SECTOR).max(SECTOR)..size).step_by(UNIT);
     for cut in first.chain(last) {
@@ -244,7 +248,7 @@ fn tear(bench: &mut Bench<'_>, parts: &[Part], torn: usize, census: &mut Census)
     }
 }
 
-/// Counts the moment under each thing that is in flight.
+/// Counts this crash point once for each kind of write in flight.
 fn note_what_is_in_flight(world: &World, census: &mut Census) {
     let mut kinds = Vec::new();
     let mut runs = 0;
@@ -267,11 +271,11 @@ fn note_what_is_in_flight(world: &World, census: &mut Census) {
     census.runs_max = census.runs_max.max(runs);
 }
 
-/// A run, read from its own bytes.
+/// Parses the bytes of a sealed run.
 pub(crate) fn flush_of(run: &bytes::Bytes) -> FlushPiece {
     let lsn = u64::from_le_bytes(run[16..24].try_into().expect("eight bytes"));
     let (_, position) = RING.locate(Lsn(lsn));
-    // Where it will lie: a flush is told as one only in its place.
+    // The parser accepts a flush only at the file position that matches its LSN.
     let file = bytes::Bytes::from([&vec![0; position as usize][..], run].concat());
     let size = file.len() as u64;
     let read = move |at: u64, size: usize| {
@@ -288,7 +292,7 @@ pub(crate) fn flush_of(run: &bytes::Bytes) -> FlushPiece {
     flush
 }
 
-/// What a run does.
+/// Classifies a run's contents for the coverage statistics.
 fn kinds_of(world: &World, run: &bytes::Bytes) -> Vec<&'static str> {
     let flush = flush_of(run);
     let lsn = flush.header.lsn;
@@ -333,7 +337,8 @@ fn search(wanted: u64) -> Census {
             world.turn();
             let in_flight = world.disk.flying();
             let runs: usize = in_flight.iter().map(|store| store.runs.len()).sum();
-            // Moments of each world, spread so that late ones, with a recycled ring, are among them.
+            // Sample every 23rd turn, so that late crash points, after the ring has wrapped, are
+            // included.
             if runs == 0 || runs > RUN_COUNT_MAX || (turn + seed) % 23 != 0 {
                 continue;
             }
@@ -348,7 +353,7 @@ fn search(wanted: u64) -> Census {
 }
 
 #[test]
-fn every_state_that_a_crash_may_leave_is_a_prefix_of_what_was_put() {
+fn every_crash_state_recovers_to_a_prefix_of_the_writes() {
     let wanted = number("CRASH_STATES").unwrap_or(6_000);
     let census = search(wanted);
     println!("{census:#?}");

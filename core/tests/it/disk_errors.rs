@@ -1,11 +1,12 @@
-//! A disk that fails, and one that is full, at every write of a run in turn.
+//! Injects an I/O error or a full disk at successive writes of one workload.
 //!
-//! The shard of `crash_segments`, its writes done in order. The k-th one fails: the process ends
-//! there, whatever of that write and of those behind it is on the disk, and the next one must find
-//! all that was acknowledged. Or a segment finds no space from the k-th of its writes on: nothing
-//! acknowledged is forgotten meanwhile, and when there is space again all goes on without a restart.
+//! The test uses the shard of `crash_segments` and completes its writes in order. After an I/O
+//! error at write k the process exits, with any subset of the writes in flight on disk, and the
+//! next process must recover everything acknowledged. With a full disk, segment writes fail from
+//! write k on: nothing acknowledged may be lost, and the shard must resume without a restart when
+//! space returns.
 //!
-//! A write is durable when it is done, so that each is a sync as well.
+//! A completed write is durable, so each write also stands for a sync.
 
 use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::id::Nanos;
@@ -16,20 +17,20 @@ use crate::crash_segments::judge::{judge, recovered};
 use crate::crash_segments::world::{World, Write};
 use crate::environment::number;
 
-/// Writes of a run; of how many of them one fails in the plain test command.
+/// Length of the workload in writes. By default, about `SAMPLE_COUNT` of them get a fault.
 const WRITE_COUNT: u64 = 5_000;
 const SAMPLE_COUNT: u64 = 24;
 
-/// Turns for which a disk is full.
+/// Number of turns for which the disk stays full.
 const FULL_TURN_COUNT: u64 = 40;
 
-/// So many writes are done after it, or the log does not go on.
+/// Writes to complete after the fault, to show that the log still makes progress.
 const AFTER_COUNT: u64 = 60;
 
-/// A segment that found no space is tried again by then.
+/// A segment write that failed for lack of space is retried within this time.
 const PATIENCE: Nanos = Nanos::from_millis(600);
 
-/// What the disk does at a write.
+/// The fault to inject at a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Error,
@@ -38,22 +39,22 @@ enum Fault {
 
 struct Run {
     world: World,
-    /// Writes done so far.
+    /// Writes finished so far, including refused ones.
     count: u64,
     turn_count: u64,
-    /// No segment finds space.
+    /// While set, every segment write fails for lack of space.
     is_full: bool,
-    /// Segments' writes that found none.
+    /// Segment writes that failed for lack of space.
     refused_count: u64,
 }
 
-/// What came of one fault.
+/// The result of injecting one fault.
 struct Ended {
-    /// Whether the write was a segment's.
+    /// Whether the fault hit a segment write.
     is_segment: bool,
-    /// Segments' writes that found no space.
+    /// Segment writes that failed for lack of space.
     refused_count: u64,
-    /// Whether appends were refused for it.
+    /// Whether an append was refused with `DiskFull`.
     has_said_so: bool,
 }
 
@@ -68,7 +69,7 @@ impl Run {
         }
     }
 
-    /// Appends, and does what is written; stops before the write with that number.
+    /// Appends records and completes writes, stopping before write number `until`.
     fn go(&mut self, until: u64) {
         while self.count < until {
             let before = self.turn_count;
@@ -113,7 +114,7 @@ impl Run {
         }
     }
 
-    /// Nothing that was acknowledged is missing, and the segments are one chain.
+    /// Checks that nothing acknowledged is missing and that the segments form one chain.
     fn judge(&self) {
         let state = only(&self.world.files);
         let found = recovered(&state);
@@ -181,12 +182,12 @@ fn play(at: u64, fault: Fault) -> Ended {
 
 fn ks() -> impl Iterator<Item = u64> {
     let step = WRITE_COUNT / number("DISK_ERRORS").unwrap_or(SAMPLE_COUNT);
-    // A step that is odd meets writes of all kinds.
+    // An odd step hits all kinds of writes.
     (0..WRITE_COUNT).step_by((step | 1) as usize)
 }
 
 #[test]
-fn a_disk_that_fails_at_any_write_has_lost_nothing() {
+fn an_io_error_at_any_write_loses_nothing_acknowledged() {
     let ended: Vec<_> = ks().map(|at| play(at, Fault::Error)).collect();
     let segment_count = ended.iter().filter(|ended| ended.is_segment).count();
     println!(
@@ -197,7 +198,7 @@ fn a_disk_that_fails_at_any_write_has_lost_nothing() {
 }
 
 #[test]
-fn a_disk_that_is_full_at_any_write_heals() {
+fn appends_resume_after_a_full_disk_at_any_write() {
     let turn_count = FULL_TURN_COUNT;
     let ended: Vec<_> = ks()
         .map(|at| play(at, Fault::Full { turn_count }))

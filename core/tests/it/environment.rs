@@ -1,6 +1,6 @@
-//! How much a test is asked to do: numbers in its environment. Knows no test's default.
+//! Reads the environment variables that scale the tests. Each test supplies its own default.
 
-/// The number that a variable holds, if it is set.
+/// Parses the environment variable `name` as a number, if it is set.
 pub(crate) fn number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     let number = value.parse();

@@ -1,12 +1,11 @@
-//! Formats as files that were written once: what changes by accident cannot be read any more by
-//! those who have the old one.
+//! Golden files detect accidental format changes, which would make existing data unreadable.
 //!
-//! A format that is meant to change is written anew by
-//! `RINGWOOD_GOLDEN=rewrite cargo test -p ringwood-core --test it golden`; then read the diff.
+//! After an intended change, regenerate them and review the diff:
+//! `RINGWOOD_GOLDEN=rewrite cargo test -p ringwood-core --test it golden`.
 
 use std::path::PathBuf;
 
-/// The text of a golden file, which has to be `now`, or becomes it.
+/// Asserts that the golden file `name` equals `now`, and returns it. Rewrite mode updates it first.
 pub(crate) fn golden(name: &str, now: &str) -> String {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let path = folder.join(name);

@@ -13,10 +13,11 @@ use ringwood_core::sim::graphs::{Case, Fate, Graph, TIMEOUT_COUNT_MAX, table};
 
 use crate::golden::golden;
 
-/// Of the cases, a plain run plays one in so many; a prime, so that it meets every leader.
+/// By default, one case in this many runs. It is prime so that the sample covers every leader.
 const SAMPLE_EVERY: usize = 97;
 
-/// Elections while nothing changes: nodes that see different parts may disturb each other once.
+/// Leader changes allowed while the graph is fixed. Nodes with different views may disrupt each
+/// other once.
 const LATER_LEADER_COUNT_MAX: usize = 1;
 
 fn play(cases: &[Case], every: usize) {
@@ -56,14 +57,14 @@ fn play(cases: &[Case], every: usize) {
 }
 
 #[test]
-fn three_nodes_live_where_two_of_them_can_talk() {
+fn three_nodes_are_live_when_two_can_communicate() {
     let graphs = Graph::directed(3);
     assert_eq!(graphs.len(), 64);
     play(&Case::of(&graphs), 5);
 }
 
 #[test]
-fn five_nodes_live_where_one_that_knows_all_reaches_a_majority() {
+fn five_nodes_are_live_when_an_up_to_date_node_reaches_a_majority() {
     let graphs = Graph::undirected(5);
     assert_eq!(graphs.len(), 1024);
     play(&Case::of(&graphs), SAMPLE_EVERY);

@@ -1,7 +1,8 @@
-//! The journal against a naive model, through crashes of all kinds.
+//! Checks the journal against a naive model under random crashes.
 //!
-//! The model is the list of everything put, each with the lsn of its run. After a crash the journal
-//! must be exactly the list cut at some run, at or beyond the durable one.
+//! The model lists every item written, with the LSN of its run (write batch). After a crash, the
+//! journal must equal a prefix of that list that ends on a run boundary, at or after the durable
+//! LSN.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +28,13 @@ const GROUPS: u64 = 4;
 
 #[derive(Clone)]
 enum Put {
-    /// The bytes are kept by place.
+    /// The block's bytes are in `World::places`.
     Block(Place),
     Hard(HardState),
     Checkpoint(Checkpoint),
 }
 
-/// What a group is, by the plainest means.
+/// The expected state of one group.
 #[derive(Clone, Default)]
 struct Model {
     hard: HardState,
@@ -81,15 +82,15 @@ pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) disk: Disk,
     pub(crate) journal: Journal,
-    /// Everything put, in order, with its run.
+    /// Every item written, in order, with the LSN of its run.
     puts: Vec<(Lsn, GroupId, Put)>,
-    /// Bytes of blocks by place, copies included.
+    /// The bytes of each block, including relocated copies, by journal location.
     places: BTreeMap<Place, Vec<u8>>,
-    /// The groups as a shard would hold them.
+    /// Each group's in-memory state, as a shard would hold it.
     live: BTreeMap<GroupId, Group>,
-    /// Copies to be believed when their run is durable.
+    /// Relocated blocks. The tail switches to each copy once its run is durable.
     carried: Vec<(GroupId, Index, u32, Place)>,
-    /// Blocks of this turn built in place: their bytes are seen once the run is sealed.
+    /// Blocks built in place during this turn. Their bytes are readable once the run is sealed.
     built: Vec<Place>,
     refused: u64,
 }
@@ -98,7 +99,7 @@ struct Group {
     hard: HardState,
     tail: Tail,
     producers: Producers,
-    /// Latest checkpoint put: nothing at or below is cut.
+    /// Index of the latest checkpoint. Blocks at or below it are never truncated.
     checkpoint: Index,
     segment_size: u64,
 }
@@ -164,7 +165,7 @@ impl World {
         }
     }
 
-    /// A leader's block of a few appends, or its no-op.
+    /// Writes a block as a leader would: a few appends, or a no-op.
     fn lead(&mut self, group: GroupId) {
         let kind = if self.rng.chance(6) {
             BlockKind::NoOp
@@ -208,14 +209,14 @@ impl World {
         let Some(entry) = self.journal.finish_block() else {
             return;
         };
-        // The bytes are only to be seen once sealed; the model takes them from there.
+        // The bytes are not readable until the run is sealed; `see_sealed` copies them then.
         self.live.get_mut(&group).expect("a group").tail.push(entry);
         self.puts
             .push((entry.place.lsn, group, Put::Block(entry.place)));
         self.built.push(entry.place);
     }
 
-    /// A follower's copy, perhaps overruling what stood there.
+    /// Copies a block as a follower would, sometimes truncating the log first.
     fn follow(&mut self, group: GroupId) {
         let live = self.live.get_mut(&group).expect("a group");
         let last = live.tail.last_index();
@@ -300,7 +301,7 @@ impl World {
         }
     }
 
-    /// Puts what pins the oldest file again.
+    /// Relocates the blocks that keep the oldest needed file from being reclaimed.
     fn carry(&mut self) {
         let pinned = self.live.iter().flat_map(|(id, live)| {
             let durable = self.journal.checkpoint_durable(*id);
@@ -375,7 +376,7 @@ impl World {
             }
             match self.rng.below(12) {
                 0 | 1 => self.vote(group),
-                // The last group never gets a checkpoint: its blocks must be carried.
+                // The last group never gets a checkpoint, so its blocks must be relocated.
                 2 if group.0 + 1 < GROUPS as u32 => self.checkpoint(group),
                 3..7 if group.0 + 1 < GROUPS as u32 => self.follow(group),
                 _ if group.0 + 1 == GROUPS as u32 && !self.rng.chance(60) => {}
@@ -404,7 +405,7 @@ impl World {
         }
     }
 
-    /// Takes the bytes of blocks built in place from the sealed runs.
+    /// Copies the blocks built in place from their sealed runs into `places`.
     fn see_sealed(&mut self) {
         for place in self.built.drain(..) {
             let run = self.journal.run(place.lsn).expect("sealed just now");
@@ -456,7 +457,7 @@ impl World {
         assert!(self.journal.life() > life);
     }
 
-    /// Whether a block put in this run took the place of another one.
+    /// Whether block `index` in the run at `lsn` replaced an earlier block, truncating the log.
     pub(crate) fn overrules(&self, group: GroupId, index: Index, lsn: Lsn) -> bool {
         let stood = |(at, id, put): &(Lsn, GroupId, Put)| {
             let Put::Block(place) = put else { return false };
@@ -468,7 +469,8 @@ impl World {
         self.puts.iter().any(stood)
     }
 
-    /// That a recovery which lost something missed or doubted whatever it did not find.
+    /// After damage, checks that recovery flagged every missing vote or block as a gap or possible
+    /// loss.
     fn check_lost(&self, recovered: &Recovered, head: Lsn) {
         let models = self.model_at(head);
         for (id, model) in models {
@@ -491,7 +493,7 @@ impl World {
         }
     }
 
-    /// That a recovery found exactly what was put below its head.
+    /// Checks that recovery found exactly the items written below its head.
     pub(crate) fn check(&self, recovered: &Recovered, image: &[Vec<u8>]) {
         let models = self.model_at(recovered.journal.head());
         for id in (0..GROUPS).map(|id| GroupId(id as u32)) {
@@ -540,7 +542,7 @@ fn run(seed: u64, turns: u64, crash_every: u64) -> World {
 }
 
 #[test]
-fn what_is_durable_survives_and_what_is_torn_is_not_believed() {
+fn durable_writes_survive_and_torn_writes_are_discarded() {
     let (mut rounds, mut refused) = (0, 0);
     for seed in 0..40 {
         let world = run(seed, 600, 12);
@@ -559,14 +561,14 @@ fn a_crash_in_the_opening_flush_changes_nothing() {
     for seed in 0..20 {
         let mut world = run(seed, 120, 1000);
         world.crash();
-        // Synced, so that what was found cannot go away again.
+        // Complete the opening flush, so that the recovered data is durable.
         let store = world.journal.next_store().expect("the opening flush");
         world.disk.submit(store);
         world.disk.complete(0);
         world.crash();
         let found = world.disk.recover().expect("whole");
         for _ in 0..10 {
-            // The opening flush leaves, alone, and is torn.
+            // Only the opening flush is submitted, and the crash may tear it.
             let store = world.journal.next_store().expect("the opening flush");
             assert!(store.opens_life && world.journal.next_store().is_none());
             world.disk.submit(store);
@@ -583,7 +585,7 @@ fn a_crash_in_the_opening_flush_changes_nothing() {
 }
 
 #[test]
-fn damage_is_told_or_mended_and_never_believed() {
+fn corruption_is_reported_or_repaired_and_never_accepted() {
     let (mut lost, mut unharmed, mut shortened) = (0, 0, 0);
     for seed in 0..12 {
         let mut world = run(seed, 250, 40);

@@ -1,5 +1,5 @@
-//! What recovery makes of a disk that lost what it had stored: everything else comes back, and what
-//! is gone is told exactly, or doubted.
+//! Recovery of a journal that lost durable data. Everything else must be recovered, and each loss
+//! is reported either as an exact gap (`Hole`) or as a possible loss (`Doubt`).
 
 use ringwood_core::id::{GroupId, Index, Lsn, NodeId, Term};
 use ringwood_core::log::block::{Block, blocks};
@@ -17,7 +17,7 @@ const HOLES: Doubt = Doubt {
     holes: true,
 };
 
-/// So many blocks in one run, durable.
+/// Writes `count` blocks in one run and makes it durable.
 fn put_run(node: &mut Node, count: usize) {
     for _ in 0..count {
         let bytes = node.block(700);
@@ -29,7 +29,8 @@ fn put_run(node: &mut Node, count: usize) {
     node.settle();
 }
 
-/// Blocks in runs of their own, or some in one run, all durable and witnessed but the last run.
+/// Builds a journal with one run per element of `groups_of`, holding that many blocks. All runs are
+/// durable, and each but the last is recorded as durable by a later flush.
 pub(crate) fn node(groups_of: &[usize]) -> (Node, Vec<Entry>) {
     let mut node = Node::new();
     for count in groups_of {
@@ -39,7 +40,8 @@ pub(crate) fn node(groups_of: &[usize]) -> (Node, Vec<Entry>) {
     (node, entries)
 }
 
-/// A flush with nothing of the group's blocks, durable: it bears witness of those before it.
+/// Writes a flush with a vote and no blocks. Its header records that the earlier flushes are
+/// durable.
 pub(crate) fn put_vote(node: &mut Node) -> HardState {
     let hard = HardState {
         term: Term(2),
@@ -72,7 +74,7 @@ pub(crate) fn holes(recovered: &Recovered) -> Vec<Hole> {
 }
 
 #[test]
-fn a_damaged_payload_is_one_hole_and_nothing_is_doubted() {
+fn a_corrupt_payload_leaves_a_gap_of_exactly_one_block() {
     let (node, entries) = node(&[1, 3, 1]);
     for lost in 2..=4_usize {
         let mut image = node.disk.visible.clone();
@@ -96,9 +98,9 @@ fn a_damaged_payload_is_one_hole_and_nothing_is_doubted() {
 }
 
 #[test]
-fn behind_a_damaged_header_blocks_count_that_the_chain_names() {
+fn chained_blocks_after_a_corrupt_header_are_recovered() {
     let (node, entries) = node(&[1, 4, 1]);
-    // The header of block 3: its size is not to be believed, and yet 4 and 5 are found.
+    // Corrupt the header of block 3. Its size is now unknown, but blocks 4 and 5 are still found.
     let mut image = node.disk.visible.clone();
     image[0][at(&entries[2])..][..8].fill(0xEE);
     let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
@@ -107,7 +109,7 @@ fn behind_a_damaged_header_blocks_count_that_the_chain_names() {
 }
 
 #[test]
-fn a_lost_flush_between_others_is_a_hole_of_known_end() {
+fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
     let (node, entries) = node(&[1, 3, 1, 1]);
     let lsn = entries[1].place.lsn;
     let mut image = node.disk.visible.clone();
@@ -116,7 +118,7 @@ fn a_lost_flush_between_others_is_a_hole_of_known_end() {
     assert_eq!(holes(&recovered), [hole(&entries, 2, 4)]);
     let to = entries[4].place.lsn;
     assert_eq!(recovered.findings, [Finding::Gap { from: lsn, to }]);
-    // No vote stood in it, as the next one says.
+    // The next flush's summary shows that the lost one held no vote.
     assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
     assert_eq!(
         recovered.journal.head(),
@@ -124,9 +126,10 @@ fn a_lost_flush_between_others_is_a_hole_of_known_end() {
     );
 }
 
-/// What a flush held the next one tells, also of a log that wrote nothing since; and no other log minds.
+/// The next flush summarises the lost one, so the gap is exact even for a log that wrote no later
+/// block. Other logs are unaffected.
 #[test]
-fn of_a_lost_flush_just_what_it_held_is_missing() {
+fn a_lost_flush_affects_only_its_own_contents() {
     let other = GroupId(2);
     let mut node = Node::new();
     node.journal.open_lsn().expect("room");
@@ -134,7 +137,7 @@ fn of_a_lost_flush_just_what_it_held_is_missing() {
     node.put(700).expect("room");
     put_run(&mut node, 2);
     let hard = put_vote(&mut node);
-    // That was durable, as this says.
+    // One more flush records that the previous one was durable.
     node.journal.open_lsn().expect("room");
     node.journal.put_hard_state(other, HardState::default());
     node.journal.seal();
@@ -149,7 +152,7 @@ fn of_a_lost_flush_just_what_it_held_is_missing() {
         assert_eq!(holes(&recovered), [hole(&entries, 2, 3)]);
         assert_eq!(recovered.groups[&other].doubt, Doubt::default());
         assert_eq!(recovered.doubt, Doubt::default());
-        // The next start finds the same, behind what this one writes.
+        // Write the opening flush. The next recovery must give the same result.
         node.disk.visible.clone_from(&image);
         let mut again = Node::unopened(node.disk);
         again.settle();
@@ -159,11 +162,11 @@ fn of_a_lost_flush_just_what_it_held_is_missing() {
 }
 
 #[test]
-fn a_group_that_wrote_nothing_since_doubts_where_its_log_ended() {
+fn two_lost_flushes_leave_the_log_end_unsure() {
     let (mut node, entries) = node(&[1, 1, 1]);
     let hard = put_vote(&mut node);
     let mut image = node.disk.visible.clone();
-    // Of two flushes in a row the next one knows only the second.
+    // Lose two consecutive flushes. The next one summarises only the second.
     for lost in &entries[1..] {
         image[0][lost.place.lsn.0 as usize + 8] ^= 4;
     }
@@ -177,7 +180,7 @@ fn a_group_that_wrote_nothing_since_doubts_where_its_log_ended() {
     assert_eq!((group.doubt, group.hard), (doubt, hard));
     assert_eq!(group.tail.last_index(), Index(1));
     assert!(group.pieces.is_none());
-    // And says so from then on, whatever becomes of the place.
+    // The opening flush stores the possible loss, so later recoveries report it too.
     let mut disk = node.disk;
     disk.visible = image;
     let again = Node::unopened(disk);
@@ -195,9 +198,9 @@ fn a_group_that_wrote_nothing_since_doubts_where_its_log_ended() {
 }
 
 #[test]
-fn a_lost_truncation_is_found_by_what_follows_it() {
+fn a_lost_truncation_is_detected_from_later_blocks() {
     let (mut node, entries) = node(&[1, 1, 1]);
-    // Another leader overrules blocks 2 and 3, and goes on.
+    // A new leader truncates blocks 2 and 3, and appends its own.
     node.tail.truncate_from(Index(2));
     let overruling = node.put(80).expect("room");
     node.settle();
@@ -220,7 +223,7 @@ fn a_lost_truncation_is_found_by_what_follows_it() {
 }
 
 #[test]
-fn holes_are_filled_by_what_the_chain_names_and_nothing_else() {
+fn gaps_accept_only_blocks_that_match_the_checksum_chain() {
     let (node, entries) = node(&[1, 3, 1, 1]);
     let bytes: Vec<Vec<u8>> = entries
         .iter()
@@ -248,7 +251,7 @@ fn holes_are_filled_by_what_the_chain_names_and_nothing_else() {
     let mut doubled = taken(1..2);
     doubled.extend(taken(3..4));
     assert!(!pieces.fill(&doubled), "a block is missing between");
-    // From behind, in two parts.
+    // Fill the gap from its end, in two steps.
     assert!(pieces.fill(&taken(3..4)));
     assert_eq!(pieces.holes(), [hole(&entries, 2, 3)]);
     assert!(pieces.fill(&taken(1..3)));
@@ -256,10 +259,10 @@ fn holes_are_filled_by_what_the_chain_names_and_nothing_else() {
     assert_eq!(pieces.entry(Index(3)).expect("filled").place, place);
 }
 
-/// What is put into a hole by a leader takes the place of all that stood behind, and more may have
-/// stood there than it has sent.
+/// A block that a leader writes into a gap truncates everything after it. The truncated blocks may
+/// have reached further than the leader has resent, so the log's end is unsure.
 #[test]
-fn a_hole_that_is_written_over_leaves_the_end_in_doubt() {
+fn overwriting_a_gap_leaves_the_log_end_unsure() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
     let mut node = Node::unopened(node.disk);
@@ -282,7 +285,7 @@ fn a_hole_that_is_written_over_leaves_the_end_in_doubt() {
 }
 
 #[test]
-fn what_cannot_be_read_is_damaged_and_the_rest_is_not() {
+fn an_unreadable_sector_is_treated_as_local_damage() {
     let (node, entries) = node(&[1, 3, 1, 1]);
     let lsn = entries[1].place.lsn;
     let image = &node.disk.visible;
@@ -305,7 +308,8 @@ fn what_cannot_be_read_is_damaged_and_the_rest_is_not() {
         count: 1,
     };
     assert_eq!(recovered.findings.last(), Some(&unreadable));
-    // At the very end no torn write explains it: all is doubted, and the place is left as it is.
+    // A torn write cannot explain an unreadable sector at the journal's end. Both log and vote
+    // become unsure, and the head skips the sector instead of overwriting it.
     let end = node.journal.durable();
     let mut read = |slot, position, size| bad(slot, position, size, end.0);
     let recovered = recover(&node.disk.identity, &mut read).expect("the rest is there");
@@ -320,7 +324,7 @@ fn what_cannot_be_read_is_damaged_and_the_rest_is_not() {
 }
 
 #[test]
-fn a_disk_that_gives_a_header_once_and_then_no_more_is_judged_in_the_end() {
+fn recovery_terminates_when_reads_start_failing_midway() {
     let (node, entries) = node(&[1, 1, 1, 1]);
     let mut image = node.disk.visible.clone();
     image[0][entries[1].place.lsn.0 as usize..][..512].fill(0);
@@ -337,7 +341,8 @@ fn a_disk_that_gives_a_header_once_and_then_no_more_is_judged_in_the_end() {
                 .to_vec()
                 .into())
         };
-        // Where the walk went on behind the lost flush, the next one was there and is not any more.
+        // Some `good_count` makes the flush after the lost one readable at first and unreadable
+        // later.
         match recover(&node.disk.identity, &mut read) {
             Ok(recovered) => {
                 judged += 1;
@@ -349,7 +354,7 @@ fn a_disk_that_gives_a_header_once_and_then_no_more_is_judged_in_the_end() {
     assert!(judged > 0 && refused > 0, "{judged} {refused}");
 }
 
-/// What recovery makes of an image, with a persist record that says so much.
+/// Recovers `image` with a persist record (durable-LSN marker) at `recorded`.
 fn recover_with(node: &Node, image: &[Vec<u8>], recorded: Lsn) -> Recovered {
     let mut record = PersistRecord::default();
     record.durable_through = recorded;
@@ -365,7 +370,7 @@ fn recover_recorded_with(node: &Node, image: &[Vec<u8>], record: &PersistRecord)
 }
 
 #[test]
-fn the_last_flush_of_all_is_missed_where_the_persist_record_says_that_it_was_stored() {
+fn the_durable_lsn_marker_reveals_a_lost_last_flush() {
     let (node, entries) = node(&[1, 1, 2]);
     let last = entries[2].place.lsn;
     let end = node.journal.durable();
@@ -378,28 +383,28 @@ fn the_last_flush_of_all_is_missed_where_the_persist_record_says_that_it_was_sto
             last.0 as usize + byte
         };
         image[0][byte] ^= 1;
-        // Without the record it is taken for a torn write, which nobody was promised.
+        // Without the marker, the damage looks like a torn write that was never acknowledged.
         let recovered = recover_with(&node, &image, Lsn(0));
         assert_eq!(recovered.groups[&GROUP].doubt, Doubt::default());
         assert_eq!(recovered.journal.head(), last);
-        // A record from before it says no more than the flushes do.
+        // A marker from before the last flush adds no information.
         let recovered = recover_with(&node, &image, last);
         assert_eq!(recovered.groups[&GROUP].doubt, Doubt::default());
         let recovered = recover_with(&node, &image, end);
         let group = &recovered.groups[&GROUP];
         assert!(group.doubt.lacks_blocks(), "byte {byte}");
         assert_eq!(group.doubt.vote, !is_payload, "byte {byte}");
-        // Its place is left as it is, for the next start to find.
+        // The damaged flush is not overwritten, so that the next recovery finds it too.
         assert_eq!(recovered.journal.head(), end, "byte {byte}");
         let tail = Index(if is_payload { 3 } else { 2 });
         assert_eq!(group.tail.last_index(), tail);
-        // As a node writes it, the record also says what was in it.
+        // A real node's marker also summarises the last flush, which makes the gap exact.
         let recovered = recover_recorded_with(&node, &image, &node.journal.persist_record());
         assert_eq!(recovered.groups[&GROUP].doubt, HOLES, "byte {byte}");
         assert_eq!(holes(&recovered), [hole(&entries, tail.0 + 1, 4)]);
         assert_eq!(recovered.journal.head(), end, "byte {byte}");
     }
-    // Of a whole journal it says nothing new, whatever it says.
+    // On an intact journal, the marker changes nothing.
     for recorded in [Lsn(0), last, end] {
         let recovered = recover_with(&node, &node.disk.visible, recorded);
         assert_eq!(recovered.findings, []);
@@ -407,7 +412,7 @@ fn the_last_flush_of_all_is_missed_where_the_persist_record_says_that_it_was_sto
     }
 }
 
-/// What a life begins on a damaged disk, with a persist record.
+/// Recovers the node's disk with `record` as its durable-LSN marker, and opens a new generation.
 pub(crate) fn begin(mut node: Node, record: &PersistRecord) -> (Node, Recovered) {
     let recovered = recover_recorded_with(&node, &node.disk.visible, record);
     node.journal = Journal::open(recovered.journal.clone());
@@ -415,11 +420,11 @@ pub(crate) fn begin(mut node: Node, record: &PersistRecord) -> (Node, Recovered)
     (node, recovered)
 }
 
-/// The flush behind a lost one may stand in the next file.
+/// The flush that follows a lost one may be in the next file.
 #[test]
-fn a_flush_that_is_lost_before_a_files_end_is_known_at_every_start() {
+fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
     let mut node = Node::new();
-    // Too little is left for the largest run.
+    // Fill the file until a run of the maximum size no longer fits.
     while node.journal.durable().0 < RING.file_size - (70 << 10) {
         node.put(20_000).expect("room");
         node.settle();
@@ -438,10 +443,10 @@ fn a_flush_that_is_lost_before_a_files_end_is_known_at_every_start() {
     assert_eq!(RING.file_of(second.opened), 1);
 }
 
-/// Behind a torn flush whole ones may be left. The next life's beginning cuts them off, and if that is lost
-/// the persist record does.
+/// Intact flushes may remain after a torn one. The next generation's opening flush invalidates
+/// them. If that flush is lost too, the durable-LSN marker does.
 #[test]
-fn what_a_crash_left_over_does_not_come_back_when_the_next_beginning_is_lost() {
+fn crash_leftovers_stay_discarded_when_the_opening_flush_is_lost() {
     let (mut node, entries) = node(&[1]);
     let torn = node.put(10).expect("room").place.lsn;
     node.put(20).expect("room");
@@ -466,7 +471,7 @@ fn what_a_crash_left_over_does_not_come_back_when_the_next_beginning_is_lost() {
 }
 
 #[test]
-fn a_journal_of_which_nothing_is_left_is_doubted_where_the_record_says_that_there_was_one() {
+fn the_durable_lsn_marker_reveals_a_wiped_journal() {
     let (mut node, _) = node(&[1]);
     let end = node.journal.durable();
     for file in &mut node.disk.visible {
@@ -480,13 +485,13 @@ fn a_journal_of_which_nothing_is_left_is_doubted_where_the_record_says_that_ther
     };
     assert_eq!((recovered.doubt, recovered.groups.len()), (doubt, 0));
     assert_eq!(recovered.journal.head(), end);
-    // Without a record it is a fresh node's.
+    // Without a marker, an all-zero journal belongs to a new node.
     let fresh = recover_with(&node, &node.disk.visible, Lsn(0));
     assert_eq!((fresh.doubt, fresh.findings.len()), (Doubt::default(), 0));
 }
 
 #[test]
-fn a_record_that_is_far_beyond_costs_a_step_for_each_file() {
+fn a_marker_far_past_the_end_yields_one_gap_per_file() {
     let (node, entries) = node(&[1, 1]);
     let mut image = node.disk.visible.clone();
     let last = entries[1].place.lsn;
@@ -501,10 +506,10 @@ fn a_record_that_is_far_beyond_costs_a_step_for_each_file() {
 }
 
 #[test]
-fn a_files_lost_start_is_made_up_for_by_the_file_before() {
+fn state_lost_at_the_start_of_a_file_is_recovered_from_the_previous_file() {
     let mut node = Node::new();
     let mut checkpoint = Lsn(0);
-    // Two files and a bit, everything checkpointed from time to time.
+    // Fill a little more than two files, with regular checkpoints.
     while RING.file_of(node.journal.durable()) < 2 {
         for _ in 0..3 {
             node.put(20_000).expect("room");
@@ -528,17 +533,18 @@ fn a_files_lost_start_is_made_up_for_by_the_file_before() {
         let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
         let (found, expected) = (&recovered.groups[&GROUP], &sound.groups[&GROUP]);
         assert!(found.checkpoint.is_some(), "file {file}");
-        // The lost run held the last checkpoint, or a block, as well as the state.
+        // Besides the file's initial state, the lost run held the last checkpoint or a block.
         let is_whole = found.tail.last_sum() == expected.tail.last_sum();
         assert!(is_whole || found.pieces.is_some(), "file {file}");
         assert_eq!(recovered.journal.head(), sound.journal.head());
     }
 }
 
-/// Any damage of any sector of promised flushes: nothing comes back that was not there, what is
-/// missing is told or doubted, and a second recovery behind the first one's opening flush agrees.
+/// Corrupts random bytes and sectors of durable flushes. Recovery must invent nothing, and must
+/// flag everything missing. The same must hold for a second recovery, after the first one's opening
+/// flush.
 #[test]
-fn whatever_is_damaged_is_told_or_doubted() {
+fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
     let (mut healthy, mut holed, mut doubting) = (0, 0, 0);
     for seed in 0..400 {
         let mut rng = Rng::new(seed);

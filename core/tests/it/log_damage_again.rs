@@ -1,5 +1,5 @@
-//! What recovery makes of a disk that loses again, after a first loss was dealt with, or that loses what
-//! let other things go: nobody is sure who should not be.
+//! Recovery after a second loss, or after losing a checkpoint that had released older data. A
+//! replica that may have lost acknowledged state must always come back unsure.
 
 use bytes::Bytes;
 use ringwood_core::id::{Index, Lsn, Term};
@@ -11,9 +11,9 @@ use ringwood_core::log::{Doubt, Entry};
 use crate::log_damage::{at, begin, hole, holes, node, put_vote};
 use crate::log_node::{GROUP, Node, RING};
 
-/// As above, and what the leader wrote is lost in turn: another hole, in the place of the first.
+/// A leader overwrites a gap, and its block is then lost too, leaving a new gap at the same index.
 #[test]
-fn a_second_hole_does_not_hide_that_the_first_was_written_over() {
+fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
     let mut node = Node::unopened(node.disk);
@@ -34,15 +34,15 @@ fn a_second_hole_does_not_hide_that_the_first_was_written_over() {
     assert!(group.doubt.log && group.doubt.holes, "{:?}", group.doubt);
 }
 
-/// The last flush found too little room behind the others and went to the next file, where it cannot be
-/// read. That something else was lost long ago says nothing of it.
+/// The last flush did not fit in the first file and went to the next, where it is unreadable. An
+/// earlier, unrelated loss must not hide this one.
 #[test]
-fn a_last_flush_that_cannot_be_read_is_missed_in_the_next_file_too() {
+fn an_unreadable_last_flush_is_detected_in_the_next_file() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
     let mut node = Node::unopened(node.disk);
     node.settle();
-    // So little is left that no run may begin there.
+    // Fill the file until no further run can start in it.
     let full = RING.file_size - RING.run_size as u64 - (16 << 10);
     while node.journal.durable().0 <= full {
         node.put(5_000).expect("room");
@@ -53,7 +53,7 @@ fn a_last_flush_that_cannot_be_read_is_missed_in_the_next_file_too() {
     assert!(node.journal.durable().0 > RING.file_size);
     let recover_without = |bad: Option<u32>| {
         let mut read = |slot: u32, position: u64, size: usize| {
-            // Both copies of the vote.
+            // The unreadable range covers both copies of the vote.
             if bad == Some(slot) && position < RING.run_size as u64 {
                 return Err(DiskFault { errno: 5 });
             }
@@ -68,7 +68,8 @@ fn a_last_flush_that_cannot_be_read_is_missed_in_the_next_file_too() {
     assert_eq!(recover_without(Some(1)), (false, true));
 }
 
-/// A node whose second block of five is lost, and that has just brought it back; and what was lost.
+/// Builds a node that lost the second of five blocks and has just refilled it. Also returns the
+/// five original entries.
 fn filled() -> (Node, Vec<Entry>) {
     let (mut node, entries) = node(&[1, 3, 1]);
     let lost = at(&entries[1]);
@@ -84,10 +85,11 @@ fn filled() -> (Node, Vec<Entry>) {
     (node, entries)
 }
 
-/// A crash just then finds nothing missing, and nothing tells copies that filled a hole from such as were
-/// only moved while a leader wrote over what stood behind it: the log's end is in doubt.
+/// After a crash right after the refill, recovery finds every block. But the copy that filled the
+/// gap looks the same as a block that was relocated while a leader was overwriting the blocks after
+/// it. In that case acknowledged blocks could be missing, so the log's end is unsure.
 #[test]
-fn a_hole_that_was_filled_leaves_the_end_in_doubt_before_that_is_said() {
+fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     let (mut node, entries) = filled();
     for _ in 0..2 {
         let recovered = node.disk.recover().expect("all is there");
@@ -101,7 +103,8 @@ fn a_hole_that_was_filled_leaves_the_end_in_doubt_before_that_is_said() {
         node = Node::unopened(node.disk);
         node.settle();
     }
-    // What is written in its place all the same may be by somebody who did not come to the end.
+    // If the refilled block is overwritten, the leader may not have resent the log up to its old
+    // end.
     let (mut node, _) = filled();
     node.tail.truncate_from(Index(2));
     node.put(900).expect("room");
@@ -109,7 +112,7 @@ fn a_hole_that_was_filled_leaves_the_end_in_doubt_before_that_is_said() {
     let recovered = node.disk.recover().expect("all is there");
     let group = &recovered.groups[&GROUP];
     assert!(group.doubt.log && group.tail.last_index() == Index(2));
-    // Lost again, it is missing again; and then written over by a leader.
+    // Lose the copy too, which reopens the gap. Then a leader overwrites the gap.
     let (mut node, entries) = filled();
     let copied = |node: &Node| {
         let recovered = node.disk.recover().expect("all is there");
@@ -123,7 +126,7 @@ fn a_hole_that_was_filled_leaves_the_end_in_doubt_before_that_is_said() {
     assert!(node.journal.doubt(GROUP).holes);
     node.put(900).expect("room");
     node.settle();
-    // And the disk gives it once more.
+    // The corrupt copy becomes valid again.
     node.disk.visible[0][lost + 300] ^= 1;
     let recovered = node.disk.recover().expect("all is there");
     let group = &recovered.groups[&GROUP];
@@ -131,9 +134,9 @@ fn a_hole_that_was_filled_leaves_the_end_in_doubt_before_that_is_said() {
     assert_ne!(group.tail.last_sum(), entries[4].sum);
 }
 
-/// Its votes were not to be read while a life began that forgot them, and are there again.
+/// A vote is corrupt when a generation opens without it, and later becomes valid again.
 #[test]
-fn what_a_life_doubted_stands_though_the_disk_gives_more_again() {
+fn a_vote_stays_unsure_when_the_lost_data_reappears() {
     let (mut node, _) = node(&[1, 1]);
     let at = node.journal.durable().0 as usize;
     put_vote(&mut node);
@@ -141,7 +144,7 @@ fn what_a_life_doubted_stands_though_the_disk_gives_more_again() {
     node.put(10).expect("room");
     node.settle();
     let whole = node.disk.visible[0][at..end].to_vec();
-    // All but the header, and so both copies of the vote.
+    // Corrupt everything but the header, including both copies of the vote.
     node.disk.visible[0][at + 64..end].fill(0xEE);
     let mut node = Node::unopened(node.disk);
     node.settle();
@@ -154,10 +157,10 @@ fn what_a_life_doubted_stands_though_the_disk_gives_more_again() {
     assert_eq!((group.hard, group.doubt), (hard, doubt));
 }
 
-/// The persist record told what a lost flush had held, and the vote behind it was torn but for its second
-/// copy. Later records speak of later flushes.
+/// The durable-LSN marker summarised a lost flush, and only the second copy of the following vote
+/// survived. Later markers describe later flushes, but must not make the replica unsure.
 #[test]
-fn what_was_known_of_a_lost_flush_is_not_doubted_by_later_lives() {
+fn a_summarised_lost_flush_does_not_make_later_generations_unsure() {
     let mut node = Node::new();
     let record = node.journal.persist_record();
     let hard = put_vote(&mut node);
@@ -173,15 +176,16 @@ fn what_was_known_of_a_lost_flush_is_not_doubted_by_later_lives() {
     }
 }
 
-/// A life settles what it doubts, with what was left of a damaged flush in its log; then that goes, too.
+/// A generation clears its possible-loss flags while its log uses the intact part of a damaged
+/// flush. Then more of that flush is lost.
 #[test]
-fn what_is_lost_of_the_rest_of_a_damaged_flush_is_doubted() {
+fn further_loss_in_a_damaged_flush_is_detected() {
     let (mut node, entries) = node(&[1, 3]);
     let behind = node.journal.durable().0 as usize;
     put_vote(&mut node);
     let end = node.journal.durable().0 as usize;
     put_vote(&mut node);
-    // What stood behind the damaged block nobody can tell, for the next flush is lost, too.
+    // The next flush is lost too, so recovery cannot know what followed the corrupt block.
     node.disk.visible[0][at(&entries[3])..][..8].fill(0xEE);
     node.disk.visible[0][behind..end].fill(0);
     let mut node = Node::unopened(node.disk);
@@ -199,9 +203,9 @@ fn what_is_lost_of_the_rest_of_a_damaged_flush_is_doubted() {
     assert_eq!(doubt(&node), (Index(2), true));
 }
 
-/// A life that doubts writes blocks, and they say nothing of what was lost before it.
+/// Blocks that an unsure generation writes prove nothing about what was lost before it.
 #[test]
-fn blocks_of_a_life_whose_beginning_is_lost_settle_no_doubt() {
+fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
     let (mut node, entries) = node(&[1, 1]);
     put_vote(&mut node);
     let lost = entries[1].place.lsn.0 as usize;
@@ -230,9 +234,9 @@ fn blocks_of_a_life_whose_beginning_is_lost_settle_no_doubt() {
     assert!(doubts(&node), "and where that is lost");
 }
 
-/// What is dealt with is no reason to take a flush that cannot be read for a torn one.
+/// An earlier, known loss must not make recovery mistake an unreadable last flush for a torn write.
 #[test]
-fn a_last_flush_that_cannot_be_read_is_missed_whatever_was_lost_before() {
+fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
     let (mut node, entries) = node(&[1, 2, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
     let last = node.put(9_000).expect("room");
@@ -250,8 +254,8 @@ fn a_last_flush_that_cannot_be_read_is_missed_whatever_was_lost_before() {
     assert!(recovered.groups[&GROUP].doubt.log);
 }
 
-/// A node whose blocks of file 0 are covered by a checkpoint in file 1, which says that file 0 is free
-/// and ends at `end` or behind; and where that checkpoint's run stands.
+/// Builds a journal that reaches at least `end`, in which a checkpoint in file 1 covers the blocks
+/// of file 0 and lets it be released. Also returns the checkpoint's LSN.
 fn covered(end: u64) -> (Node, Lsn) {
     let mut node = Node::new();
     while RING.file_of(node.journal.durable()) < 1 {
@@ -266,14 +270,14 @@ fn covered(end: u64) -> (Node, Lsn) {
         node.put(20_000).expect("room");
         node.settle();
     }
-    // A block more, so that what was written last is promised.
+    // One more block, whose flush records that the previous writes are durable.
     node.put(10).expect("room");
     node.settle();
     (node, checkpoint)
 }
 
 #[test]
-fn what_a_lost_checkpoint_had_covered_is_kept_from_then_on() {
+fn blocks_covered_by_a_lost_checkpoint_are_retained() {
     let (mut node, checkpoint) = covered(RING.file_size + 200_000);
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     node.disk.visible[1][(checkpoint.0 - RING.file_size) as usize..][..512].fill(0);
@@ -282,7 +286,7 @@ fn what_a_lost_checkpoint_had_covered_is_kept_from_then_on() {
     assert!(group.checkpoint.is_none() && group.pieces.is_none());
     let found: Vec<Entry> = group.tail.entries().map(|(_, entry)| *entry).collect();
     assert_eq!(found, entries);
-    // Earlier lives say that file 0 is free. This one needs it, whatever they say.
+    // Earlier generations released file 0, but this one needs its blocks and must keep it.
     let mut node = Node::unopened(node.disk);
     node.fill();
     for _ in 0..2 {
@@ -298,7 +302,7 @@ fn what_a_lost_checkpoint_had_covered_is_kept_from_then_on() {
 }
 
 #[test]
-fn where_the_ring_is_too_full_to_keep_it_a_lost_checkpoints_blocks_are_doubted_at_once() {
+fn blocks_covered_by_a_lost_checkpoint_become_a_gap_if_the_ring_is_too_full() {
     let (mut node, checkpoint) = covered(2 * RING.file_size - 150_000);
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     node.disk.visible[1][(checkpoint.0 - RING.file_size) as usize..][..512].fill(0);
@@ -311,10 +315,10 @@ fn where_the_ring_is_too_full_to_keep_it_a_lost_checkpoints_blocks_are_doubted_a
     assert!(recovered.groups[&GROUP].doubt.lacks_blocks());
 }
 
-/// The last flush was torn, and only the second copy of its vote told of it. Then a life began behind it, and
-/// may have acted on that.
+/// The last flush was torn, and its vote was recovered from the second copy. The next generation
+/// may have acted on that vote, so losing the copy must make the vote unsure.
 #[test]
-fn a_vote_that_one_copy_told_of_is_missed_without_that_copy() {
+fn losing_the_last_copy_of_a_vote_makes_it_unsure() {
     let (mut node, _) = node(&[1]);
     let lsn = node.journal.durable();
     let hard = put_vote(&mut node);

@@ -1,8 +1,8 @@
-//! A disk that keeps what was synced, and of the rest whatever it likes.
+//! A model disk for journal tests. Only synced data is sure to survive a crash.
 //!
-//! Writes in flight at a crash are lost, kept or torn unit by unit (512 or 4096 bytes). What is
-//! kept may be only in the drive's cache: recovery reads it, and a second crash takes it away,
-//! unless a sync came between.
+//! Writes in flight at a crash are lost, kept or torn in units of 512 or 4096 bytes. Kept data may
+//! be only in the drive's cache: recovery reads it, but a second crash loses it unless it was
+//! synced in between.
 
 use bytes::Bytes;
 use rand_xoshiro::SplitMix64;
@@ -34,7 +34,8 @@ impl Rng {
 
 pub(crate) struct Disk {
     pub(crate) identity: Identity,
-    /// What survives any crash, and what reads see.
+    /// The bytes that survive any crash. Reads see `visible`, which also includes the drive's
+    /// cache.
     stable: Vec<Vec<u8>>,
     pub(crate) visible: Vec<Vec<u8>>,
     flying: Vec<Store>,
@@ -55,7 +56,7 @@ impl Disk {
         }
     }
 
-    /// Begins a write. As its contract says, all files are synced before one that opens a life.
+    /// Starts a write. As `Store` requires, all files are synced before an opening flush.
     pub(crate) fn submit(&mut self, store: Store) {
         if store.opens_life {
             self.stable.clone_from(&self.visible);
@@ -67,17 +68,17 @@ impl Disk {
         self.flying.len()
     }
 
-    /// What is in flight.
+    /// The writes in flight.
     pub(crate) fn flying(&self) -> &[Store] {
         &self.flying
     }
 
-    /// What survives any crash.
+    /// The bytes that survive any crash.
     pub(crate) fn stable(&self) -> &Vec<Vec<u8>> {
         &self.stable
     }
 
-    /// Completes the write at `at` of those in flight.
+    /// Completes the in-flight write at position `at`, making it durable.
     pub(crate) fn complete(&mut self, at: usize) -> WriteId {
         let store = self.flying.remove(at);
         let bytes = store.runs.concat();
@@ -92,7 +93,8 @@ impl Disk {
         self.visible.clone_from(&self.stable);
         for store in self.flying.drain(..) {
             let unit = *rng.pick(&[512, 4096]);
-            // All, nothing, or each unit by itself; and where it survives, in cache or for good.
+            // `torn`: keep all, none or random units. `cached`: whether kept units are durable or
+            // only cached.
             let (torn, cached) = (rng.below(4), rng.below(3));
             for (count, piece) in store.runs.concat().chunks(unit).enumerate() {
                 let kept = match torn {

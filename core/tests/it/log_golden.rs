@@ -1,7 +1,8 @@
-//! The formats of journal and segments, byte by byte, as files written once.
+//! Golden files for the journal and segment formats. An accidental change would make existing disks
+//! unreadable.
 //!
-//! A format that changes by accident cannot read the disks that are out there. A line of a golden
-//! file is an offset and up to 32 bytes; lines of zeros are left out; the last line is the size.
+//! Each line of a golden file holds an offset and up to 32 bytes. All-zero lines are omitted, and
+//! the last line is the size.
 
 use std::fmt::Write;
 
@@ -92,17 +93,17 @@ fn checkpoint() -> Checkpoint {
 }
 
 #[test]
-fn a_block_is_written_as_ever() {
+fn block_encoding_is_unchanged() {
     check("log_block.hex", &block());
 }
 
 #[test]
-fn a_checkpoint_is_written_as_ever() {
+fn checkpoint_encoding_is_unchanged() {
     check("log_checkpoint.hex", &checkpoint().encode());
 }
 
 #[test]
-fn a_flush_is_written_as_ever() {
+fn flush_encoding_is_unchanged() {
     let mut journal = Journal::open(JournalRecovered::fresh(Ring::STANDARD, 0xCAFE_F00D));
     let opening = journal.next_store().expect("the opening flush");
     journal.stored(opening.write);
@@ -148,7 +149,7 @@ fn segment_header() -> (SegmentHeader, BytesMut) {
 }
 
 #[test]
-fn a_segment_begins_as_ever() {
+fn segment_header_encoding_is_unchanged() {
     let (header, state) = segment_header();
     check(
         "log_segment_head.hex",
@@ -157,7 +158,7 @@ fn a_segment_begins_as_ever() {
 }
 
 #[test]
-fn a_segment_ends_as_ever() {
+fn segment_footer_encoding_is_unchanged() {
     let (header, _) = segment_header();
     let point = |number: u64| SegmentPoint {
         index: Index(10 + number),

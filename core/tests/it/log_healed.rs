@@ -1,5 +1,5 @@
-//! What recovery makes of a disk that gives again what it did not give for a while: the life that began
-//! without it has gone on, so it stays lost.
+//! Recovery after unreadable sectors become readable again. A generation has already opened and
+//! continued without their contents, so that state must stay lost.
 
 use bytes::Bytes;
 use ringwood_core::id::{Epoch, GroupId, Index, Lsn, NodeId, Offset, ProducerId, Sequence, Term};
@@ -13,7 +13,7 @@ use crate::log_damage::at;
 use crate::log_disk::Disk;
 use crate::log_node::{GROUP, Node};
 
-/// Recovers, and cannot read these sectors of the first file.
+/// Recovers with read errors at the byte positions `bad` of the first file.
 fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError> {
     let mut read = |slot: u32, position: u64, size: usize| {
         let range = position..position + size as u64;
@@ -26,7 +26,7 @@ fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError>
     recover(&disk.identity, &mut read)
 }
 
-/// A life that begins while these sectors cannot be read; and what it found of the group.
+/// Opens a generation while the positions `bad` are unreadable. Also returns the recovered group.
 fn begin_without(disk: Disk, bad: &[u64]) -> (Node, GroupRecovered) {
     let mut recovered = recover_without(&disk, bad).expect("the rest is there");
     let group = recovered.groups.remove(&GROUP).expect("it is known");
@@ -46,12 +46,12 @@ fn group_of(node: &Node) -> GroupRecovered {
     recovered.groups.remove(&GROUP).expect("it is known")
 }
 
-/// Every sector of what was sealed between two places of the first file.
+/// The position of each sector in `from..to`, within the first file.
 fn sectors(from: Lsn, to: Lsn) -> Vec<u64> {
     (from.0..to.0).step_by(SECTOR_SIZE).collect()
 }
 
-/// What the group doubted, the others have answered.
+/// Clears the group's possible-loss flags, as a replica does once its peers have replied.
 fn be_sure(node: &mut Node, hard: HardState) {
     node.journal.set_doubt(GROUP, Doubt::default());
     node.journal.open_lsn().expect("room");
@@ -79,7 +79,7 @@ fn put_blocks(node: &mut Node, count: usize) {
     }
 }
 
-/// A checkpoint in a flush of its own; where it stands.
+/// Writes a checkpoint in a flush of its own, and returns its LSN.
 fn put_checkpoint(node: &mut Node) -> Lsn {
     let lsn = node.checkpoint().expect("room");
     node.journal.seal();
@@ -87,7 +87,7 @@ fn put_checkpoint(node: &mut Node) -> Lsn {
     lsn
 }
 
-/// What a group is, but for where its blocks stand.
+/// A group's recovered state without block locations, for comparisons.
 fn told(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, Doubt, bool) {
     let checkpoint = group.checkpoint.as_ref();
     (
@@ -100,10 +100,10 @@ fn told(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, Doubt,
     )
 }
 
-/// A life restated the checkpoint before the one that it could not read, and the journal was refused
-/// for good as soon as that could be read again.
+/// A generation that cannot read the latest checkpoint rewrites the previous one. When the latest
+/// becomes readable again, recovery must not reject the journal as contradictory.
 #[test]
-fn a_checkpoint_that_comes_back_stays_lost() {
+fn a_checkpoint_that_reappears_stays_lost() {
     let mut node = Node::new();
     put_blocks(&mut node, 5);
     put_checkpoint(&mut node);
@@ -122,7 +122,7 @@ fn a_checkpoint_that_comes_back_stays_lost() {
     assert_eq!(told(&sure).0, Some(Index(5)));
     assert_eq!(sure.tail.last_index(), Index(13));
     assert_eq!(sure.doubt, Doubt::default());
-    // The next lives say the same, and others that cannot read something else.
+    // Later generations agree, even one that cannot read a different sector.
     put_blocks(&mut node, 1);
     let mut node = Node::unopened(node.disk);
     node.settle();
@@ -138,7 +138,7 @@ fn a_checkpoint_that_comes_back_stays_lost() {
     assert!(pieces.entry(Index(12)).is_some() && pieces.entry(Index(13)).is_none());
 }
 
-/// Of as many producers as a log remembers, each with as many appends.
+/// A producer table of the maximum size: the most producers, each with a full window of appends.
 fn full_table() -> ProducerTable {
     let mut producers = Producers::default();
     for number in 0..(PRODUCER_COUNT_MAX * PRODUCER_WINDOW) as u64 {
@@ -155,10 +155,11 @@ fn full_table() -> ProducerTable {
     producers.snapshot_at(Index(1))
 }
 
-/// What all groups are took more than one flush, and the life ended behind the first: nothing says what it
-/// took for lost, and it went back behind a checkpoint that can be read again. The journal was refused.
+/// The groups' state needs several opening flushes, and the process crashes after the first. That
+/// flush falls back to an older checkpoint, but nothing records yet that the newer one was lost.
+/// When the newer one becomes readable again, recovery must still accept the journal.
 #[test]
-fn a_life_that_ended_in_its_opening_contradicts_nothing() {
+fn a_partly_opened_generation_causes_no_contradiction() {
     let mut node = Node::new();
     put_blocks(&mut node, 5);
     for group in [GROUP, GroupId(2)] {
@@ -181,10 +182,10 @@ fn a_life_that_ended_in_its_opening_contradicts_nothing() {
     assert_eq!((after.1, after.2), (before.1, before.2));
 }
 
-/// A vote that could not be read, and a term that the life went back behind: its doubt was overlooked
-/// once the vote was there again.
+/// A generation that cannot read a vote falls back to an earlier term and is unsure. It must stay
+/// unsure when the vote becomes readable again.
 #[test]
-fn a_vote_that_comes_back_stays_lost() {
+fn a_vote_that_reappears_stays_lost() {
     for settles in [false, true] {
         let mut node = Node::new();
         let before = put_hard(&mut node, 6, 1);
@@ -210,10 +211,10 @@ fn a_vote_that_comes_back_stays_lost() {
     }
 }
 
-/// Nothing contradicted the checkpoint that came back; but the life before had begun to write the
-/// segment anew.
+/// A log's first checkpoint is unreadable for one generation. It must be ignored when it reappears,
+/// although no later one contradicts it: that generation may have started to rewrite the segment.
 #[test]
-fn a_first_checkpoint_that_comes_back_stays_lost() {
+fn a_first_checkpoint_that_reappears_stays_lost() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 5);
@@ -231,10 +232,11 @@ fn a_first_checkpoint_that_comes_back_stays_lost() {
     assert_eq!(group_of(&node).doubt, Doubt::default());
 }
 
-/// Of a flush in which a sector cannot be read some items are taken. Read whole, it gives blocks and
-/// nothing else: the state of its groups was said anew without the rest.
+/// Recovery salvages some items from a flush with an unreadable sector. Once the whole flush is
+/// readable again, only its blocks are used: the groups' state was rewritten without its other
+/// items.
 #[test]
-fn of_a_flush_that_comes_back_in_part_only_blocks_are_taken() {
+fn only_blocks_are_taken_from_a_salvaged_flush_that_reappears() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 4);
@@ -262,10 +264,10 @@ fn of_a_flush_that_comes_back_in_part_only_blocks_are_taken() {
     assert!(!group.doubt.vote, "it was settled");
 }
 
-/// The next life begins in the midst of a last flush that cannot be read. It must be found there, also
-/// once that flush begins as it did.
+/// The next generation opens in the middle of a last flush whose first sector is unreadable.
+/// Recovery must still find that generation when the sector becomes readable again.
 #[test]
-fn a_last_flush_that_comes_back_does_not_hide_the_life_in_it() {
+fn a_last_flush_that_reappears_does_not_hide_the_next_generation() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);
@@ -284,10 +286,10 @@ fn a_last_flush_that_comes_back_does_not_hide_the_life_in_it() {
     assert_eq!(group.tail.last_index(), Index(3));
 }
 
-/// A flush is lost, and what bears witness of it cannot be read: the next life begins in its place. The
-/// witness that comes back says nothing of that life.
+/// A flush is lost, and the later flush that records it as durable is unreadable, so the next
+/// generation opens in the lost one's place. When the later flush reappears, it must be ignored.
 #[test]
-fn a_witness_that_comes_back_behind_a_new_life_is_a_leftover() {
+fn an_old_flush_that_reappears_after_a_new_generation_is_ignored() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);

@@ -1,4 +1,4 @@
-//! The journal's promises about runs, writes and memory, one story each.
+//! The journal's guarantees about runs (write batches), write ordering and memory use.
 
 use bytes::Bytes;
 use ringwood_core::id::{Index, Lsn, NodeId, Term};
@@ -10,7 +10,7 @@ use crate::log_disk::Disk;
 use crate::log_node::{GROUP, Node, RING};
 
 #[test]
-fn nothing_leaves_before_the_flush_that_opens_a_life_is_durable() {
+fn no_write_starts_before_the_opening_flush_is_durable() {
     let mut node = Node::unopened(Disk::new(RING));
     assert!(!node.journal.is_open());
     node.put(10).expect("room");
@@ -36,7 +36,7 @@ fn durable_is_the_complete_prefix_whatever_order_writes_complete_in() {
     let before = node.journal.durable();
     assert_eq!(node.journal.stored(two.write), before);
     assert_eq!(node.tail.durable_index(node.journal.durable()), Index(0));
-    // The next takes all that waits.
+    // The next write takes all waiting runs.
     let three = node.journal.next_store().expect("three");
     assert_eq!(three.runs.len(), 2);
     assert_eq!(RING.locate(third.place.lsn), (three.slot, three.position));
@@ -84,7 +84,8 @@ fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
         Index(1)
     );
     assert!(bytes.as_ptr().addr().is_multiple_of(16));
-    // A reader that keeps a slice of every run, and a disk that never answers: backpressure.
+    // A reader that holds a slice of every run, and a disk that completes no write, cause
+    // backpressure.
     let mut held = vec![bytes];
     let mut node = Node::unopened(Disk::new(Ring::STANDARD));
     node.settle();
@@ -94,7 +95,7 @@ fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
     }
     assert_eq!(node.journal.open_lsn(), None);
     assert!(node.put(10).is_none());
-    // Stored but still held; then let go.
+    // The runs are now stored, but their memory is only freed when the reader drops its slices.
     node.settle();
     assert_eq!(node.journal.open_lsn(), None);
     held.clear();
@@ -127,12 +128,13 @@ fn a_block_switches_to_another_run_when_the_open_one_is_full() {
 }
 
 #[test]
-fn a_step_puts_a_few_hard_states_into_the_run_it_was_told_of() {
+fn hard_states_of_one_step_go_into_the_announced_run() {
     let mut node = Node::new();
     let mut rolled = 0;
     for term in 1..2000 {
         let lsn = node.journal.open_lsn().expect("room");
-        // Even where the run is full to the brim: what was told once holds for the step.
+        // The LSN returned by `open_lsn` stays valid for the whole step, even if the run is nearly
+        // full.
         for vote in [None, Some(NodeId(1))] {
             assert_eq!(node.journal.run_lsn(), Some(lsn));
             node.journal.put_hard_state(
@@ -158,18 +160,18 @@ fn a_step_puts_a_few_hard_states_into_the_run_it_was_told_of() {
     );
 }
 
-/// Raft cuts what contradicts a leader's block before the block is copied. Were there no room then,
-/// nothing would stand in the cut's place, the cut blocks' file would be kept for good, and so no
-/// block would find room ever after.
+/// Raft truncates conflicting blocks before it copies the leader's block. If that copy found no
+/// room, the truncation would never be recorded, the truncated blocks' file would never be
+/// reclaimed, and the journal would stay full for good.
 #[test]
-fn whoever_was_told_that_there_is_room_finds_room() {
+fn copy_block_succeeds_whenever_takes_copies_is_true() {
     for start_size in (1..60_000).step_by(3_001) {
         let mut node = Node::new();
         let mut sizes = [start_size, 60_000, 4_000, 30_000].into_iter().cycle();
         for turn in 0.. {
             assert!(turn < 100, "the ring was to become full");
             let mut is_full = false;
-            // Several blocks a turn: the open run has less and less room.
+            // Several blocks per turn leave less and less room in the open run.
             for size in sizes.by_ref().take(5) {
                 if !node.journal.takes_copies(0) {
                     is_full = true;

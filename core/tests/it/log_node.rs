@@ -1,4 +1,4 @@
-//! One group's journal on a disk, driven by hand: what the stories of the journal are told with.
+//! A fixture for the journal tests: one group's journal on a model disk, driven step by step.
 
 use bytes::BytesMut;
 use ringwood_core::frame::sum::crc32c;
@@ -33,7 +33,7 @@ impl Node {
         node
     }
 
-    /// Recovered, the opening flush not yet written.
+    /// Recovers `disk` and opens its journal, without writing the opening flush yet.
     pub(crate) fn unopened(disk: Disk) -> Self {
         let mut recovered = disk.recover().expect("a sound journal");
         let group = recovered.groups.remove(&GROUP);
@@ -74,7 +74,7 @@ impl Node {
         buffer.to_vec()
     }
 
-    /// A block in a run of its own, sealed.
+    /// Writes one block and seals its run. Returns `None` if the journal has no room.
     pub(crate) fn put(&mut self, record_size: usize) -> Option<Entry> {
         let bytes = self.block(record_size);
         let entry = self
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Everything sealed becomes durable.
+    /// Completes writes until every sealed run is durable.
     pub(crate) fn settle(&mut self) {
         self.submit();
         while self.disk.in_flight() > 0 {
@@ -106,7 +106,7 @@ impl Node {
         self.journal.put_checkpoint(&known)
     }
 
-    /// What a group's checkpoint says if its log ends where this one does.
+    /// Builds a checkpoint for `group` at the end of this node's log.
     pub(crate) fn checkpoint_of(&self, group: GroupId, producers: ProducerTable) -> Checkpoint {
         let mut tail = self.tail.clone();
         tail.release_through(tail.last_index());

@@ -1,4 +1,5 @@
-//! Files as they lie: every byte is told, damage is named where it is, and nothing ends the walk.
+//! Offline inspection of journal and segment files. The parsers must account for every byte, locate
+//! damage exactly, and continue past it.
 
 use bytes::Bytes;
 use ringwood_core::id::{ClusterId, Index, NodeId, Offset, Term, UnixSeconds};
@@ -21,7 +22,7 @@ const EIO: DiskFault = DiskFault { errno: 5 };
 
 pub(crate) type Read = Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>>;
 
-/// Reads a file of which one sector, if any, cannot be read.
+/// Returns a reader over `image` that fails with `EIO` on `bad_sector`.
 pub(crate) fn reader(image: &[u8], bad_sector: Option<u64>) -> Read {
     let image = Bytes::copy_from_slice(image);
     Box::new(move |position, size| {
@@ -34,7 +35,7 @@ pub(crate) fn reader(image: &[u8], bad_sector: Option<u64>) -> Read {
     })
 }
 
-/// That the pieces are the whole file, without a gap or an overlap.
+/// Collects the pieces, and asserts that they cover the file without gaps or overlaps.
 fn whole(pieces: impl Iterator<Item = Piece>, size: usize) -> Vec<Piece> {
     let mut at = 0;
     let pieces: Vec<_> = pieces
@@ -76,7 +77,7 @@ fn journal() -> Vec<u8> {
 }
 
 #[test]
-fn a_journal_is_told_flush_by_flush() {
+fn a_journal_is_parsed_flush_by_flush() {
     let image = journal();
     let pieces = journal_pieces(&image, None);
     let (mut blocks, mut votes, mut checkpoints, mut flushes) = (Vec::new(), 0, 0, 0);
@@ -152,7 +153,7 @@ fn a_flipped_byte_costs_one_item_of_its_flush_and_no_other() {
     }
 }
 
-/// A sealed segment as its bytes, and where its footer begins.
+/// A sealed segment's bytes. Its footer starts at `data_size`.
 pub(crate) struct Made {
     pub(crate) image: Vec<u8>,
     pub(crate) data_size: u64,
@@ -168,7 +169,7 @@ fn base(node: &Node) -> Base {
     tail.base()
 }
 
-/// Segment `number` with these many writes of three blocks, going on where the node's tail ends.
+/// Builds segment `number` from `writes` writes of three blocks each, continuing the node's log.
 fn segment(node: &mut Node, number: u32, previous_size: u64, writes: usize) -> Made {
     let before = base(node);
     let state = SegmentState {
@@ -225,7 +226,7 @@ pub(crate) fn two_segments() -> [Made; 2] {
     [first, second]
 }
 
-/// The first segment is sealed, the second one grows.
+/// Audits a sealed segment followed by an open one. `vouched` holds their durable data sizes.
 fn audit(images: [&[u8]; 2], vouched: [u64; 2], last: Base) -> Findings {
     let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
     let ends = [End::Sealed(vouched[0]), End::Grows(vouched[1])];
@@ -246,13 +247,13 @@ fn only(findings: &Findings) -> &Fault {
 }
 
 #[test]
-fn sound_segments_are_one_chain() {
+fn valid_segments_form_one_chain() {
     let made = two_segments();
     let images = [&made[0].image[..], &made[1].image[..]];
     let found = audit(images, vouched(&made), made[1].after);
     assert!(found.faults.is_empty(), "{found:#?}");
     assert_eq!((found.block_count, found.last), (15, made[1].after));
-    // What lies beyond what was synced is nobody's: here, a footer that was not sealed with.
+    // Bytes past the durable size are ignored: here, an unused footer and garbage.
     let mut longer = made[1].image.clone();
     longer.extend([0xAB; 5000]);
     let found = audit([images[0], &longer], vouched(&made), made[1].after);
@@ -260,7 +261,7 @@ fn sound_segments_are_one_chain() {
 }
 
 #[test]
-fn a_flipped_byte_of_a_segment_is_named_with_its_blocks_and_records() {
+fn a_flipped_segment_byte_is_reported_with_its_blocks_and_offsets() {
     let made = two_segments();
     let blocks = &made[0].blocks;
     let mut costless = 0;
@@ -282,7 +283,7 @@ fn a_flipped_byte_of_a_segment_is_named_with_its_blocks_and_records() {
                 let offsets = (header.first_offset, header.next_offset());
                 assert_eq!(fault.offsets, Some(offsets));
             }
-            // The head, padding, or the footer: no block is lost.
+            // The byte is in the head, padding or footer, so no block is lost.
             None => {
                 assert_eq!((fault.blocks, fault.offsets), (None, None));
                 costless += 1;
@@ -293,7 +294,7 @@ fn a_flipped_byte_of_a_segment_is_named_with_its_blocks_and_records() {
 }
 
 #[test]
-fn a_log_without_a_segment_or_its_end_or_with_another_ones_is_found() {
+fn missing_truncated_and_foreign_segments_are_detected() {
     let made = two_segments();
     let (sizes, last) = (vouched(&made), made[1].after);
     let [first, second] = [&made[0].image[..], &made[1].image[..]];
@@ -334,7 +335,7 @@ fn a_log_without_a_segment_or_its_end_or_with_another_ones_is_found() {
         assert_eq!((fault.number, fault.kind), (number, kind));
         assert_eq!((fault.blocks, fault.offsets), expected);
     }
-    // Zeros where the last write of the first segment was look like padding.
+    // Zero the first segment's last write, which then looks like padding.
     let (position, header) = made[0].blocks[6];
     let mut image = first.to_vec();
     image[position as usize..made[0].data_size as usize].fill(0);
@@ -342,7 +343,7 @@ fn a_log_without_a_segment_or_its_end_or_with_another_ones_is_found() {
     let fault = only(&found);
     assert_eq!(fault.kind, FaultKind::Missing);
     assert_eq!(fault.blocks, Some((header.index, made[0].after.index)));
-    // Cut short in the middle of a block.
+    // Truncate the second segment in the middle of a block.
     let found = audit(
         [first, &second[..made[1].data_size as usize - 9000]],
         sizes,
@@ -353,7 +354,7 @@ fn a_log_without_a_segment_or_its_end_or_with_another_ones_is_found() {
         (fault.number, fault.blocks.expect("some").1),
         (1, last.index)
     );
-    // A checkpoint that means another block.
+    // Use a checkpoint with the checksum of a different block.
     let other = Base {
         sum: !last.sum,
         ..last
@@ -363,15 +364,15 @@ fn a_log_without_a_segment_or_its_end_or_with_another_ones_is_found() {
 }
 
 #[test]
-fn a_whole_block_of_another_history_is_found_by_its_place_in_the_chain() {
+fn a_valid_block_of_another_history_breaks_the_chain() {
     let made = two_segments();
     let mut node = Node::new();
-    // The same sizes, another term: other sums.
+    // Build a block of the same size but of another term, and so with another checksum.
     node.put(40).expect("room");
     let mut stale = node.block(3000);
     let (position, header) = made[0].blocks[1];
     assert_eq!(stale.len(), header.size as usize);
-    // The term is at 24, and the block's sum at 8 covers the header and the append's.
+    // The term is at byte 24. The checksum, at byte 8, covers the block and append headers.
     stale[24] = 9;
     stale[8..12].fill(0);
     let mut summed = stale[..64].to_vec();
@@ -388,7 +389,7 @@ fn a_whole_block_of_another_history_is_found_by_its_place_in_the_chain() {
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_costs_what_lies_in_it() {
+fn an_unreadable_sector_loses_only_the_data_that_overlaps_it() {
     let made = two_segments();
     let image = &made[0].image;
     for sector in 0..image.len() as u64 / 4096 {
@@ -433,9 +434,9 @@ fn a_sector_that_cannot_be_read_costs_what_lies_in_it() {
     }
 }
 
-/// Without a journal nobody says where a segment ends: then it ends with its last block.
+/// Without a journal, a segment's durable size is unknown, so it ends at its last valid block.
 #[test]
-fn a_segment_that_nobody_vouches_for_ends_with_its_blocks() {
+fn a_segment_of_unknown_size_ends_at_its_last_block() {
     let made = two_segments();
     let mut image = made[1].image[..made[1].data_size as usize].to_vec();
     image.extend([0xEE; 4096]);
@@ -446,7 +447,7 @@ fn a_segment_that_nobody_vouches_for_ends_with_its_blocks() {
     assert!(found.faults.is_empty(), "{found:#?}");
     assert_eq!((found.block_count, found.last), (6, made[1].after));
     assert_eq!(found.last.next_offset, Offset(15));
-    // What stands before a sound block was written, whoever says so.
+    // Damage before a valid block is still reported, because that range must have been written.
     let (position, header) = made[1].blocks[2];
     image[position as usize + 100] ^= 1;
     let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
@@ -460,7 +461,7 @@ fn a_segment_that_nobody_vouches_for_ends_with_its_blocks() {
 }
 
 #[test]
-fn garbage_is_told_as_garbage_and_ends_nothing() {
+fn garbage_is_reported_and_parsing_continues() {
     let made = two_segments();
     let journal = journal();
     let mut rng = Rng::new(3);
@@ -476,7 +477,7 @@ fn garbage_is_told_as_garbage_and_ends_nothing() {
                         .iter_mut()
                         .for_each(|byte| *byte = rng.below(256) as u8),
                     2 => image[from] ^= 1 << rng.below(8),
-                    // A piece of the same file at another place: sound in itself.
+                    // A misdirected write: valid bytes from elsewhere in the same file.
                     _ => {
                         let to = rng.below((image.len() - size) as u64 + 1) as usize;
                         image.copy_within(from..from + size, to);
@@ -489,7 +490,7 @@ fn garbage_is_told_as_garbage_and_ends_nothing() {
             }
         }
         journal_pieces(&images[0], None);
-        // As what they are not, too.
+        // Also parse each file as the other format.
         journal_pieces(&images[1], None);
         let blocks: u64 = [&images[1], &images[0]]
             .map(|image| {

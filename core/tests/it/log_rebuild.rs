@@ -1,5 +1,5 @@
-//! A segment made anew: from its own sound blocks and given ones it is the same file again, and nothing
-//! else is taken for a block of it.
+//! Rebuilding a corrupt segment from its own valid blocks and blocks from a peer. The result must
+//! be equivalent to the original file, and no other block may be accepted.
 
 use bytes::Bytes;
 use ringwood_core::frame::sum::Sum;
@@ -13,7 +13,7 @@ use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader, SegmentSta
 use crate::log_node::GROUP;
 use crate::log_offline::{CLUSTER, Made, NODE_TAG, reader, two_segments};
 
-/// What the rest of the directory says of where it ends.
+/// The segment's end, as the other files of the directory would record it.
 fn end(made: &Made) -> SegmentEnd {
     let footer = SegmentFooter::check(&made.image[made.data_size as usize..]).expect("sound");
     SegmentEnd {
@@ -46,7 +46,7 @@ fn begin_with(header: SegmentHeader, made: &Made, image: &[u8]) -> Rebuild {
     rebuild
 }
 
-/// Blocks as another node has them.
+/// The missing blocks, as a peer would send them.
 fn given(made: &Made, missing: Missing) -> Bytes {
     let mut bytes = Vec::new();
     for (position, block) in &made.blocks {
@@ -66,7 +66,7 @@ fn is_sound(made: &Made, image: &[u8]) -> bool {
 }
 
 #[test]
-fn any_block_may_be_gone_and_the_file_is_whole_again() {
+fn any_range_of_lost_blocks_can_be_rebuilt() {
     for made in two_segments() {
         for lost in 0..made.blocks.len() {
             for count in 1..=made.blocks.len() - lost {
@@ -93,7 +93,7 @@ fn any_block_may_be_gone_and_the_file_is_whole_again() {
 }
 
 #[test]
-fn a_footer_is_made_anew_without_anybody_else() {
+fn a_footer_is_rebuilt_without_a_peer() {
     for made in two_segments() {
         let mut image = made.image.clone();
         image.truncate(made.data_size as usize);
@@ -101,7 +101,7 @@ fn a_footer_is_made_anew_without_anybody_else() {
         assert_eq!(rebuild.missing(), None);
         let file = rebuild.finish(state(&made)).expect("all is there");
         assert!(is_sound(&made, &file));
-        // Nothing but the padding between writes may differ: it is gathered at the end.
+        // Only the padding between writes may differ, because a rebuild moves it to the end.
         let footer = |image: &[u8]| {
             SegmentFooter::check(&image[image.len() - SEGMENT_FOOTER_SIZE..]).expect("sound")
         };
@@ -110,7 +110,7 @@ fn a_footer_is_made_anew_without_anybody_else() {
 }
 
 #[test]
-fn what_is_not_proved_is_not_taken() {
+fn blocks_that_do_not_match_the_gap_are_rejected() {
     let [made, other] = two_segments();
     let mut image = made.image.clone();
     let (position, lost) = made.blocks[4];
@@ -120,7 +120,7 @@ fn what_is_not_proved_is_not_taken() {
     assert_eq!((missing.first, missing.last), (lost.index, lost.index));
     let wrong = [
         Bytes::new(),
-        // The block before, damaged bytes, other blocks, and one too many.
+        // The previous block, corrupt bytes, another segment's block, and one block too many.
         given(
             &made,
             Missing {
@@ -155,9 +155,9 @@ fn what_is_not_proved_is_not_taken() {
 }
 
 #[test]
-fn a_sound_block_of_another_history_is_asked_for_anew() {
+fn a_valid_block_of_another_history_is_fetched_again() {
     let [made, _] = two_segments();
-    // The next segment names another last block than the one that stands here.
+    // The next segment expects a different last block than this file holds.
     let mut end = end(&made);
     end.sum ^= 1;
     let mut rebuild = Rebuild::new(header(&made), end);
@@ -184,9 +184,10 @@ fn blocks_that_do_not_follow_the_header_are_refused() {
     assert_eq!(refused, RebuildError::Unchained);
 }
 
-/// The file with all blocks from the given one on, whose head another node's tells.
+/// Rebuilds a segment so that it starts at each of its blocks in turn, using a peer's segment
+/// state.
 #[test]
-fn a_file_begins_anew_with_any_of_its_blocks() {
+fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
     for made in two_segments() {
         let told = SegmentState::check(&header(&made), state(&made)).expect("sound");
         let last = made.blocks.len() - 1;
@@ -195,10 +196,11 @@ fn a_file_begins_anew_with_any_of_its_blocks() {
             let mut sum = Sum::new();
             let kept = made.blocks[at..].iter();
             kept.for_each(|(_, block)| sum.update(&block.sum.to_le_bytes()));
-            // By a sum over the blocks' sums, or by the offset that the log begins with.
+            // The first block is identified by a checksum over the block checksums, or by the log's
+            // start offset.
             for blocks_sum in [Some(sum.value()), None] {
                 if blocks_sum.is_none() && first.record_count == 0 && at < last {
-                    continue; // No offset is in it.
+                    continue; // An offset cannot identify a block without records.
                 }
                 let mut rebuild = begin(&made, &made.image);
                 let start = first.first_offset;
@@ -218,7 +220,7 @@ fn a_file_begins_anew_with_any_of_its_blocks() {
                 assert_eq!(findings.block_count, (last - at + 1) as u64);
             }
         }
-        // None of them, and none before the log's start.
+        // Fail if no block matches the checksum, or if the log starts before the first block.
         let mut rebuild = begin(&made, &made.image);
         let unknown = rebuild.begin_anew(told.clone(), Offset(u64::MAX), Some(1));
         assert_eq!(unknown, Err(RebuildError::Unchained));

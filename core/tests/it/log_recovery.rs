@@ -1,4 +1,4 @@
-//! What recovery believes, mends and refuses. One story each.
+//! What journal recovery accepts, repairs and rejects.
 
 use bytes::Bytes;
 use ringwood_core::frame::sum::crc32c;
@@ -11,7 +11,7 @@ use crate::log_disk::{Rng, recover_image};
 use crate::log_node::{GROUP, Node, RING};
 
 #[test]
-fn a_life_whose_number_was_seen_is_not_begun_again() {
+fn a_generation_number_seen_on_disk_is_not_reused() {
     let mut node = Node::new();
     node.put(10).expect("room");
     node.settle();
@@ -19,7 +19,7 @@ fn a_life_whose_number_was_seen_is_not_begun_again() {
     let life = node.journal.life();
     let mut journal = node.journal;
     let opening = journal.next_store().expect("the opening flush");
-    // Its header is on disk, and whole; what follows is not.
+    // Only the opening flush's header is intact on disk; the rest is corrupt.
     let mut image = node.disk.visible.clone();
     let from = opening.position as usize;
     image[opening.slot as usize][from..from + 4096].copy_from_slice(&opening.runs[0][..4096]);
@@ -57,7 +57,8 @@ fn a_vote_survives_the_loss_of_either_copy() {
             assert_eq!(recovered.findings, [finding]);
         }
     }
-    // Both: promised, and gone. The block behind names none before it, so no block is.
+    // Lose both copies of the durable vote. The next block is the log's first, so no block is
+    // missing.
     let mut image = node.disk.visible.clone();
     image[slot as usize][position as usize..position as usize + 8192].fill(0xFF);
     let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
@@ -74,7 +75,7 @@ fn a_vote_survives_the_loss_of_either_copy() {
 }
 
 #[test]
-fn a_hard_state_beside_blocks_is_mended_in_place() {
+fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
     let mut node = Node::new();
     let hard = HardState {
         term: Term(5),
@@ -96,7 +97,8 @@ fn a_hard_state_beside_blocks_is_mended_in_place() {
     image[slot as usize][vote..vote + 32].fill(0x55);
     let recovered = recover_image(&node.disk.identity, &image).expect("mended");
     assert_eq!(recovered.groups[&GROUP].hard, hard);
-    // A lost block is not to be had from the second copy: nobody promised it, so it is dropped.
+    // The second copy cannot repair a block. The flush was not recorded as durable, so it is
+    // dropped.
     image[slot as usize][position as usize + 4096..][..64].fill(0x55);
     let recovered = recover_image(&node.disk.identity, &image).expect("not promised");
     assert!(!recovered.groups.contains_key(&GROUP));
@@ -108,7 +110,7 @@ fn a_hard_state_beside_blocks_is_mended_in_place() {
     );
 }
 
-/// Every combination of sectors of two writes in flight being there or not.
+/// Tries every subset of the sectors of two writes in flight.
 #[test]
 fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
     let mut node = Node::new();
@@ -170,9 +172,9 @@ fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
 }
 
 #[test]
-fn a_leftover_of_an_older_life_never_continues_a_newer_one() {
-    // Life 1 wrote P, Q and R; Q was lost. Life 2 opens in Q's place, with a flush of Q's size: R
-    // stands right behind it, whole.
+fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
+    // Generation 1 wrote flushes P, Q and R, and Q was lost. Generation 2 opens in Q's place with a
+    // flush of the same size, so the intact R directly follows it.
     let mut node = Node::new();
     node.put(10).expect("room");
     node.settle();
@@ -182,7 +184,7 @@ fn a_leftover_of_an_older_life_never_continues_a_newer_one() {
     node.settle();
     let mut image = node.disk.visible.clone();
     image[0][lost.0 as usize..leftover.0 as usize].fill(0);
-    // It was promised, so take the promise out of R's header; the sum with it.
+    // R's header records Q as durable. Remove that claim and recompute the checksum.
     let at = leftover.0 as usize;
     let restamp = |header: &mut [u8]| {
         header[4..8].fill(0);
@@ -204,7 +206,7 @@ fn a_leftover_of_an_older_life_never_continues_a_newer_one() {
         recovered.journal.head()
     };
     assert_eq!(head(&image), leftover);
-    // Even if R named the opening flush by its sum, its life forbids.
+    // Even if R is chained to the opening flush by checksum, its older generation rules it out.
     let sum: [u8; 4] = image[0][lost.0 as usize + 4..][..4]
         .try_into()
         .expect("four bytes");
@@ -219,11 +221,12 @@ fn a_leftover_of_an_older_life_never_continues_a_newer_one() {
     let (complete, opens) = (2, 3);
     assert_eq!(head(&named(1, sum, complete)), leftover);
     assert_eq!(head(&named(1, sum, opens)), leftover);
-    // Of the same life but opening one; and of the same life but naming another flush.
+    // Flush R is ignored even with generation 2, if it is an opening flush or chained to another
+    // flush.
     assert_eq!(head(&named(2, sum, opens)), leftover);
     assert_eq!(head(&named(2, [0; 4], complete)), leftover);
-    // With all of them right it does continue, so the refusals above were for what they say; only
-    // the block it holds has no predecessor.
+    // Control: with all fields right, R does continue the journal, so the cases above failed for
+    // the stated reasons. Recovery then rejects R's block, whose predecessor is missing.
     let image = named(2, sum, complete);
     let continued = recover_image(&node.disk.identity, &image).expect_err("block 2 is missing");
     assert!(matches!(
@@ -266,7 +269,7 @@ fn another_nodes_journal_and_bad_reads_are_refused() {
 }
 
 #[test]
-fn noise_is_no_journal_and_no_panic() {
+fn random_bytes_recover_to_no_groups_without_a_panic() {
     let mut rng = Rng::new(5);
     let node = Node::new();
     for _ in 0..20 {
@@ -276,15 +279,16 @@ fn noise_is_no_journal_and_no_panic() {
                 file[at] = rng.below(256) as u8;
             }
         }
-        // Nothing but the opening flush was ever written, and it promised nothing.
+        // Only the opening flush was ever written, and it recorded nothing as durable.
         let recovered = recover_image(&node.disk.identity, &image).expect("nothing was promised");
         assert!(recovered.groups.is_empty());
     }
 }
 
-/// A copy is there with its run or not at all, and either way each block is found once.
+/// Relocated copies take effect with their whole run or not at all. Either way, each block is found
+/// once.
 #[test]
-fn a_crash_while_blocks_are_put_again_finds_each_once() {
+fn a_crash_during_relocation_recovers_each_block_once() {
     let mut node = Node::new();
     for size in [5000, 10, 4000] {
         node.put(size).expect("room");
@@ -315,7 +319,7 @@ fn a_crash_while_blocks_are_put_again_finds_each_once() {
         let expected = if subset == whole { &new } else { &old };
         assert!(found.map(|(_, entry)| entry).eq(expected), "{subset:b}");
     }
-    // A block that overrules one of them overrules its copies, too.
+    // Truncating a block also discards its relocated copies.
     node.disk.submit(store);
     node.settle();
     node.tail.truncate_from(Index(2));

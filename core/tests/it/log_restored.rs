@@ -1,4 +1,4 @@
-//! A log that begins anew behind blocks it never had: what each crash around that brings back.
+//! Crashes around a snapshot installation, which restarts a log after blocks that it never held.
 
 use ringwood_core::id::{Index, Offset, Term};
 use ringwood_core::log::checkpoint::Checkpoint;
@@ -16,7 +16,7 @@ fn base() -> Base {
     }
 }
 
-/// Puts the checkpoint that voids all before it.
+/// Writes the restoring checkpoint, which discards the whole earlier log.
 fn restore(node: &mut Node) {
     let base = base();
     let checkpoint = Checkpoint {
@@ -37,7 +37,7 @@ fn restore(node: &mut Node) {
     node.tail = Tail::new(base);
 }
 
-/// A log of 6 blocks of which none is in segments, some of them put again.
+/// Builds a log of six blocks, all of them only in the journal.
 fn node() -> Node {
     let mut node = Node::new();
     node.journal.open_lsn().expect("room");
@@ -54,11 +54,11 @@ fn node() -> Node {
 }
 
 #[test]
-fn a_crash_before_it_is_durable_brings_the_old_log_back() {
+fn a_crash_before_the_restore_is_durable_keeps_the_old_log() {
     let mut node = node();
     restore(&mut node);
     node.journal.seal();
-    // Sealed, not written: gone with the memory.
+    // The run is sealed but not written, so a crash loses it.
     let recovered = node.disk.recover().expect("sound");
     let group = &recovered.groups[&GROUP];
     assert_eq!(group.tail.last_index(), Index(6));
@@ -67,7 +67,7 @@ fn a_crash_before_it_is_durable_brings_the_old_log_back() {
 }
 
 #[test]
-fn behind_it_only_what_came_behind_it_is_there() {
+fn only_later_blocks_are_recovered_after_a_restore() {
     let mut node = node();
     restore(&mut node);
     node.journal.seal();
@@ -84,10 +84,10 @@ fn behind_it_only_what_came_behind_it_is_there() {
 }
 
 #[test]
-fn its_repetitions_void_nothing() {
+fn rewriting_the_restore_checkpoint_discards_no_blocks() {
     let mut node = node();
     restore(&mut node);
-    // Through several files, at whose starts it is repeated, and through restarts.
+    // The checkpoint is rewritten at the start of each file and at each restart.
     let mut count = 0;
     for round in 0..8 {
         for _ in 0..4 {
@@ -96,7 +96,7 @@ fn its_repetitions_void_nothing() {
             }
             node.settle();
         }
-        // The files before hold nothing that is needed but the blocks.
+        // Only the blocks are still needed from the earlier files.
         node = Node::unopened(node.disk);
         node.settle();
         assert_eq!(node.tail.last_index(), Index(40 + count), "round {round}");

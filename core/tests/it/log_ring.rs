@@ -1,4 +1,4 @@
-//! When the ring is full, what still goes in, and what makes room again. One story each.
+//! A full journal ring: which writes it still accepts, and how space is reclaimed.
 
 use ringwood_core::id::{Epoch, GroupId, Index, Lsn, NodeId, Offset, ProducerId, Sequence, Term};
 use ringwood_core::log::block::AppendHeader;
@@ -10,16 +10,16 @@ use crate::log_disk::Disk;
 use crate::log_node::{GROUP, Node, RING};
 
 #[test]
-fn a_full_ring_refuses_blocks_takes_state_and_heals() {
+fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {
     let mut node = Node::new();
     node.fill();
     assert_eq!(node.journal.pressure().size_free, 0);
-    // Refused again and again, and after a restart, too.
+    // Blocks stay refused, even after a restart.
     assert!(node.put(10).is_none());
     node = Node::unopened(node.disk);
     node.settle();
     assert!(node.put(50_000).is_none());
-    // Votes go on, and so does what frees the ring.
+    // Votes are still accepted, and so are the checkpoints that free the ring.
     node.journal.open_lsn().expect("the reserve is for state");
     node.journal.put_hard_state(
         GROUP,
@@ -40,7 +40,7 @@ fn a_full_ring_refuses_blocks_takes_state_and_heals() {
         node.put(10).is_none(),
         "nobody has durably said that the ring is free"
     );
-    // Nothing else is to be written, so an empty flush says it.
+    // Nothing else is pending, so an empty flush records the release.
     assert!(node.journal.seal());
     node.settle();
     assert!(node.put(50_000).is_some());
@@ -50,7 +50,7 @@ fn a_full_ring_refuses_blocks_takes_state_and_heals() {
 }
 
 #[test]
-fn a_file_is_entered_only_once_a_durable_flush_gave_it_free() {
+fn a_file_is_reused_only_after_its_release_is_durable() {
     let mut node = Node::new();
     node.fill();
     node.checkpoint().expect("the reserve is for state");
@@ -73,7 +73,7 @@ fn a_file_is_entered_only_once_a_durable_flush_gave_it_free() {
 }
 
 #[test]
-fn ring_after_ring_is_written_over() {
+fn the_ring_wraps_around_repeatedly() {
     let mut node = Node::new();
     for round in 0..200 {
         node.put(20_000 + round * 37).expect("the ring is free");
@@ -91,7 +91,7 @@ fn ring_after_ring_is_written_over() {
     assert!(rounds >= 3, "{rounds} rounds");
 }
 
-/// Groups whose state takes several runs: full windows of all producers they may have.
+/// Builds groups whose state needs several runs, because their producer tables are full.
 fn with_much_state() -> (Node, Vec<Checkpoint>) {
     let mut producers = Producers::default();
     for offset in 0..256 * 8 {
@@ -130,8 +130,8 @@ fn with_much_state() -> (Node, Vec<Checkpoint>) {
     (node, checkpoints)
 }
 
-/// That none of the journal's next flushes calls a file sufficient that is not, if only the flushes
-/// before it are there.
+/// Checks that no pending flush releases the older file before its own file holds all groups'
+/// state. Returns the number of flushes written while that state was incomplete.
 fn check_claims(journal: &mut Journal) -> usize {
     let mut incomplete = 0;
     while let Some(store) = journal.next_store() {
@@ -152,7 +152,7 @@ fn check_claims(journal: &mut Journal) -> usize {
 }
 
 #[test]
-fn state_larger_than_a_run_is_whole_before_older_files_are_given_up() {
+fn state_larger_than_a_run_is_complete_before_older_files_are_released() {
     let (mut node, checkpoints) = with_much_state();
     let mut incomplete = 0;
     while RING.file_of(node.journal.durable()) == 0 {
@@ -160,7 +160,8 @@ fn state_larger_than_a_run_is_whole_before_older_files_are_given_up() {
         node.checkpoint().expect("room");
         node.journal.seal();
         while let Some(store) = node.journal.next_store() {
-            // A crash with the first few runs stored. Then the next life releases all it can.
+            // Crash with only the first `count` runs stored. The next generation then releases all
+            // it can.
             for count in 0..=store.runs.len() {
                 let mut disk = Disk::new(RING);
                 disk.visible.clone_from(&node.disk.visible);

@@ -1,7 +1,8 @@
-//! Scenarios: whole clusters under a script read as written, and so does their foil.
+//! Runs scripted cluster scenarios and compares their transcripts with the files in
+//! `core/scenarios`. Some also run on the bully election algorithm, for contrast.
 //!
-//! `RINGWOOD_REWRITE=1` writes the transcripts anew; read the diff. `RINGWOOD_SCENARIO=name` plays
-//! one and prints its trace.
+//! `RINGWOOD_REWRITE=1` regenerates the transcripts; review the diff. `RINGWOOD_SCENARIO=name` runs
+//! one scenario and prints its trace.
 
 use std::path::{Path, PathBuf};
 
@@ -12,9 +13,10 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-/// Compares a file with what it should be, or writes it. Says where they first differ.
+/// Returns the first line at which the file differs from `is`. Rewrite mode updates the file
+/// instead.
 fn compare(path: &Path, is: &str) -> Option<String> {
-    // Read now, not as it was when this was compiled: a rewrite must not need two rounds.
+    // Read at run time, not at compile time, so that a rewrite takes effect in one pass.
     let was = std::fs::read_to_string(path).expect("a scenario's file");
     if was == is {
         return None;
@@ -43,7 +45,7 @@ fn read(scenario: &Scenario) -> (PathBuf, String) {
 }
 
 #[test]
-fn stories_read_as_written() {
+fn scenarios_match_their_transcripts() {
     let only = std::env::var("RINGWOOD_SCENARIO").ok();
     let mut changed = Vec::new();
     for scenario in scenario::list() {
@@ -70,7 +72,7 @@ fn stories_read_as_written() {
 }
 
 #[test]
-fn bullies_have_two_leaders_and_lose_what_they_acknowledged() {
+fn the_bully_algorithm_elects_two_leaders_and_loses_acknowledged_records() {
     let mut changed = Vec::new();
     let mut count = 0;
     for scenario in scenario::list().iter().filter(|at| at.foil.is_some()) {

@@ -1,10 +1,13 @@
-//! The simulator's seeds: whole clusters under faults, and that a seed replays.
+//! Runs simulated clusters under faults, and checks that each seed replays deterministically.
 //!
-//! `SIM_SEED=17` plays one seed and prints its trace. `SIM_COUNT` and `SIM_FIRST` choose how many
-//! seeds are played, and from which on; with `SIM_WHOLE=1` they are whole ones, of ten minutes each.
-//! `SIM_THREADS` says how many threads play them, `SIM_REPLAY_COUNT` how many are played twice.
-//! `SIM_SUMS_TO` names a file for the sums of a few seeds, and `SIM_SUMS_FROM` one that a build of
-//! the other kind has written. `SIM_EVERY_COMPLETION=1` ends a process at each read and write of a run.
+//! - `SIM_SEED=17` runs one seed and prints its trace.
+//! - `SIM_COUNT` and `SIM_FIRST` set the number of seeds and the first one.
+//! - `SIM_WHOLE=1` selects full-length runs, of ten simulated minutes each.
+//! - `SIM_THREADS` sets the number of threads.
+//! - `SIM_REPLAY_COUNT` sets how many seeds run twice.
+//! - `SIM_SUMS_TO` names a file for the trace digests of a few seeds. `SIM_SUMS_FROM` compares with
+//!   such a file from the other build profile (debug or release).
+//! - `SIM_EVERY_COMPLETION=1` crashes a process at every disk read and write of a run.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -17,32 +20,32 @@ use ringwood_core::sim::{self, Failure, Marks, Report, Swarm};
 
 use crate::environment::number;
 
-/// Seeds of the plain test command.
+/// Default number of seeds.
 const SEED_COUNT: u64 = 60;
 
-/// So many quick seeds must reach every state.
+/// This many quick seeds must reach every coverage mark.
 const COVERING_COUNT: u64 = 2_000;
 
-/// So many whole seeds reach every state, too.
+/// This many full-length seeds must reach every coverage mark, except `NEAR_MARKS`.
 const WHOLE_COUNT: u64 = 200;
 
-/// Seeds that the plain test command plays twice.
+/// Default number of seeds that run twice.
 const REPLAY_COUNT: u64 = 10;
 
-/// One in so many of them is a whole one.
+/// One in this many replayed seeds is a full-length run.
 const WHOLE_SHARE: u64 = 10;
 
-/// So many reads and writes lie between two at which the plain test command ends a process.
+/// By default, a crash is injected at one in this many disk completions.
 const COMPLETION_STEP: usize = 10;
 
-/// Runs that are spent on making a failure smaller.
+/// Maximum number of runs spent on shrinking a failure.
 const SHRINK_RUN_COUNT_MAX: u32 = 200;
 
 fn is_whole() -> bool {
     number("SIM_WHOLE") == Some(1)
 }
 
-/// The seed's options.
+/// The simulation options for `seed`.
 fn swarm(seed: u64) -> Swarm {
     if is_whole() {
         Swarm::whole(seed)
@@ -51,7 +54,7 @@ fn swarm(seed: u64) -> Swarm {
     }
 }
 
-/// Plays a seed; one that fails says which it was, what it was made of and what it broke.
+/// Runs one seed. On failure, prints the violation, the seed and its options.
 fn play(swarm: &Swarm) -> Result<Report, Box<Failure>> {
     sim::run(swarm, None).inspect_err(|failure| {
         let seed = swarm.seed;
@@ -59,7 +62,7 @@ fn play(swarm: &Swarm) -> Result<Report, Box<Failure>> {
     })
 }
 
-/// What many seeds came to.
+/// The combined results of many seeds.
 #[derive(Default)]
 struct Played {
     marks: Marks,
@@ -68,7 +71,7 @@ struct Played {
     heal_max: u64,
 }
 
-/// Does something for every seed, on as many threads as `SIM_THREADS` says; one if it says nothing.
+/// Calls `act` for every seed, on `SIM_THREADS` threads (default: one).
 fn for_all(seeds: Range<u64>, act: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -88,10 +91,9 @@ fn for_all(seeds: Range<u64>, act: impl Fn(u64) + Sync) {
     });
 }
 
-/// What happens among nodes that are near one another, as in few of the whole seeds.
+/// Coverage marks that need low latency between nodes, which few full-length seeds have.
 const NEAR_MARKS: [&str; 3] = ["referrals", "chunks_pulled", "referrals_ended"];
 
-/// Plays seeds.
 fn play_all(seeds: Range<u64>) -> Played {
     let played = Mutex::new(Played::default());
     for_all(seeds, |seed| {
@@ -109,7 +111,7 @@ fn play_all(seeds: Range<u64>) -> Played {
     played.into_inner().expect("nobody panics with it")
 }
 
-/// Plays one seed for a reader, and if it fails looks for the least of it that does.
+/// Runs one seed and prints its trace. On failure, also shrinks it and prints the smaller run.
 fn tell(swarm: &Swarm) {
     println!("seed {}:\n{swarm}", swarm.seed);
     match sim::run(swarm, Some(&mut |record| println!("{record}"))) {
@@ -171,8 +173,7 @@ fn without_trouble(seed: u64) -> Swarm {
     swarm
 }
 
-/// Each read and write that a node does is in turn the last of its process, which does not hear that it
-/// is done.
+/// Crashes a node at each disk read and write in turn, before it sees the completion.
 #[test]
 fn a_process_may_end_at_any_completion() {
     let step = match number("SIM_EVERY_COMPLETION") {
@@ -195,8 +196,8 @@ fn a_process_may_end_at_any_completion() {
     assert!(count > 10, "a run has more reads and writes than {count}");
 }
 
-/// Seeds that have found something, each with what it was. After a change of the simulator a seed is
-/// another run: the thing itself has a test of its own.
+/// Reruns the seeds that once found a bug, listed in `found.txt`. A change to the simulator changes
+/// what a seed does, so each bug also has its own regression test.
 #[test]
 #[ignore = "long runs: .ci/soak plays them"]
 fn seeds_that_found_something_hold() {
@@ -219,7 +220,7 @@ fn a_seed_replays_exactly() {
             _ => swarm(seed),
         };
         let first = play(&swarm).expect("holds");
-        // Whoever watches changes nothing.
+        // Tracing must not change the run.
         let mut record_count = 0;
         let second = sim::run(&swarm, Some(&mut |_| record_count += 1));
         assert_eq!(first, second.expect("holds"), "seed {seed} does not replay");
@@ -227,10 +228,10 @@ fn a_seed_replays_exactly() {
     });
 }
 
-/// Where a parent has this test print the sums of its seeds.
+/// Set in the child process, to make the test print its digests.
 const CHILD: &str = "SIM_PRINT_SUMS";
 
-/// A line for each of a few seeds: what it was, and what came of it.
+/// One line for each of a few seeds: the seed and its trace digest.
 fn sums() -> String {
     let mut sums = String::new();
     let swarms = (1..=10).map(Swarm::new).chain([Swarm::whole(11)]);
@@ -241,7 +242,7 @@ fn sums() -> String {
     sums
 }
 
-/// What was never random must not become so: addresses and hash seeds differ in another process.
+/// Detects dependence on memory addresses or hash seeds, which differ between processes.
 #[test]
 fn a_seed_replays_in_another_process() {
     let sums = sums();
@@ -262,7 +263,7 @@ fn a_seed_replays_in_another_process() {
     assert_eq!(lines, expected, "another process, another run");
 }
 
-/// Nor may it matter how the program was built.
+/// Debug and release builds must produce the same traces.
 #[test]
 #[ignore = "one build writes SIM_SUMS_TO, the other reads SIM_SUMS_FROM"]
 fn a_seed_replays_in_another_build() {
