@@ -1,5 +1,5 @@
-//! Links that break again and again before a block has passed, and links that are slow: a follower still
-//! catches up, and little of what passes is sent for nothing.
+//! Catch-up over slow links, and over links that break before one whole block gets through. The
+//! follower must still catch up, with little data sent twice.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,15 +15,15 @@ use crate::processes::free_addresses;
 use crate::wire::{Answer, Wire};
 
 const RECORD_SIZE: usize = 1_000_000;
-/// More than a window of what a leader sends ahead of the answers.
+/// Enough records to exceed the leader's replication window.
 const RECORD_COUNT: u64 = 10;
 
-/// What leads to the third node.
+/// The simulated link to the third node.
 #[derive(Debug)]
 struct Way {
-    /// So many bytes pass a connection; then it is reset.
+    /// Each connection is closed after this many bytes.
     break_size: usize,
-    /// What a byte takes, of all connections together.
+    /// Transmission time per byte. All connections share this bandwidth.
     byte_span: Duration,
     traffic: Mutex<Traffic>,
 }
@@ -51,7 +51,8 @@ impl Way {
         self.traffic.lock().expect("nobody panics").passed_size
     }
 
-    /// Takes as long as so many bytes take behind those of others.
+    /// Sleeps for the time that `size` bytes take on the link, queued behind other connections'
+    /// data.
     fn carry(&self, size: usize) {
         let mut traffic = self.traffic.lock().expect("nobody panics");
         traffic.passed_size += size;
@@ -68,7 +69,7 @@ fn record(number: u64) -> Vec<u8> {
     (0..RECORD_SIZE).map(byte).collect()
 }
 
-/// Stands before a node and passes on what is said to it. Says where.
+/// Starts a TCP proxy to `target` over `way`, and returns its address.
 fn relay(way: Arc<Way>, target: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -89,7 +90,7 @@ fn relay(way: Arc<Way>, target: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Passes so many bytes on; then both sides hear that it is over.
+/// Forwards at most `left` bytes, then shuts down both sockets.
 fn pass(mut from: TcpStream, mut to: TcpStream, mut left: usize, carry: impl Fn(usize)) {
     let mut piece = vec![0; 16 << 10];
     let mut pass_one = || -> io::Result<bool> {
@@ -105,7 +106,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, mut left: usize, carry: impl Fn(
     }
 }
 
-/// A node that lacks all records catches up over it.
+/// Starts the third node with an empty log, and waits until it has caught up over `way`.
 async fn catch_up_over(way: &Arc<Way>) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let addresses = free_addresses(3);
@@ -169,13 +170,13 @@ async fn catch_up_over(way: &Arc<Way>) {
 }
 
 #[tokio::test]
-async fn a_block_comes_through_where_no_link_stands_for_as_long() {
+async fn a_block_is_replicated_over_connections_that_break_mid_block() {
     let way = Way::new(300_000, Duration::ZERO);
     catch_up_over(&way).await;
 }
 
 #[tokio::test]
-async fn a_slow_link_carries_little_twice() {
+async fn a_slow_link_causes_little_retransmission() {
     let way = Way::new(usize::MAX, Duration::from_nanos(500));
     catch_up_over(&way).await;
     let passed_size = way.passed_size();

@@ -1,4 +1,4 @@
-//! How often a test does what it does: as its variable says, or as often as a quick run can afford.
+//! The number of cycles that a test runs: from an environment variable, or a small default.
 
 pub(crate) fn cycle_count(variable: &str, quick_count: usize) -> usize {
     match std::env::var(variable) {

@@ -1,5 +1,5 @@
-//! A node that finds no file descriptor for a while: it goes on with what it has, blames no file, and
-//! is whole again when there are some.
+//! A node that temporarily runs out of file descriptors. It must keep running, report no file as
+//! damaged, and recover when descriptors are available again.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const OLD: u32 = 1;
 const NEW: u32 = 2;
 static RECORD: [u8; 500_000] = [7; 500_000];
 
-/// A node alone with two logs, and where it listens.
+/// Starts a single node with two logs. Also returns its address.
 fn alone(dir: &Path) -> (Processes, String) {
     let address = free_addresses(1)[0].to_string();
     let voter = VoterAddress {
@@ -52,7 +52,7 @@ fn greeted(address: &str) -> Wire {
     })
 }
 
-/// Appends a record; tried again until it is committed.
+/// Appends a record, retrying until it is committed.
 fn append(wire: &mut Wire, group: u32, sequence: u64) {
     wait_for("append", || {
         wire.append(group, 5, sequence, &[&RECORD]);
@@ -76,7 +76,7 @@ fn segment_size(dir: &Path, group: u32) -> u64 {
     std::fs::metadata(path).map_or(0, |at| at.len())
 }
 
-/// How many descriptors the process may have from now on; what it had before.
+/// Sets the node's soft limit on open files, and returns the previous one.
 fn limit(nodes: &Processes, current: Option<u64>) -> Option<u64> {
     let process = Pid::from_child(&nodes.children[0]);
     let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
@@ -86,7 +86,7 @@ fn limit(nodes: &Processes, current: Option<u64>) -> Option<u64> {
 }
 
 #[test]
-fn a_node_without_descriptors_loses_neither_its_life_nor_its_trust_in_files() {
+fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (mut nodes, address) = alone(dir.path());
     let mut wire = greeted(&address);
@@ -104,14 +104,14 @@ fn a_node_without_descriptors_loses_neither_its_life_nor_its_trust_in_files() {
     let mut wire = greeted(&address);
     let mut other = greeted(&address);
     let before = limit(&nodes, Some(0));
-    // Its segment cannot be made: what is kept open of others is let go for it, and that is not enough.
+    // The new log's segment cannot be created, even after the node closes other logs' cached files.
     for sequence in 0..12 {
         append(&mut wire, NEW, sequence);
     }
     let told = "no file descriptor left: segments cannot grow; close connections or raise the \
                 open-file limit";
     wait_for("alarm", || (alarms(&mut wire) == [told]).then_some(()));
-    // What can only be read from a file that is not open any more waits, and is not found damaged.
+    // A read that has to reopen a file waits, instead of reporting damage.
     other.fetch(OLD, 0, ReadMode::Linearizable);
     assert!(other.is_silent_for(Duration::from_millis(300)));
     assert_eq!(segment_size(dir.path(), NEW), 0);
@@ -129,7 +129,7 @@ fn a_node_without_descriptors_loses_neither_its_life_nor_its_trust_in_files() {
     assert_eq!(wire.status().damage_found, 0);
 }
 
-/// Neither of two voters commits anything without the other.
+/// With two voters, a commit proves that the second could still connect to the first.
 #[test]
 fn clients_leave_descriptors_to_voters() {
     const LIMIT: usize = 200;
@@ -141,9 +141,9 @@ fn clients_leave_descriptors_to_voters() {
     let mut wires = vec![greeted(&endpoints[0])];
     limit(&nodes, Some(LIMIT as u64));
     wires.extend((0..LIMIT).map(|_| Wire::greet(&endpoints[0])));
-    // All of them stay here, those that were told to go as well.
+    // Keep all client sockets open, including the refused ones.
     let (early, late) = wires.split_at_mut(LIMIT / 2);
-    // The node's own client of the catalog may have taken one place.
+    // The node's own catalog client may have taken one connection slot.
     assert!(
         early[..LIMIT / 2 - 1]
             .iter_mut()

@@ -1,9 +1,9 @@
-//! What a disk does wrong, told by a test while the disk is in use: it fails, waits, stalls, is full,
-//! lies, loses power. And what it would lose then: each write and each name since it was last synced,
-//! with what was there before.
+//! Disk faults that a test injects at run time: errors, delays, stalls, a full disk, ignored syncs
+//! and power loss. An undo log holds every unsynced write and directory change, so that a power cut
+//! can revert them.
 //!
-//! Knows no FUSE. All that changes a file goes through here, one request at a time, so that a cut of
-//! power comes between two of them.
+//! This module is independent of FUSE. Every change goes through it, one request at a time, so a
+//! power cut always falls between two requests.
 
 use std::fs::File;
 use std::io;
@@ -17,14 +17,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::processes::dice;
 
-/// What the disk is asked for.
+/// The kind of a disk request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// A file or directory is to be made.
+    /// Create a file or directory.
     Make,
-    /// Bytes are to be written, durably or not.
+    /// Write bytes, with or without a sync.
     Write,
-    /// Bytes written, or names given, are to be made durable: by fsync, or with the write.
+    /// Make data or directory entries durable, by fsync or as part of a write.
     Sync,
 }
 
@@ -32,66 +32,66 @@ pub(crate) enum Asked {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
     pub(crate) asked: Asked,
-    /// How the name of the file or directory that is asked for begins.
+    /// The name prefix of the file or directory to match.
     pub(crate) of: &'static str,
-    /// So many such requests go well before.
+    /// Number of matching requests that succeed first.
     pub(crate) good_count: u32,
     pub(crate) fate: Fate,
 }
 
-/// What comes of a request.
+/// What happens to the failing request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fate {
-    /// It is answered with this number.
+    /// The request fails with this errno.
     Fails(i32),
-    /// Whoever asks is killed with -9 just then. It is done all the same, or not.
+    /// The process gets SIGKILL during the request, which is then randomly applied or not.
     Kills(Pid),
 }
 
-/// What a cut of power leaves of what was not truly synced.
+/// Which unsynced changes survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kept {
     Nothing,
-    /// Some writes and not others, whichever came first: what a drive's cache does.
+    /// A random subset of the writes, regardless of order, as with a drive's volatile cache.
     Some,
 }
 
-/// Which syncs are answered with yes and not done.
+/// Which syncs report success without making anything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lie {
     None,
-    /// Of files and directories whose name begins so.
+    /// Syncs of files and directories with this name prefix.
     About(&'static str),
 }
 
-/// A file as one open of it sees it.
+/// An open file handle.
 #[derive(Clone, Debug)]
 pub(crate) struct Opened {
-    /// Which file, whatever its name is by now.
+    /// The inode number, which survives renames.
     pub(crate) number: u64,
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<File>,
 }
 
-/// How a change is taken back.
+/// The information needed to revert one unsynced change.
 #[derive(Debug)]
 enum Undo {
     Write {
         opened: Opened,
         position: u64,
-        /// What was there, as far as the file went.
+        /// The overwritten bytes, up to the file's previous end.
         before: Vec<u8>,
         size: u64,
     },
-    /// `path` was made.
+    /// `path` was created.
     Make { path: PathBuf },
-    /// `to` was named `from`, and what was `to` is kept.
+    /// `from` was renamed to `to`. The file that it replaced, if any, is saved at `kept`.
     Rename {
         from: PathBuf,
         to: PathBuf,
         kept: Option<PathBuf>,
     },
-    /// `path` went, and is kept.
+    /// `path` was removed, and is saved at `kept`.
     Remove { path: PathBuf, kept: PathBuf },
 }
 
@@ -117,7 +117,7 @@ impl Undo {
         }
     }
 
-    /// Whether syncing the directory makes it last.
+    /// Whether syncing `directory` makes this change durable.
     fn is_name_in(&self, directory: &Path) -> bool {
         match self {
             Self::Write { .. } => false,
@@ -132,7 +132,7 @@ impl Undo {
     }
 }
 
-/// What was asked of a file after a request to it had failed.
+/// A request's kind and file position, recorded for the failed request and later ones on that file.
 pub(crate) type AskedAfter = (Asked, Option<u64>);
 
 struct State {
@@ -142,22 +142,22 @@ struct State {
     asked_after: Vec<AskedAfter>,
     delay_ms: Range<u32>,
     is_stalled: bool,
-    /// Writes to files whose name begins so wait, and syncs of them.
+    /// Writes and syncs block on files with this name prefix.
     stalled: Option<&'static str>,
     is_full: bool,
-    /// Files whose name begins so cannot be read at that byte.
+    /// A name prefix and a position: reads that cover that byte of a matching file fail.
     bad: Option<(&'static str, u64)>,
     lie: Lie,
     has_power: bool,
     undo: Vec<Undo>,
     sync_count: u64,
-    /// Syncs that were asked for and not done.
+    /// Number of syncs that were ignored.
     lie_count: u64,
 }
 
-/// The script. A new one has no fault.
+/// The faults and the undo log of one disk. No fault is active at first.
 pub(crate) struct Faults {
-    /// Where files are kept that went, or whose name went to others.
+    /// The directory that keeps removed and replaced files for the undo log.
     aside: PathBuf,
     state: Mutex<State>,
     changed: Condvar,
@@ -173,7 +173,7 @@ fn errno(number: i32) -> io::Error {
 }
 
 impl State {
-    /// Whether this request is the one that is to fail.
+    /// Injects the configured failure if this request matches it.
     fn judge(
         &mut self,
         asked: Asked,
@@ -255,7 +255,7 @@ impl Faults {
         self.state.lock().expect("nobody panics with it")
     }
 
-    /// As soon as the disk does anything at all.
+    /// Waits out any delay or stall, and returns the locked state. Fails if the power is off.
     fn awake(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         if !state.delay_ms.is_empty() {
@@ -274,7 +274,7 @@ impl Faults {
         }
     }
 
-    /// As soon as it does anything to that file.
+    /// Like `awake`, but also waits while this particular file is stalled.
     fn awake_for(&self, opened: &Opened) -> io::Result<MutexGuard<'_, State>> {
         let is_waiting = |state: &mut State| {
             let stalled = state.stalled.filter(|_| state.has_power);
@@ -285,7 +285,7 @@ impl Faults {
     }
 }
 
-/// What is asked of the disk.
+/// Requests from the file system.
 impl Faults {
     pub(crate) fn write(
         &self,
@@ -329,7 +329,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Makes a file or directory that is not there yet.
+    /// Creates a new file or directory by calling `make`.
     pub(crate) fn make<T>(
         &self,
         path: &Path,
@@ -384,14 +384,15 @@ impl Faults {
     }
 
     fn keep(&self, state: &State, path: &Path) -> io::Result<PathBuf> {
-        // Nothing is taken back twice, so no place in the list is used by two at a time.
+        // The name is unique: between two syncs, the undo log only grows until a power cut reverts
+        // it all.
         let name = format!("{}-{}", state.sync_count, state.undo.len());
         let kept = self.aside.join(name);
         std::fs::rename(path, &kept)?;
         Ok(kept)
     }
 
-    /// Whether these bytes of a file can be read.
+    /// Fails if the power is off or the range includes the unreadable byte.
     pub(crate) fn read(&self, opened: &Opened, bytes: &Range<u64>) -> io::Result<()> {
         self.look()?;
         let is_met =
@@ -402,7 +403,7 @@ impl Faults {
         }
     }
 
-    /// Reads and looks go on but for a lack of power.
+    /// Fails if the power is off. Delays and stalls do not affect reads and lookups.
     pub(crate) fn look(&self) -> io::Result<()> {
         match self.state().has_power {
             true => Ok(()),
@@ -411,7 +412,7 @@ impl Faults {
     }
 }
 
-/// What the test says.
+/// Controls for the test.
 impl Faults {
     fn set(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state());
@@ -426,34 +427,34 @@ impl Faults {
         });
     }
 
-    /// What has failed, where it was, and what was asked of the same file since.
+    /// The request that failed, if any, and all later requests on the same file.
     pub(crate) fn failed(&self) -> Option<(AskedAfter, Vec<AskedAfter>)> {
         let state = self.state();
         let (_, failed) = state.failed?;
         Some((failed, state.asked_after.clone()))
     }
 
-    /// Lets every change wait, each for a time within these bounds.
+    /// Delays every change by a random number of milliseconds in `delay_ms`.
     pub(crate) fn delay(&self, delay_ms: Range<u32>) {
         self.set(|state| state.delay_ms = delay_ms);
     }
 
-    /// No write and no sync ends, until it is told otherwise.
+    /// While set, all writes, syncs and directory changes block.
     pub(crate) fn stall(&self, is_stalled: bool) {
         self.set(|state| state.is_stalled = is_stalled);
     }
 
-    /// The same of files whose name begins so.
+    /// Blocks writes and syncs only on files with this name prefix.
     pub(crate) fn stall_files(&self, beginning: Option<&'static str>) {
         self.set(|state| state.stalled = beginning);
     }
 
-    /// No file grows, and none is made.
+    /// While set, growing or creating a file fails with `ENOSPC`.
     pub(crate) fn fill(&self, is_full: bool) {
         self.set(|state| state.is_full = is_full);
     }
 
-    /// A byte of files whose name begins so cannot be read any more.
+    /// Makes position `byte` unreadable in files with this name prefix.
     pub(crate) fn spoil(&self, beginning: &'static str, byte: u64) {
         self.set(|state| state.bad = Some((beginning, byte)));
     }
@@ -466,13 +467,13 @@ impl Faults {
         self.state().lie_count
     }
 
-    /// Whether a cut of power would take back nothing that is in files whose name begins so.
+    /// Whether all writes to files with this name prefix are durable.
     pub(crate) fn is_synced(&self, beginning: &str) -> bool {
         let is_in = |undo: &Undo| matches!(undo, Undo::Write { opened, .. } if is_named(&opened.path, beginning));
         !self.state().undo.iter().any(is_in)
     }
 
-    /// Takes back what was not truly synced. From now on all fails.
+    /// Reverts unsynced changes and returns their number. Requests then fail until `restore_power`.
     pub(crate) fn cut_power(&self, kept: Kept) -> usize {
         let mut state = self.state();
         state.has_power = false;
@@ -491,7 +492,7 @@ impl Faults {
         lost_count
     }
 
-    /// All is as it should be again, and what the disk was told to do wrong is forgotten.
+    /// Restores power and clears all faults.
     pub(crate) fn restore_power(&self) {
         self.set(|state| {
             (state.has_power, state.is_stalled, state.is_full) = (true, false, false);

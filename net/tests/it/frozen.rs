@@ -1,5 +1,5 @@
-//! A real process that stands still for a while, as under SIGSTOP or a migrating host: nobody who did
-//! his part meanwhile is told that he was late.
+//! Pauses a real node process, as SIGSTOP or a VM migration would. The pause must not count against
+//! the timeouts of clients that sent their data in time.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,16 +13,17 @@ use ringwood_net::{Layout, VoterAddress, init};
 use crate::processes::{Processes, free_addresses};
 use crate::wire::{Answer, Wire};
 
-/// Longer than a frame may take from its first byte to its last.
+/// Longer than the timeout for receiving one frame.
 const FREEZE: Duration = Duration::from_secs(12);
-/// Of the append that the freeze comes in the middle of; more than a socket takes unread.
+/// Size of the record that the pause interrupts. It exceeds the socket buffers.
 const RECORD_SIZE: usize = 1 << 20;
-/// Bytes of it that are there before, and a pause between those that come after.
+/// Bytes of the append sent before the pause. The rest follows in pieces, `PIECE_PAUSE` apart.
 const BEFORE_SIZE: usize = 64 << 10;
 const PIECE_SIZE: usize = 128 << 10;
 const PIECE_PAUSE: Duration = Duration::from_millis(50);
 const STRANGER_COUNT: usize = 400;
-/// Fewer than a listener's queue takes, and twice as many are more than may be strangers at a time.
+/// Fits in the listen backlog, but twice this exceeds the limit on connections awaiting a
+/// handshake.
 const CROWD_COUNT: usize = 900;
 
 fn signal(process: u32, name: &str) {
@@ -75,7 +76,7 @@ impl Frozen {
         self.processes.children[0].id()
     }
 
-    /// A client's connection, once the node listens and leads.
+    /// Waits until the node listens and leads, and returns a client connection.
     fn leader(&self) -> Wire {
         let begun = Instant::now();
         while std::net::TcpStream::connect(&self.address).is_err() {
@@ -91,7 +92,7 @@ impl Frozen {
     }
 }
 
-/// Connections that say nothing yet.
+/// Opens `count` connections without sending a handshake.
 fn strangers(address: &str, count: usize) -> Vec<Wire> {
     (0..count).map(|_| Wire::connect(address)).collect()
 }
@@ -104,7 +105,7 @@ fn assert_welcome(strangers: Vec<Wire>) {
 }
 
 #[test]
-fn a_freeze_is_nobodys_delay() {
+fn a_process_pause_does_not_time_out_clients() {
     let frozen = Frozen::start();
     let (process, address) = (frozen.process(), &frozen.address);
     let mut writer = frozen.leader();
@@ -140,15 +141,15 @@ fn a_freeze_is_nobodys_delay() {
     assert_welcome(strangers);
 }
 
-/// All clients of a node that died turn to this one, which stands still just then.
+/// Models all clients of a dead node failing over to this one while it is paused.
 #[test]
-fn a_crowd_that_comes_in_a_freeze_is_let_in() {
+fn a_burst_of_connections_during_a_pause_is_accepted() {
     let frozen = Frozen::start();
     let (process, address) = (frozen.process(), &frozen.address);
     let _leader = frozen.leader();
     let mut first = strangers(address, CROWD_COUNT);
     signal(process, "-STOP");
-    // One that comes before the others speak: the node hears its listener first when it goes on.
+    // Connect before the others send, so that the node handles its listener first when it resumes.
     let _silent = strangers(address, 1);
     first.iter_mut().for_each(|wire| wire.send(&hello()));
     let mut second = strangers(address, CROWD_COUNT);

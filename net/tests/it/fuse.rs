@@ -1,6 +1,6 @@
-//! Real processes on a disk that fails, stalls, is full, lies and dawdles, as a test tells it while
-//! they run. A test has several faults one after the other where one cluster will do: to make three
-//! journals takes longer than most of them.
+//! Real node processes on a FUSE disk that fails, stalls, fills up, ignores syncs or is slow. Some
+//! tests inject several faults into one cluster, because creating three journals takes longer than
+//! most faults.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,16 +21,16 @@ use crate::wire::{Answer, Wire};
 
 mod kills;
 
-/// How long a disk stands still.
+/// How long a disk stalls.
 const STALL: Duration = Duration::from_secs(12);
-/// With whatever is to come about.
+/// Timeout for an expected condition.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Between two appends of a producer: the faults are what is looked at, not the load.
+/// Pause between a producer's appends. These tests are about faults, so the load is light.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// The instrument before what it measures: what is lost at a cut of power is what was not synced.
+/// Tests the FUSE disk itself, on which the other tests rely.
 #[test]
-fn a_cut_of_power_takes_back_what_was_not_synced_and_nothing_else() {
+fn a_power_cut_reverts_exactly_the_unsynced_changes() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(disk) = FuseDisk::mount(dir.path()) else {
         return;
@@ -46,7 +46,7 @@ fn a_cut_of_power_takes_back_what_was_not_synced_and_nothing_else() {
         options.open(home.join(name)).expect("no fault")
     };
     let file = open("file");
-    // Direct writes of whole sectors, as the product makes them.
+    // Use direct writes of whole sectors, as a node does.
     let mut buffer = vec![0_u8; 3 * 4096];
     let skip = buffer.as_ptr().align_offset(4096);
     let sector = &mut buffer[skip..skip + 4096];
@@ -68,7 +68,7 @@ fn a_cut_of_power_takes_back_what_was_not_synced_and_nothing_else() {
     std::fs::rename(home.join("named"), home.join("renamed")).expect("no fault");
     sync(&home).expect("no fault");
     std::fs::remove_file(home.join("lost")).expect("no fault");
-    // Neither is synced, whatever is answered.
+    // Neither write becomes durable, although the second one's syncs report success.
     assert_eq!(write(0, 3, false), Ok(4096));
     disk.faults.lie(Lie::About("file"));
     assert_eq!(write(8192, 4, true), Ok(4096));
@@ -88,7 +88,7 @@ fn a_cut_of_power_takes_back_what_was_not_synced_and_nothing_else() {
     let found = std::fs::read(home.join("file")).expect("it is there");
     assert_eq!(found, [[1; 4096], [2; 4096]].concat());
 
-    // One request fails, and what comes after it is noted.
+    // One request fails, and later requests on that file are recorded.
     disk.faults.fail(Failure {
         asked: Asked::Sync,
         of: "file",
@@ -110,14 +110,14 @@ fn a_cut_of_power_takes_back_what_was_not_synced_and_nothing_else() {
     assert_eq!(found, [[8; 4096], [7; 4096]].concat());
 }
 
-/// A power cut right after `init` would take the whole directory with it, were only its files synced.
+/// If `init` synced only its files, a power cut could lose the whole directory.
 #[test]
-fn what_init_has_made_is_there_after_a_cut_of_power() {
+fn an_initialised_directory_survives_a_power_cut() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(disk) = FuseDisk::mount(dir.path()) else {
         return;
     };
-    // Two names are missing above the files.
+    // `init` has to create two levels of directories.
     let home = disk.home().join("deeper");
     make_homes(std::slice::from_ref(&home));
     assert_eq!(disk.faults.cut_power(Kept::Nothing), 0, "all was synced");
@@ -125,7 +125,7 @@ fn what_init_has_made_is_there_after_a_cut_of_power() {
     Identity::read(&home).expect("it is there");
 }
 
-/// The node whose disk it is.
+/// The position of the node on the faulty disk.
 const FAULTY: usize = 0;
 const GROUP: u32 = 1;
 
@@ -133,7 +133,7 @@ const GROUP: u32 = 1;
 const LEADER: u8 = 1;
 const UNSURE: u8 = 5;
 
-/// Three nodes, one of them on a disk that does what it is told.
+/// Three nodes, one of them on a FUSE disk with injectable faults.
 struct Nodes {
     processes: Processes,
     disk: FuseDisk,
@@ -158,7 +158,7 @@ impl Nodes {
         Some(nodes)
     }
 
-    /// What a node says of itself, if it runs.
+    /// A node's status, if it is running.
     fn status(&self, position: usize) -> Option<Status> {
         Wire::try_greet(&self.endpoints[position])?.try_status()
     }
@@ -175,7 +175,7 @@ impl Nodes {
         alarms.into_iter().map(text).collect()
     }
 
-    /// Who leads in the latest term, and which that is.
+    /// The position and term of the leader with the highest term.
     fn leader(&self) -> Option<(usize, u64)> {
         let groups = (0..3).filter_map(|position| Some((position, self.group(position)?)));
         let leaders = groups.filter(|(_, group)| group.state == LEADER);
@@ -191,14 +191,14 @@ impl Nodes {
         let client = runtime.block_on(client).expect("it runs");
         let name = format!("node-{}", to + 1);
         wait_for("other leader", || {
-            // It may be refused while the one to lead is behind.
+            // The transfer may be refused while the target lags.
             let _ = runtime.block_on(client.transfer_leadership("log-0", &name));
             self.leader().filter(|(position, _)| *position == to)
         });
         runtime.block_on(client.close());
     }
 
-    /// Until the node has all that was acknowledged, knows it, and has nothing to complain of.
+    /// Waits until the faulty node has every acknowledged record, is not unsure, and has no alarms.
     fn wait_until_whole(&self, load: &Load) {
         self.wait_until_it_has(|| load.acknowledged_end());
     }
@@ -233,8 +233,8 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// One request of the journal fails, and none after it: the node ends for it at once, the others go on,
-/// and back on a sound disk it is as they are.
+/// Fails one journal request. The node must exit at once while the others continue, and must catch
+/// up after a restart.
 fn end_by(nodes: &mut Nodes, load: &Load, failure: Failure, cause: &str) {
     let before = nodes.processes.said(FAULTY).len();
     nodes.disk.faults.fail(failure);
@@ -250,7 +250,7 @@ fn end_by(nodes: &mut Nodes, load: &Load, failure: Failure, cause: &str) {
         "{said}"
     );
     assert!(said.contains("/fuse/node/journal-"), "{said}");
-    // Not the same again; one more write may have been under way, and its sync.
+    // The failed request must not be retried. One more write and its sync may have been in flight.
     assert!(after.len() <= 2, "{after:?}");
     let is_again = |(_, position): &(Asked, Option<u64>)| at.is_some() && *position == at;
     assert!(!after.iter().any(is_again), "{after:?}");
@@ -260,7 +260,7 @@ fn end_by(nodes: &mut Nodes, load: &Load, failure: Failure, cause: &str) {
 }
 
 #[test]
-fn a_failed_write_or_sync_ends_the_node_and_a_slow_one_nobody() {
+fn a_failed_write_or_sync_stops_the_node_but_a_slow_one_does_not() {
     let Some(mut nodes) = Nodes::start() else {
         return;
     };
@@ -277,7 +277,7 @@ fn a_failed_write_or_sync_ends_the_node_and_a_slow_one_nobody() {
     nodes.move_leader(1);
     let failure = journal(Asked::Write, 100, libc::EIO);
     end_by(&mut nodes, &load, failure, "an input/output error");
-    // The journal has had its room since it was made: a disk that has none does not do as it said.
+    // The journal is preallocated, so `ENOSPC` there is a disk fault and is fatal too.
     let failure = journal(Asked::Write, 100, libc::ENOSPC);
     end_by(&mut nodes, &load, failure, "no space left");
     nodes.move_leader(1);
@@ -285,8 +285,8 @@ fn a_failed_write_or_sync_ends_the_node_and_a_slow_one_nobody() {
     println!("{}", load.judge());
 }
 
-/// Reads through one node until told to stop: each answer has what was acknowledged before it was
-/// asked for. How many it gave, and how many it refused.
+/// Reads from one node until `stop` is set, and checks that each reply includes everything
+/// acknowledged before the request. Returns the numbers of answered and refused reads.
 fn read_on(endpoint: &str, load: &Load, stop: &AtomicBool) -> (u32, u32) {
     let mut wire = Wire::greet(endpoint);
     let (mut answered, mut refused) = (0, 0);
@@ -299,7 +299,7 @@ fn read_on(endpoint: &str, load: &Load, stop: &AtomicBool) -> (u32, u32) {
                     reply.end_offset >= end,
                     "stale: {reply:?}, acknowledged {end}"
                 );
-                // The block that has it may begin before it.
+                // The returned block may start before the requested offset.
                 let is_there = found.records.iter().any(|(at, _)| *at == end - 1);
                 assert!(is_there, "{reply:?}, acknowledged {end}");
                 answered += 1;
@@ -313,7 +313,7 @@ fn read_on(endpoint: &str, load: &Load, stop: &AtomicBool) -> (u32, u32) {
 }
 
 #[test]
-fn a_leader_whose_disk_stands_still_says_nothing_stale_on_waking() {
+fn a_leader_with_a_stalled_disk_is_replaced_and_serves_no_stale_reads() {
     let Some(nodes) = Nodes::start() else {
         return;
     };
@@ -368,7 +368,7 @@ fn a_leader_whose_disk_stands_still_says_nothing_stale_on_waking() {
     println!("{}", load.judge());
 }
 
-/// Each of a follower's writes takes 20 to 200 ms: it lags, and nobody else does.
+/// Delays each of a follower's writes by 20 to 200 ms. Appends must continue without an election.
 fn dawdle(nodes: &Nodes, load: &Load) {
     load.wait_for_progress();
     let before = nodes.leader();
@@ -390,7 +390,8 @@ fn dawdle(nodes: &Nodes, load: &Load) {
 }
 
 impl Nodes {
-    /// Lets go of power in the middle of writes; the node is not up afterwards.
+    /// Cuts the disk's power, kills the node and restores power. Returns the number of lost
+    /// changes.
     fn cut_power(&mut self, kept: Kept) -> usize {
         let lost_count = self.disk.faults.cut_power(kept);
         self.processes.end(FAULTY);
@@ -400,13 +401,13 @@ impl Nodes {
 }
 
 #[test]
-fn cuts_of_power_on_disks_that_lie_and_on_one_that_does_not() {
+fn power_cuts_lose_nothing_even_if_one_disk_ignores_syncs() {
     let Some(mut nodes) = Nodes::start() else {
         return;
     };
     let load = Load::paced(nodes.endpoints.clone(), PAUSE);
 
-    // Honest, and as strict as any: of bytes and names nothing is left that was not synced.
+    // First a disk that honours syncs, but may lose any unsynced write or directory change.
     for kept in [Kept::Nothing, Kept::Some, Kept::Nothing] {
         load.wait_for_progress();
         let lost_count = nodes.cut_power(kept);
@@ -419,8 +420,8 @@ fn cuts_of_power_on_disks_that_lie_and_on_one_that_does_not() {
     println!("{}", load.judge());
 }
 
-/// All that the disk was told since it began to lie is gone, and nothing there bears witness to it. But the
-/// others were told how far it had come.
+/// The disk ignores all syncs, and then loses every change since, leaving no local evidence. The
+/// node must learn of the loss from its peers, which remember its durable LSN.
 fn lose_all(nodes: &mut Nodes, load: &Load) {
     nodes.move_leader(1);
     nodes.disk.faults.lie(Lie::About(""));
@@ -436,8 +437,9 @@ fn lose_all(nodes: &mut Nodes, load: &Load) {
     be_healed_by_the_first(nodes, load);
 }
 
-/// What a drive's cache loses is a flush here and there; those that stayed say of the others that they
-/// were promised. So the node knows that it does not know, votes for nobody, and is healed.
+/// The disk ignores journal syncs and loses random flushes, as a drive's cache would. The surviving
+/// flushes record the lost ones as durable, so the node detects the loss and does not vote until it
+/// is repaired.
 fn lose_some(nodes: &mut Nodes, load: &Load) {
     nodes.move_leader(1);
     nodes.disk.faults.lie(Lie::About("journal-"));
@@ -455,7 +457,8 @@ fn lose_some(nodes: &mut Nodes, load: &Load) {
     be_healed_by_the_first(nodes, load);
 }
 
-/// With one other the node is a majority that must elect nobody, until who led before is back.
+/// The unsure node and one peer form a majority, but must elect no leader until the old one
+/// returns.
 fn be_healed_by_the_first(nodes: &mut Nodes, load: &Load) {
     let unsure = || nodes.group(FAULTY).filter(|group| group.state == UNSURE);
     wait_for("doubt", unsure);
@@ -472,12 +475,12 @@ fn be_healed_by_the_first(nodes: &mut Nodes, load: &Load) {
     nodes.wait_until_whole(load);
 }
 
-/// What `append_until` appends at an offset.
+/// The record that `append_until` appends at `offset`.
 fn large_record(offset: u64) -> Vec<u8> {
     vec![offset as u8; 300_000]
 }
 
-/// Appends records until `is_enough`; those that are refused for now are tried again.
+/// Appends records until `is_enough` returns true, retrying refused ones.
 fn append_until(nodes: &Nodes, next: &mut u64, mut is_enough: impl FnMut(u64) -> bool) {
     let begun = Instant::now();
     while !is_enough(*next) {
@@ -498,14 +501,14 @@ fn append_until(nodes: &Nodes, next: &mut u64, mut is_enough: impl FnMut(u64) ->
     }
 }
 
-/// The files of a log's first segments.
+/// The file names of a log's first two segments.
 const FIRST: &str = "segment-00000000";
 const SECOND: &str = "segment-00000001";
 
-/// Space goes just when a segment is made, in each of its steps, and comes again: nobody else notices,
-/// and what the segment then holds is not lost with its name.
+/// Injects `ENOSPC` at each step of creating a segment. Appends must continue, and the segment's
+/// data and directory entry must then survive a power cut.
 #[test]
-fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
+fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
     let Some(mut nodes) = Nodes::start() else {
         return;
     };
@@ -518,7 +521,7 @@ fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
         (Asked::Sync, "log-1"),
         (Asked::Write, FIRST),
         (Asked::Sync, FIRST),
-        // Once the first one has its 64 MiB.
+        // These two happen once the first segment reaches 64 MiB.
         (Asked::Make, SECOND),
         (Asked::Sync, SECOND),
     ];
@@ -539,7 +542,8 @@ fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
     append_until(&nodes, &mut next, |next| next == end);
     wait_for("healing", || nodes.alarms(FAULTY).is_empty().then_some(()));
     let segment = nodes.disk.home().join("log-1").join(SECOND);
-    // It is written in pieces with one sync behind them, and only then is it told to be there.
+    // The node writes a segment in several pieces and then syncs once. Wait for that sync before
+    // cutting power.
     let size = wait_for("sync of the segment", || {
         let size = std::fs::metadata(&segment).expect("it was made").len();
         (size > 1 << 20 && nodes.disk.faults.is_synced(SECOND)).then_some(size)
@@ -554,7 +558,8 @@ fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
     );
     nodes.processes.restart(FAULTY);
 
-    // Full when the other one that leads is gone: it votes, and takes what comes into its journal.
+    // The disk is full when the leader dies. The node must still vote and accept blocks into its
+    // journal.
     nodes.move_leader(1);
     nodes.disk.faults.fill(true);
     let is_full = || {
@@ -579,7 +584,7 @@ fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
     let end = next + 10;
     append_until(&nodes, &mut next, |next| next == end);
 
-    // Full while it is brought up to date, and even when it starts.
+    // The disk is still full while the node restarts and catches up.
     nodes.processes.restart(1);
     nodes.processes.kill(FAULTY);
     let end = next + 30;
@@ -594,15 +599,15 @@ fn a_disk_that_is_full_at_a_roll_a_vote_and_a_catch_up_heals_with_space() {
     wait_for("healing", || {
         (nodes.alarms(FAULTY).is_empty() && segments() > left).then_some(())
     });
-    // Whatever the journal says of segments was there after the cut of power, too.
+    // All segment data that the journal's checkpoints cover must have survived the power cut.
     let status = nodes.status(FAULTY).expect("it runs");
     assert_eq!(status.damage_found, 0);
 }
 
-/// What a start has found is synced before it counts. A disk that stands still just then holds up
-/// neither whoever asked for the start nor whoever wants it to end.
+/// A starting node syncs the recovered journal before relying on it. If the disk stalls then,
+/// neither `start` nor `stop` may hang.
 #[test]
-fn a_node_whose_disk_stands_still_at_its_start_can_be_stopped() {
+fn a_node_whose_disk_stalls_at_startup_can_be_stopped() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(disk) = FuseDisk::mount(dir.path()) else {
         return;
@@ -623,7 +628,7 @@ fn a_node_whose_disk_stands_still_at_its_start_can_be_stopped() {
     assert!(matches!(stopped, Err(NodeFailure::Stuck)), "{stopped:?}");
     assert!(begun.elapsed() < Duration::from_secs(15));
     disk.faults.stall_files(None);
-    // Its thread ends by itself, and the directory is free again.
+    // The stuck thread now exits by itself and unlocks the directory.
     let begun = Instant::now();
     let third = loop {
         match Node::builder(disk.home()).start() {
@@ -635,10 +640,9 @@ fn a_node_whose_disk_stands_still_at_its_start_can_be_stopped() {
     third.stop().expect("no fault");
 }
 
-/// One sector of a segment cannot be read, and no other node has what was there: that record is lost, and
-/// no other.
+/// One sector of a segment is unreadable, and there is no other replica. Only that record is lost.
 #[test]
-fn a_sector_that_cannot_be_read_costs_one_record() {
+fn an_unreadable_sector_loses_only_one_record() {
     const RECORD_COUNT: u64 = 60;
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(disk) = FuseDisk::mount(dir.path()) else {
@@ -661,7 +665,7 @@ fn a_sector_that_cannot_be_read_costs_one_record() {
         let size = std::fs::metadata(&segment).map_or(0, |at| at.len());
         (size > 1 << 20).then_some(())
     });
-    // Nothing is cached behind the restart.
+    // The restart empties the cache.
     first.stop().expect("no fault");
     disk.faults.spoil(FIRST, 400_000);
     let second = start();

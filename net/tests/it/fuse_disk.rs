@@ -1,9 +1,9 @@
-//! A file system of a test's own, in front of a directory: what is asked of it goes there by way of
-//! its `Faults`. It needs root and /dev/fuse; elsewhere it says so and proves nothing.
+//! A FUSE file system that passes requests through `Faults` to a backing directory. It needs root
+//! and /dev/fuse; without them, its tests are skipped with a message.
 //!
-//! Decides nothing, and caches nothing: all reads and writes are direct, so that each write a process
-//! waits for is one that `Faults` sees. A write with `RWF_DSYNC` comes with that flag, and no sync
-//! after it. The directory behind it is never synced: what a cut of power leaves, `Faults` says.
+//! Nothing is cached: all I/O is direct, so `Faults` sees every write that a process waits for. A
+//! write with `RWF_DSYNC` arrives with that flag, and no separate sync follows. The backing
+//! directory is never synced, because `Faults` alone decides what survives a power cut.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -25,16 +25,17 @@ use fuser::{
 use crate::faults::{Faults, Opened};
 use crate::file_system::unmount;
 
-/// Requests that may wait at a time; a node has fewer writes under way, and must still be able to look.
+/// Maximum number of concurrent requests. It exceeds a node's writes in flight, so lookups still
+/// work while those stall.
 const THREAD_COUNT: usize = 24;
 
-/// Nothing is remembered by the kernel.
+/// Disables the kernel's caching of attributes and directory entries.
 const TTL: Duration = Duration::ZERO;
 
 const DIRECT: FopenFlags =
     FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
-/// It, mounted.
+/// A mounted fault-injecting file system.
 pub(crate) struct FuseDisk {
     pub(crate) faults: Arc<Faults>,
     at: PathBuf,
@@ -42,8 +43,7 @@ pub(crate) struct FuseDisk {
 }
 
 impl FuseDisk {
-    /// One in `dir`; none, with a word to whoever reads along, where this machine does not let a
-    /// test mount it.
+    /// Mounts a disk under `dir`. Prints the reason and returns `None` if FUSE is unavailable.
     pub(crate) fn mount(dir: &Path) -> Option<Self> {
         let [behind, aside, at] = ["behind", "aside", "fuse"].map(|name| dir.join(name));
         for path in [&behind, &aside, &at] {
@@ -72,7 +72,7 @@ impl FuseDisk {
         }
     }
 
-    /// The directory of a node on it, to be made.
+    /// The path for a node's directory on this disk. It does not exist at first.
     pub(crate) fn home(&self) -> PathBuf {
         self.at.join("node")
     }
@@ -81,7 +81,7 @@ impl FuseDisk {
 impl Drop for FuseDisk {
     fn drop(&mut self) {
         self.faults.restore_power();
-        // It ends with what it serves; where that stays, nobody must wait for it.
+        // The session only ends on unmount, so joining it after a failed unmount would hang.
         if unmount(&self.at)
             && let Some(session) = self.session.take()
         {
@@ -90,7 +90,7 @@ impl Drop for FuseDisk {
     }
 }
 
-/// Which number the kernel knows a path by.
+/// Maps paths to inode numbers and back.
 struct Names {
     paths: BTreeMap<u64, PathBuf>,
     numbers: BTreeMap<PathBuf, u64>,
@@ -116,7 +116,7 @@ impl Names {
         number
     }
 
-    /// What is behind the name is another file from now on, or none.
+    /// Unmaps `path`, so that a new file with that name gets a new inode number.
     fn forget(&mut self, path: &Path) {
         self.numbers.remove(path);
     }
@@ -129,7 +129,7 @@ impl Names {
     }
 }
 
-/// What the kernel asks.
+/// The handler of the kernel's FUSE requests.
 struct Shown {
     faults: Arc<Faults>,
     names: Mutex<Names>,
@@ -159,7 +159,7 @@ impl Shown {
         opened.ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
     }
 
-    /// A file that is open, even one that has no name any more.
+    /// Any open handle for this inode, even if the file was unlinked.
     fn open_one(&self, number: INodeNo) -> Option<Arc<Opened>> {
         let opened = self.opened.lock().expect("nobody panics with it");
         let mut all = opened.values();
@@ -278,7 +278,7 @@ fn attributes(number: u64, found: &Metadata) -> FileAttr {
     }
 }
 
-/// Answers by `$done`, or with what went wrong.
+/// Replies with `$done` on success, or else with the error's errno.
 macro_rules! answer {
     ($reply:ident, $result:expr, |$found:pat_param| $done:expr) => {
         match $result {
@@ -289,8 +289,8 @@ macro_rules! answer {
 }
 
 impl Filesystem for Shown {
-    /// Whoever asks by io_uring does not wait in the asking. Writes that let a file grow wait all the same:
-    /// this kernel's FUSE knows no other way.
+    /// Enables asynchronous direct I/O, so that io_uring submissions do not block. Writes that
+    /// extend a file still block, which is a limitation of the kernel's FUSE.
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let refused = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         refused.map_err(|_| io::Error::other("no asynchronous writes"))
@@ -483,7 +483,7 @@ impl Filesystem for Shown {
     ) {
         answer!(reply, self.list(at), |found| {
             for ((kind, name), next) in found.into_iter().zip(1..).skip(offset as usize) {
-                // Its number is looked up when it is wanted.
+                // The inode number is a placeholder; the kernel gets the real one from `lookup`.
                 if reply.add(INodeNo(u64::MAX), next, kind, name) {
                     break;
                 }

@@ -1,4 +1,4 @@
-//! Whoever finds the port and speaks something else: refused with a reason, and nobody else hurt.
+//! Invalid and misbehaving connections are refused with a reason, without affecting other clients.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ fn refusal(wire: &mut Wire) -> RefusedReason {
 }
 
 #[test]
-fn strangers_are_refused_and_others_served() {
+fn invalid_connections_are_refused_while_clients_are_served() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = ClusterOptions {
         node_count: 1,
@@ -55,7 +55,7 @@ fn strangers_are_refused_and_others_served() {
     let mut bytes = vec![0; 64 << 10];
     SplitMix64::seed_from_u64(1).fill_bytes(&mut bytes);
     noise.send_bytes(&bytes);
-    // Unread noise may make the kernel reset the connection before the reason arrives.
+    // Unread bytes may make the kernel reset the connection before the refusal arrives.
     assert!(matches!(
         noise.receive(),
         Answer::Refused(_) | Answer::Closed
@@ -100,7 +100,7 @@ fn strangers_are_refused_and_others_served() {
         RefusedReason::WrongCluster | RefusedReason::UnknownNode
     ));
 
-    // All the while, whoever behaves is served on the connection it has.
+    // The well-behaved client is still served on its original connection.
     let begun = Instant::now();
     while patient.status().groups[0].state != 1 {
         assert!(
@@ -117,7 +117,7 @@ fn strangers_are_refused_and_others_served() {
 }
 
 #[test]
-fn appends_that_lie_are_not_committed() {
+fn invalid_appends_are_not_committed() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = ClusterOptions {
         node_count: 1,
@@ -224,7 +224,7 @@ fn one_node(dir: &tempfile::TempDir) -> (Cluster, String) {
 }
 
 #[test]
-fn whoever_says_nothing_or_half_a_thing_is_told_to_go() {
+fn missing_handshakes_and_partial_frames_time_out() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (_cluster, endpoint) = one_node(&dir);
     let mut silent = Wire::connect(&endpoint);
@@ -232,7 +232,7 @@ fn whoever_says_nothing_or_half_a_thing_is_told_to_go() {
     let mut stuck = Wire::greet(&endpoint);
     let mut idle = Wire::greet(&endpoint);
     let begun = Instant::now();
-    // The beginning of a hello, and of an append whose rest never comes.
+    // Send only the start of a hello, and only the start of an append.
     slow.send_bytes(b"RNGW");
     stuck.send_part(&Append::default(), 40);
     assert_eq!(refusal(&mut silent), RefusedReason::TimedOut);
@@ -250,7 +250,7 @@ fn whoever_says_nothing_or_half_a_thing_is_told_to_go() {
 }
 
 #[test]
-fn a_flood_of_silence_does_not_keep_a_client_or_a_voter_out() {
+fn a_flood_of_idle_connections_does_not_lock_out_clients_or_voters() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mut cluster =
         Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster starts");
@@ -258,11 +258,11 @@ fn a_flood_of_silence_does_not_keep_a_client_or_a_voter_out() {
     let mut flood: Vec<Wire> = (0..STRANGER_COUNT_MAX + 64)
         .map(|_| Wire::connect(&endpoint))
         .collect();
-    // The first of them made room; the last are still there.
+    // The oldest connections were evicted to make room for the newest.
     assert_eq!(refusal(&mut flood[0]), RefusedReason::Overloaded);
     let mut wire = Wire::greet(&endpoint);
     assert_eq!(wire.status().groups.len(), 16);
-    // In place of the real one, which would dial again and take the place back.
+    // Stop the real node 2 first, or it would reconnect and replace the test's connection.
     let identity = stop_second(&mut cluster, &dir.path().join("node-2"));
     let mut voter = as_peer(
         &endpoint,
@@ -271,11 +271,12 @@ fn a_flood_of_silence_does_not_keep_a_client_or_a_voter_out() {
         Lane::Control,
     );
     voter.send(&Heartbeat::default());
-    // Its answer goes to the voter itself; what counts is that nobody was told to go.
+    // The reply goes to node 2's own address. Silence here shows that the connection was not
+    // refused.
     assert!(voter.is_silent_for(Duration::from_millis(300)));
 }
 
-/// Ends the second node, once it has written down that it was started: as whom it can come back.
+/// Stops node 2 once it has recorded its start, and returns its identity for the test to use.
 fn stop_second(cluster: &mut Cluster, dir: &Path) -> Identity {
     let identity = Identity::read(dir).expect("it is a node's");
     let begun = Instant::now();
@@ -287,14 +288,14 @@ fn stop_second(cluster: &mut Cluster, dir: &Path) -> Identity {
     identity
 }
 
-/// What a node's directory knows of its starts.
+/// Reads the pins file, in which a node records its starts.
 fn pins(dir: &Path, identity: &Identity) -> Pins {
     let tag = directory_tag(identity.cluster, identity.node, identity.incarnation);
     let file = std::fs::read(dir.join("pins")).expect("it ran");
     Pins::newest(&file, tag).expect("it is whole").0
 }
 
-/// A connection that says it is the node of this identity, which has stopped.
+/// Connects as the stopped node that has `identity`.
 fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire {
     let mut wire = Wire::connect(endpoint);
     wire.belong_to(identity.cluster);
@@ -312,7 +313,7 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
 }
 
 #[test]
-fn a_kind_out_of_its_lane_is_refused_by_its_header() {
+fn a_frame_on_the_wrong_lane_is_refused_at_its_header() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster");
     let identity = stop_second(&mut cluster, &dir.path().join("node-2"));
@@ -341,7 +342,7 @@ fn a_kind_out_of_its_lane_is_refused_by_its_header() {
 }
 
 #[test]
-fn what_came_behind_a_refused_frame_is_not_done() {
+fn frames_after_a_refused_frame_are_not_processed() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (_cluster, endpoint) = one_node(&dir);
     let mut patient = Wire::greet(&endpoint);
@@ -353,7 +354,7 @@ fn what_came_behind_a_refused_frame_is_not_done() {
         );
         std::thread::sleep(Duration::from_millis(5));
     }
-    // All in one segment: a frame out of place, then an append, then a hello and an append again.
+    // Send in one TCP segment: a misplaced hello, an append, another hello and another append.
     let mut rude = Wire::greet(&endpoint);
     rude.hold();
     rude.send(&hello());
@@ -382,7 +383,7 @@ fn what_came_behind_a_refused_frame_is_not_done() {
 }
 
 #[test]
-fn a_node_that_is_refused_says_so() {
+fn a_node_refused_by_a_peer_raises_an_alarm() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (_other, endpoint) = one_node(&home);
     let voters = ["127.0.0.1:1", &endpoint].map(str::to_owned);
@@ -413,7 +414,7 @@ fn a_node_that_is_refused_says_so() {
     };
     let expected = "node-2 refuses this node: wrong_cluster: frame is from cluster";
     assert!(alarm.starts_with(expected), "{alarm}");
-    // Three lanes are refused again and again; one sentence is enough.
+    // All three lanes are refused repeatedly, but only one notice may be logged.
     std::thread::sleep(Duration::from_millis(500));
     let notices = node.take_notices();
     assert_eq!(notices, [alarm]);
@@ -433,7 +434,7 @@ fn leader_of(wires: &mut [Wire]) -> usize {
 }
 
 #[test]
-fn a_node_that_stops_leaves_nobody_in_doubt() {
+fn a_stopping_node_gives_clients_definite_outcomes() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster");
     let endpoints = cluster.endpoints();
@@ -493,7 +494,7 @@ fn a_node_that_stops_leaves_nobody_in_doubt() {
 }
 
 #[test]
-fn a_reader_that_does_not_read_is_told_why_it_goes() {
+fn a_slow_reader_is_disconnected_with_a_reason() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (_cluster, endpoint) = one_node(&dir);
     let mut wires = [Wire::greet(&endpoint)];
@@ -509,7 +510,8 @@ fn a_reader_that_does_not_read_is_told_why_it_goes() {
         wire.try_status().expect("other clients are served");
         std::thread::sleep(Duration::from_millis(10));
     }
-    // Whoever asks for too much at once is told to come again; who then takes nothing is not.
+    // A client that requests too much at once gets `busy`. One that then reads nothing is
+    // disconnected.
     std::thread::sleep(Duration::from_nanos(READER_PATIENCE.0) + Duration::from_millis(500));
     lazy.fetch(1, 0, ReadMode::Committed);
     // Reading before the node has seen that request would count as progress.

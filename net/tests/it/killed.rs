@@ -1,5 +1,6 @@
-//! Three real processes under load, killed with -9 one by one and now and then all at once: nothing
-//! acknowledged is lost, doubled or out of order, and all replicas hold the same bytes.
+//! Kills three real processes under load with SIGKILL, one at a time and sometimes all at once.
+//! Nothing acknowledged may be lost, duplicated or reordered, and all replicas must hold the same
+//! bytes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,18 +9,18 @@ use crate::cycles::cycle_count;
 use crate::load::Load;
 use crate::processes::{Processes, dice, make_homes};
 
-/// How often somebody is killed, unless `KILL_CYCLES` says otherwise.
+/// Default number of kill cycles. `KILL_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 10;
-/// From so many cycles on the load is judged, too.
+/// Runs with at least this many cycles also check the throughput against `RATE_MIN`.
 const CYCLE_COUNT_JUDGED: usize = 100;
-/// Records acknowledged a second, over the whole run with all its outages.
+/// Minimum acknowledged records per second, averaged over the whole run including outages.
 const RATE_MIN: f64 = 5_000.0;
-/// A start that is killed has had so much time.
+/// How long a starting node runs before it is killed again.
 const START_SPAN: Duration = Duration::from_millis(50);
-/// How many starts of a node are killed, one after the other.
+/// Number of consecutive starts that are killed.
 const START_COUNT: usize = 20;
 
-/// Three nodes below `home`, and producers that do not pause.
+/// Starts three nodes under `home`, and producers that append at full speed.
 fn loaded_nodes(home: &Path) -> (Processes, Load) {
     let dirs: Vec<_> = (1..=3)
         .map(|number| home.join(format!("node-{number}")))
@@ -29,7 +30,7 @@ fn loaded_nodes(home: &Path) -> (Processes, Load) {
 }
 
 #[test]
-fn a_recovery_may_be_killed_as_often_as_one_likes() {
+fn repeated_kills_during_recovery_lose_nothing() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (mut processes, load) = loaded_nodes(home.path());
     for victims in [0..1, 0..3, 1..2] {

@@ -1,5 +1,5 @@
-//! Producers that never pause, whatever happens to the nodes, and what must hold after all of it:
-//! nothing acknowledged is lost, doubled or out of order, and all replicas hold the same bytes.
+//! Background producers that keep appending through faults, and the final check: nothing
+//! acknowledged is lost, duplicated or reordered, and all replicas hold the same bytes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use tokio::task::JoinHandle;
 use crate::wire::{Answer, Wire};
 
 const PRODUCER_COUNT: usize = 3;
-/// Appends of one producer that wait for their answer, where it does not pause.
+/// Appends in flight per producer, when the load is not paced.
 const IN_FLIGHT: usize = 64;
 const GROUP: u32 = 1;
 
-/// What the producers and whoever kills know of each other.
+/// State shared between the producers and the test.
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
     acknowledged: AtomicU64,
-    /// Above the offset of each of them.
+    /// One past the highest acknowledged offset.
     end: AtomicU64,
 }
 
@@ -36,11 +36,11 @@ pub(crate) struct Load {
     begun: Instant,
 }
 
-/// What a load came to.
+/// The totals of a finished load.
 pub(crate) struct Sum {
     pub(crate) acknowledged_count: usize,
     pub(crate) record_count: usize,
-    /// Acknowledged a second, over the whole run with all its outages.
+    /// Acknowledged records per second, averaged over the whole run including outages.
     pub(crate) rate: f64,
 }
 
@@ -59,12 +59,13 @@ impl std::fmt::Display for Sum {
 }
 
 impl Load {
-    /// As much as the nodes take.
+    /// Starts producers that append as fast as the nodes allow.
     pub(crate) fn start(endpoints: Vec<String>) -> Self {
         Self::paced(endpoints, Duration::ZERO)
     }
 
-    /// Each producer has one append under way at a time, and pauses for so long after it.
+    /// Starts producers that each keep one append in flight and sleep for `pause` after sending it.
+    /// A zero `pause` means full speed.
     pub(crate) fn paced(endpoints: Vec<String>, pause: Duration) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let shared = Arc::new(Shared::default());
@@ -93,7 +94,7 @@ impl Load {
         }
     }
 
-    /// Waits until appends are acknowledged again: killing what is down anyway proves nothing.
+    /// Waits for 200 more acknowledgements, so that the next fault hits a working cluster.
     pub(crate) fn wait_for_progress(&self) {
         let (before, begun) = (self.acknowledged_count(), Instant::now());
         while self.acknowledged_count() < before + 200 {
@@ -105,17 +106,18 @@ impl Load {
         }
     }
 
-    /// How many were acknowledged until now.
+    /// Number of appends acknowledged so far.
     pub(crate) fn acknowledged_count(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// The offset after those of all that were.
+    /// One past the highest acknowledged offset.
     pub(crate) fn acknowledged_end(&self) -> u64 {
         self.shared.end.load(Ordering::SeqCst)
     }
 
-    /// Ends the load and judges what the nodes, all of which run, have of it.
+    /// Stops the producers and checks every replica against their outcomes. All nodes must be
+    /// running.
     pub(crate) fn judge(self) -> Sum {
         let acknowledged_count = self.acknowledged_count();
         let rate = acknowledged_count as f64 / self.begun.elapsed().as_secs_f64();
@@ -189,7 +191,7 @@ fn record(producer: usize, number: u64) -> String {
     format!("producer {producer} record {number}")
 }
 
-/// Appends numbered records until told to stop; gives the outcome of each.
+/// Appends numbered records until `stop` is set, and returns the outcome of each.
 async fn produce(
     client: Client,
     producer: usize,
@@ -225,7 +227,7 @@ async fn produce(
     outcomes
 }
 
-/// Everything committed, as one node has it: blocks as bytes, and records.
+/// Reads one node's committed log up to at least `end`. Returns the raw blocks and the records.
 fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
     let begun = Instant::now();
     let mut wire = Wire::greet(endpoint);
@@ -235,7 +237,7 @@ fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
         let Answer::Fetch(reply, found) = wire.receive() else {
             panic!("a fetch is answered")
         };
-        // A replica may lag: then the offset is past its end for a moment.
+        // On a lagging replica, the offset is briefly past the end.
         if reply.outcome != 1 || found.records.is_empty() {
             assert!(
                 begun.elapsed() < Duration::from_secs(60),

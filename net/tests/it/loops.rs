@@ -1,4 +1,4 @@
-//! Nodes on file systems that fill and freeze.
+//! Nodes on loop-device file systems that fill up or freeze.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ fn options(node_count: usize) -> ClusterOptions {
     }
 }
 
-/// Who leads, as the nodes but `but` say, and in which term.
+/// The leader's position and term, ignoring node `but`.
 fn leader(cluster: &Cluster, but: Option<usize>) -> Option<(usize, u64)> {
     let nodes = cluster.nodes().iter().enumerate();
     let mut nodes = nodes.filter(|(position, _)| Some(*position) != but);
@@ -68,7 +68,8 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
     let endpoint = cluster.endpoints()[old].clone();
     let mut wire = Wire::greet(&endpoint);
     let mut sequence = 0;
-    // Long enough for everybody to have measured everybody, and for bad starts to be forgotten.
+    // Run long enough for all nodes to measure their peers' latency, and for slow startup samples
+    // to expire.
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(25) || sequence < 1_000 {
         assert!(
@@ -87,7 +88,8 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
     let frozen = Instant::now();
     let watched = std::thread::scope(|scope| {
         let watch = scope.spawn(|| wait_for("other leader", || leader(&cluster, Some(old))));
-        // Appends are what shows that the others can do without it.
+        // Keep appending: that shows that the followers' disks make progress while the leader's
+        // does not.
         while !watch.is_finished() {
             if append(&mut wire, sequence, b"while").0 == Some(Outcome::Committed) {
                 sequence += 1;
@@ -124,7 +126,7 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
 }
 
 #[test]
-fn a_full_file_system_refuses_appends_alone_and_heals_by_itself() {
+fn a_full_file_system_refuses_only_appends_until_space_is_freed() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(file_systems) = file_systems(dir.path(), 1) else {
         return;
@@ -149,7 +151,7 @@ fn a_full_file_system_refuses_appends_alone_and_heals_by_itself() {
         assert!(begun.elapsed() < Duration::from_secs(120), "never full");
     }
     println!("full after {sequence} records of 900 kB");
-    // Reads go on, and the node says what is wrong.
+    // Reads still work, and the node raises an alarm.
     wire.fetch(GROUP, 0, ReadMode::Linearizable);
     let Answer::Fetch(_, found) = wire.receive() else {
         panic!("a fetch has an answer")

@@ -1,4 +1,4 @@
-//! A running node, seen from outside: over its port, byte by byte.
+//! Black-box tests of running nodes, through their network ports.
 
 mod broken;
 mod cycles;

@@ -1,4 +1,4 @@
-//! The example in `examples/partition.rs` does what it says.
+//! Runs `examples/partition.rs` and checks its results.
 
 #[path = "../../examples/partition.rs"]
 #[allow(dead_code, reason = "its `main` is for people")]

@@ -1,6 +1,6 @@
-//! Three real processes under load, each on a file system of its own, whose power fails: of one, of
-//! two, of all, in the middle of writes. What was acknowledged is there when it is back. And so is what a
-//! directory has stored for many small logs together, with one sync.
+//! Cuts the power of one, two or all three nodes under load, each a real process on its own file
+//! system. Everything acknowledged must survive. So must the segment writes of many small logs that
+//! share one sync.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::file_system::file_systems;
 use crate::load::Load;
 use crate::processes::{Processes, dice, make_homes};
 
-/// How often power fails, unless `POWER_CYCLES` says otherwise.
+/// Default number of power-cut cycles. `POWER_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 5;
 
 #[test]
-fn nothing_acknowledged_is_lost_to_cuts_of_power() {
+fn nothing_acknowledged_is_lost_to_power_cuts() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(file_systems) = file_systems(home.path(), 3) else {
         return;
@@ -60,7 +60,7 @@ fn nothing_acknowledged_is_lost_to_cuts_of_power() {
     assert!(sum.acknowledged_count > 1_000, "the load was real: {sum}");
 }
 
-/// Sectors of many segments, the first or the second of each, filled with `byte`.
+/// One write for each of 200 logs: a sector filled with `byte`, at `position` of the first segment.
 fn sectors(position: u64, byte: u8) -> Vec<SegmentWrite> {
     let sector = |group| {
         let mut buffer = AlignedBuffer::zeroed(4096);
@@ -78,7 +78,7 @@ fn sectors(position: u64, byte: u8) -> Vec<SegmentWrite> {
 }
 
 #[test]
-fn what_many_logs_store_together_outlasts_a_cut_of_power() {
+fn segment_writes_that_share_one_sync_survive_a_power_cut() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let Some(file_systems) = file_systems(home.path(), 1) else {
         return;

@@ -1,5 +1,5 @@
-//! Nodes as processes of their own, that can be killed with -9: this binary, started again. What they
-//! say on stderr is kept, and shown where their test fails.
+//! Runs nodes as child processes of this test binary, so that tests can kill them with SIGKILL.
+//! Their stderr is captured, and printed if the test fails.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -12,31 +12,31 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use ringwood_net::{Layout, Node, VoterAddress, init};
 
-/// Tells this binary, started again, which directory to serve.
+/// The environment variable that gives a child process its node directory.
 const SERVE: &str = "RINGWOOD_TEST_SERVE";
 
-/// Not a test of its own: the body of the processes that tests start and kill.
+/// Not a test: the entry point of the child processes.
 #[test]
 fn serve_if_told() {
     let Ok(dir) = std::env::var(SERVE) else {
         return;
     };
-    // A disk that fails keeps it from starting, or ends it. Whoever started it knows whether that
-    // may be.
+    // A disk fault may prevent startup or stop the node. The parent decides whether that was
+    // expected.
     let ended = match Node::builder(dir).start() {
         Ok(node) => node.wait().err().map(|error| error.to_string()),
         Err(error) => Some(error.to_string()),
     };
     if let Some(error) = ended {
         eprintln!("node ended: {error}");
-        // As the product's binary does.
+        // The same exit code as the `ringwood` binary.
         std::process::exit(1);
     }
 }
 
 pub(crate) struct Processes {
     dirs: Vec<PathBuf>,
-    /// What each has said, in all its lives.
+    /// Each node's stderr, across all its restarts.
     said: Vec<File>,
     pub(crate) children: Vec<Child>,
 }
@@ -64,7 +64,7 @@ impl Processes {
         }
     }
 
-    /// Kills a node that runs: one that is gone already was ended by a fault of its own.
+    /// Kills a node. Panics if it has already exited, because that means it failed on its own.
     pub(crate) fn kill(&mut self, position: usize) {
         let ended = self.children[position].try_wait().expect("our child");
         assert_eq!(ended, None, "node {position} ended before it was killed");
@@ -83,7 +83,7 @@ impl Processes {
         self.children[position] = Self::spawn(&self.dirs[position], &self.said[position]);
     }
 
-    /// With which exit code a node ends by itself, and how long that takes.
+    /// Waits for a node to exit by itself. Returns its exit code and the time waited.
     pub(crate) fn wait_for_end(&mut self, position: usize) -> (Option<i32>, Duration) {
         let begun = Instant::now();
         loop {
@@ -128,7 +128,7 @@ pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// Makes a node's home of each directory, all of one cluster, and gives their addresses.
+/// Initialises `dirs` as the nodes of one cluster, and returns their addresses.
 pub(crate) fn make_homes(dirs: &[PathBuf]) -> Vec<String> {
     let addresses = free_addresses(dirs.len());
     let voters: Vec<VoterAddress> = (1..)
@@ -150,7 +150,8 @@ pub(crate) fn make_homes(dirs: &[PathBuf]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
-/// Numbers that differ from run to run: the point is what must never vary.
+/// Returns a generator of random numbers below a bound. The seed differs between runs, because the
+/// checked invariants must hold for any timing.
 pub(crate) fn dice() -> impl FnMut(u32) -> u32 {
     let mut rng = SplitMix64::seed_from_u64(std::process::id().into());
     move |bound| rng.next_u32() % bound

@@ -1,5 +1,5 @@
-//! A stopped node's files are spoilt, it starts again, and nothing that is read differs: what is
-//! damaged comes from the others, and the next scrub finds nothing.
+//! Corrupts a stopped node's segments and restarts it. Reads must stay correct, the damage must be
+//! repaired from peers, and the next scrub must find nothing new.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use ringwood_net::{Cluster, ClusterOptions};
 
 const RECORD_SIZE: usize = 200_000;
 const RECORD_COUNT: u64 = 60;
-/// The node whose disk is bad.
+/// The position of the node whose files are corrupted.
 const BAD: usize = 1;
 
 fn record(number: u64) -> Vec<u8> {
@@ -27,7 +27,7 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Every record of the log, from whichever replica the client turns to.
+/// Reads and verifies every record, from whichever replica the client picks.
 async fn read_all(client: &Client) {
     let mut at = 0;
     while at < RECORD_COUNT {
@@ -42,7 +42,8 @@ async fn read_all(client: &Client) {
     }
 }
 
-/// Asks for a scrub, waits until the bad node has ended one, and gives its account.
+/// Requests a scrub, waits until `node` has finished it and repaired all damage, and returns its
+/// status.
 async fn scrub(client: &Client, node: &str) -> Status {
     let account = |reports: Vec<ringwood_net::client::NodeReport>| {
         let report = reports.into_iter().find(|report| report.name == node);
@@ -62,7 +63,7 @@ async fn scrub(client: &Client, node: &str) -> Status {
 }
 
 #[test]
-fn a_spoilt_directory_heals_from_the_others() {
+fn corrupt_segments_are_repaired_from_peers() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mut cluster =
         Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster starts");
@@ -91,7 +92,7 @@ fn a_spoilt_directory_heals_from_the_others() {
     cluster.stop_node(BAD).expect("it ran");
     for file in segments(&dir.path().join(&name)) {
         let mut bytes = std::fs::read(&file).expect("readable");
-        // Somewhere in the blocks: the header is looked at when the node starts.
+        // Corrupt a block, not the header, which the node would already check at startup.
         let at = bytes.len() / 2;
         bytes[at] ^= 1;
         std::fs::write(&file, bytes).expect("writable");

@@ -1,4 +1,4 @@
-//! Three nodes in one process: append, read back, lose the leader, go on, restart everything.
+//! Three nodes in one process: append, read back, stop the leader, continue, and restart all nodes.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::wire::{Answer, Wire};
 
 const GROUP: u32 = 1;
 
-/// The endpoint of the node that leads `GROUP`, asked until there is one.
+/// Waits until `GROUP` has a leader, and returns its position and endpoint.
 fn leader(cluster: &Cluster) -> (usize, String) {
     let begun = Instant::now();
     loop {
@@ -34,7 +34,7 @@ fn leader(cluster: &Cluster) -> (usize, String) {
     }
 }
 
-/// Appends one record and says at which offset it is, asking leader after leader.
+/// Appends one record, retrying across leader changes, and returns its offset.
 fn append(cluster: &Cluster, producer: u64, sequence: u64, record: &[u8]) -> u64 {
     let begun = Instant::now();
     loop {
@@ -75,7 +75,7 @@ fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn records_survive_the_leader_and_the_whole_cluster() {
+fn records_survive_leader_loss_and_a_full_restart() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mut cluster =
         Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster starts");
@@ -106,9 +106,9 @@ fn records_survive_the_leader_and_the_whole_cluster() {
     assert_eq!(read(&cluster).len(), 4);
 }
 
-/// A node that made itself a new journal would have forgotten its votes and what it acknowledged.
+/// A node that recreated its journal would forget its votes and the records that it acknowledged.
 #[test]
-fn a_lost_journal_is_not_made_anew() {
+fn a_lost_journal_is_not_recreated() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = || ClusterOptions {
         node_count: 1,
@@ -122,7 +122,7 @@ fn a_lost_journal_is_not_made_anew() {
     let refused = Cluster::start(dir.path(), options()).expect_err("a node without its journal");
     assert!(refused.to_string().contains("journal-0"), "{refused}");
     assert!(!journal.exists(), "and nothing was made in its place");
-    // Not by whoever removes all that has the name, either.
+    // The node must also refuse to start when all journal files are removed.
     for name in [
         "journal-1",
         "journal-2",

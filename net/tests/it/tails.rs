@@ -1,4 +1,4 @@
-//! One client that follows more logs than a node lets pile up for it.
+//! Tailing logs, including more logs than fit in a node's reply queue for one client.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use ringwood_net::{Cluster, ClusterOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// So many that one answer for each is three times what may be queued to a client.
+/// One reply per log adds up to three times the limit on bytes queued for a client.
 const LOG_COUNT: usize = 24;
 const RECORD_COUNT: u64 = 3;
 
@@ -16,7 +16,7 @@ fn name(number: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_client_follows_many_logs_that_all_have_much_to_give() {
+async fn one_client_tails_many_logs_with_large_backlogs() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = ClusterOptions {
         node_count: 1,
@@ -51,7 +51,7 @@ async fn one_client_follows_many_logs_that_all_have_much_to_give() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tail_begins_at_the_end_and_not_beyond_it() {
+async fn a_tail_can_start_at_the_end_but_not_beyond_it() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = ClusterOptions {
         node_count: 1,

@@ -1,5 +1,5 @@
-//! A log lets go of its oldest records on real disks, while one node is away for longer than they
-//! are kept.
+//! Trims a log on real disks while one node is down, past the records that this node needs to catch
+//! up.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ringwood_net::client::{Client, FetchError, Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
 
-/// Two segments of 64 MiB and some.
+/// Enough to fill a little more than two 64 MiB segments.
 const RECORD_COUNT: u64 = 140;
 const RECORD_SIZE: usize = 1 << 20;
 const LOG: &str = "log-0";
@@ -18,7 +18,7 @@ fn record(number: u64) -> Vec<u8> {
     record
 }
 
-/// Numbers of a node's segments of the first log.
+/// The numbers of the first log's segments on `node`, in order.
 fn segments(dir: &Path, node: usize) -> Vec<u32> {
     let dir = dir.join(format!("node-{node}")).join("log-1");
     let Ok(names) = std::fs::read_dir(dir) else {
@@ -58,7 +58,7 @@ async fn append(client: &Client, from: u64, to: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_comes_back_to_a_trimmed_log() {
+async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let options = ClusterOptions::default();
     let mut cluster = Cluster::start(dir.path(), options).expect("a cluster starts");
@@ -89,7 +89,7 @@ async fn a_node_that_was_away_comes_back_to_a_trimmed_log() {
         first_offset: start,
     };
     assert_eq!(refused.expect_err("it is gone"), trimmed);
-    // The node that was away has the first five records, and nobody has the next.
+    // The stopped node has the first five records, and the next ones are trimmed everywhere.
     cluster.start_node(away).expect("it starts again");
     let alone = Client::builder().endpoints([address]);
     let alone = alone.connect().await.expect("it answers");
@@ -110,7 +110,7 @@ async fn a_node_that_was_away_comes_back_to_a_trimmed_log() {
     })
     .await;
     append(&client, RECORD_COUNT, RECORD_COUNT + 3).await;
-    // It may lead, and gives what it has.
+    // The restored node can become leader and serve the retained records.
     wait_for("it leads", async || {
         client.transfer_leadership(LOG, "node-3").await.is_ok()
     })

@@ -1,4 +1,4 @@
-//! A client reduced to one blocking socket: what goes out and comes in is chosen by the test.
+//! A minimal client on one blocking socket, which lets a test control every frame.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ use ringwood_core::frame::writer::{FrameWriter, PayloadClaim, padding};
 use ringwood_core::id::ClusterId;
 use ringwood_core::log::block::{blocks, write_record};
 
-/// What came back, owned.
+/// An owned reply from the node, or the end of the connection.
 #[derive(Debug)]
 pub(crate) enum Answer {
     Welcome(Welcome),
@@ -28,7 +28,7 @@ pub(crate) enum Answer {
     Closed,
 }
 
-/// What a fetch brought.
+/// The data of a fetch reply.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// The blocks that hold records, verbatim.
@@ -43,12 +43,12 @@ pub(crate) struct Wire {
     assembler: Assembler<Vec<u8>>,
     writer: FrameWriter,
     cluster: [u8; 16],
-    /// What is sent at once later, if something is held back.
+    /// Output buffered between `hold` and `release`.
     held: Option<Vec<u8>>,
 }
 
 impl Wire {
-    /// Connects and says nothing.
+    /// Connects without a handshake.
     pub(crate) fn connect(address: &str) -> Self {
         Self::over(TcpStream::connect(address).expect("the node listens"))
     }
@@ -67,21 +67,22 @@ impl Wire {
         }
     }
 
-    /// Connects and introduces itself as a client.
+    /// Connects and completes the client handshake.
     pub(crate) fn greet(address: &str) -> Self {
         Self::connect(address)
             .introduced()
             .expect("a client is welcome")
     }
 
-    /// As `greet`, with patience for a node that recovers; none if it is not there, or goes meanwhile.
+    /// Like `greet`, but returns `None` if the node is down or closes the connection. Waits up to
+    /// 60 s for a node that is still recovering.
     pub(crate) fn try_greet(address: &str) -> Option<Self> {
         let mut wire = Self::over(TcpStream::connect(address).ok()?);
         wire.set_patience(Duration::from_secs(60));
         wire.introduced()
     }
 
-    /// None if the other side ends instead of welcoming it.
+    /// Performs the handshake. Returns `None` unless the node replies with `Welcome`.
     fn introduced(mut self) -> Option<Self> {
         self.send(&Hello {
             lane: Lane::Client.code(),
@@ -96,36 +97,36 @@ impl Wire {
         Some(self)
     }
 
-    /// Sends as one that knows its cluster.
+    /// Tags all further frames with `cluster`.
     pub(crate) fn belong_to(&mut self, cluster: ClusterId) {
         self.cluster = cluster.0.to_le_bytes();
         self.writer = FrameWriter::new(ClusterTag::of(cluster));
     }
 
-    /// The cluster it was welcomed by, as on the wire.
+    /// The cluster id from the handshake, in wire encoding.
     pub(crate) fn cluster(&self) -> [u8; 16] {
         self.cluster
     }
 
-    /// Holds back what is sent from now on.
+    /// Buffers all output until `release`.
     pub(crate) fn hold(&mut self) {
         self.held = Some(Vec::new());
     }
 
-    /// Sends what was held back, in one piece.
+    /// Sends the buffered output in one write.
     pub(crate) fn release(&mut self) {
         let held = self.held.take().expect("something was held back");
         self.send_bytes(&held);
     }
 
-    /// How long an answer may take.
+    /// Sets the read timeout.
     pub(crate) fn set_patience(&mut self, patience: Duration) {
         self.socket
             .set_read_timeout(Some(patience))
             .expect("a timeout");
     }
 
-    /// Whether nothing at all comes for so long, not even the end.
+    /// Whether the node neither sends anything nor closes the connection for `span`.
     pub(crate) fn is_silent_for(&mut self, span: Duration) -> bool {
         self.set_patience(span);
         let silent = self.socket.read(&mut [0; 1]);
@@ -137,7 +138,7 @@ impl Wire {
             held.extend_from_slice(bytes);
             return;
         }
-        // The node may have closed already: that is what some tests are about.
+        // Ignore errors: some tests expect the node to have closed the connection already.
         let _ = self.socket.write_all(bytes);
     }
 
@@ -162,13 +163,13 @@ impl Wire {
         self.send_bytes(&bytes);
     }
 
-    /// The first `size` bytes of a frame.
+    /// Sends only the first `size` bytes of a frame.
     pub(crate) fn send_part<B: Body>(&mut self, body: &B, size: usize) {
         let whole = self.frame(body, &[]);
         self.send_bytes(&whole[..size]);
     }
 
-    /// A frame as it would be sent.
+    /// Encodes a frame without sending it.
     pub(crate) fn frame<B: Body>(&mut self, body: &B, payload: &[u8]) -> Vec<u8> {
         self.hold();
         self.send_with_payload(body, payload);
@@ -192,7 +193,8 @@ impl Wire {
                             found
                                 .records
                                 .extend(records.map(|(at, record)| (at.0, record.into())));
-                            // Blocks without records come or not, as a read happens to be cut.
+                            // Skip blocks without records: whether a reply includes them depends on
+                            // where the read ends.
                             if block.header().record_count > 0 {
                                 found.bytes.extend_from_slice(block.bytes());
                             }
@@ -250,7 +252,7 @@ impl Wire {
         self.try_status().expect("status has an answer")
     }
 
-    /// As `status`; none if the node goes instead.
+    /// Like `status`, but returns `None` if the node refuses or closes the connection.
     pub(crate) fn try_status(&mut self) -> Option<Status> {
         self.send(&StatusRequest { request: 1 });
         match self.receive() {
@@ -259,10 +261,10 @@ impl Wire {
         }
     }
 
-    /// All that comes until the other side closes, as text.
+    /// Reads until the node closes the connection, and returns the bytes as text.
     pub(crate) fn receive_text(&mut self) -> String {
         let mut bytes = Vec::new();
-        // A reset after the answer ends it too.
+        // A connection reset after the reply also ends the read.
         let _ = self.socket.read_to_end(&mut bytes);
         String::from_utf8_lossy(&bytes).into_owned()
     }

@@ -1,4 +1,4 @@
-//! `kill -9` at a moment that is chosen: in the middle of a request of the disk, done or not.
+//! Sends SIGKILL during a chosen disk request, which may or may not take effect.
 
 use std::time::Instant;
 
@@ -11,17 +11,19 @@ use crate::faults::{Asked, Failure, Fate};
 use crate::processes::dice;
 use crate::wire::{Answer, Wire};
 
-/// How often a node is killed as it asks for something, unless `KILL_CYCLES` says otherwise.
+/// Default number of kill cycles. `KILL_CYCLES` overrides it.
 const KILL_COUNT: usize = 8;
 
 impl Nodes {
-    /// Starts the node, which gets nothing done before `kill_at`.
+    /// Restarts the node with its disk stalled, so that it writes nothing before the next
+    /// `kill_at`.
     fn restart_stalled(&mut self) {
         self.disk.faults.stall(true);
         self.processes.restart(FAULTY);
     }
 
-    /// Kills the node as it asks for that, while appends go on.
+    /// Keeps appending, and kills the node at the matching disk request after `good_count`
+    /// successful ones.
     fn kill_at(&mut self, (asked, of): (Asked, &'static str), good_count: u32, next: &mut u64) {
         println!("{asked:?} of {of} after {next}");
         let pid = Pid::from_child(&self.processes.children[FAULTY]);
@@ -38,7 +40,7 @@ impl Nodes {
         assert_eq!(code, None, "{asked:?} of {of}: {said}");
     }
 
-    /// Reads all that `append_until` has appended, from each node.
+    /// Checks that every node returns all records that `append_until` appended.
     fn expect_all(&self, end: u64) {
         for endpoint in &self.endpoints {
             let mut wire = Wire::greet(endpoint);
@@ -51,7 +53,7 @@ impl Nodes {
                     panic!("a fetch has an answer");
                 };
                 assert_eq!(reply.outcome, FetchOutcome::Ok as u8, "{endpoint} {next}");
-                // The block that has it may begin before it.
+                // The returned block may start before the requested offset.
                 let begin = next;
                 for (offset, record) in found.records.iter().filter(|(at, _)| *at >= begin) {
                     assert!(*offset == next && *record == large_record(next), "{offset}");
@@ -62,14 +64,16 @@ impl Nodes {
     }
 }
 
-/// Killed in the middle of any request, done or not, and once more as it starts, a node has lost nothing.
+/// A node loses nothing when it is killed during a disk request, and again during the following
+/// startup.
 #[test]
-fn a_node_may_be_killed_at_any_request_of_its_disk() {
+fn a_node_killed_during_any_disk_request_loses_nothing() {
     let Some(mut nodes) = Nodes::start() else {
         return;
     };
     let mut next = 0;
-    // The log's first segment is begun anew each time. A start syncs the directory as well.
+    // The first segment is created again in each step. Startup also syncs the directory, so skip
+    // one sync.
     let beginning = [
         (Asked::Make, "log-1", 0),
         (Asked::Make, FIRST, 0),
