@@ -1,8 +1,8 @@
-//! A message broker's partition on an embedded cluster: append, lose the leader, go on, read from
-//! an offset, follow the tail. Run it with `cargo run --example partition`.
+//! A message broker's partition on an embedded cluster: append, survive the loss of the leader,
+//! read from an offset, and follow the tail. Run it with `cargo run --example partition`.
 //!
-//! A broker that embeds a node does the same with its own node's directory (`ringwood_net::init`,
-//! then `Node::builder(dir).start()`) on each of its machines; here three nodes share a process.
+//! Here three nodes share one process. A real broker embeds one node per machine, each with its own
+//! directory: `ringwood_net::init`, then `Node::builder(dir).start()`.
 
 use std::error::Error;
 use std::path::Path;
@@ -25,8 +25,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Appends six messages, half of them after the leader's node has gone, and reads them back.
-/// Gives their offsets, and what a consumer that started at the fourth message saw.
+/// Appends six messages, the last three after stopping the leader, and reads them back. Returns
+/// their offsets, and the messages seen by a consumer that starts at the fourth.
 pub(crate) async fn run(dir: &Path) -> Result<(Vec<u64>, Vec<String>), Box<dyn Error>> {
     let mut cluster = Cluster::start(dir, ClusterOptions::default())?;
     let client = Client::builder()
@@ -39,8 +39,8 @@ pub(crate) async fn run(dir: &Path) -> Result<(Vec<u64>, Vec<String>), Box<dyn E
         offsets.push(publish(&client, format!("message {number}")).await?);
     }
 
-    // The node that leads the partition goes away. Whoever publishes notices at most a pause: the
-    // client finds the next leader and retries under the same sequence, so nothing doubles.
+    // Stop the partition's leader. Publishers notice at most a pause: the client finds the new
+    // leader and retries with the same sequence number, so nothing is duplicated.
     let leader = leader_of(&client, &cluster)
         .await
         .ok_or("the partition has a leader")?;
@@ -49,7 +49,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(Vec<u64>, Vec<String>), Box<dyn E
         offsets.push(publish(&client, format!("message {number}")).await?);
     }
 
-    // A consumer that restarts at a known offset, and then follows the end.
+    // A consumer resumes at a known offset, and then follows the tail.
     let mut tail = client.tail(PARTITION, offsets[3]);
     let mut followed = Vec::new();
     while followed.len() < 3 {
@@ -68,7 +68,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(Vec<u64>, Vec<String>), Box<dyn E
     Ok((offsets, followed))
 }
 
-/// An acknowledged message is on the disks of a majority.
+/// Appends a message and returns its offset, once it is durable on a majority of the nodes.
 async fn publish(client: &Client, message: String) -> Result<u64, Box<dyn Error>> {
     match client.append(PARTITION, message.into_bytes()).await {
         Outcome::Committed { offset, .. } => Ok(offset),

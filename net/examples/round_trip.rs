@@ -1,6 +1,7 @@
-//! What a hop costs on this machine: round trips of 256 bytes between two threads, each with a
-//! ring, over loopback TCP; asleep, spinning as learned, and busy-polling. Then the wake-up of one
-//! ring by another thread, and, given a directory, the ways to be durable.
+//! Measures the round-trip time of 256-byte messages over loopback TCP between two threads, each
+//! with its own ring. It compares blocking, adaptive spinning and busy-polling, and then disables
+//! each optional optimisation in turn. Given a directory, it also times the ways to make a write
+//! durable.
 //!
 //! ```text
 //! cargo run --release -p ringwood-net --example round_trip [directory]
@@ -30,7 +31,7 @@ fn main() {
     println!("{}", ring.probe());
     drop(ring);
     println!("round trip of {MESSAGE_SIZE} bytes on loopback, {ROUND_COUNT} rounds:");
-    // Where the scheduler puts the two decides more than any flag: measured for both cases.
+    // Thread placement matters more than any option, so measure both on one core and on two.
     let places = [("two cores", [0, 1]), ("one core", [0, 0])];
     let spins = [
         ("asleep", SpinMode::Never),
