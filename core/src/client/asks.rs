@@ -1,8 +1,7 @@
-//! Questions to one log: fetches, and requests to hand its leadership over or to move its start.
+//! Fetches, leadership transfers and trims for one log.
 //!
-//! Keeps each until it is answered for good or its time is over. They may be asked any number of
-//! times, so a lost answer costs a repetition and nothing else. Knows no node and no connection
-//! but by number; looks into no block.
+//! Each request is kept until it gets a final reply or times out. Requests are idempotent, so a lost reply
+//! only costs a retry.
 //!
 //! A copy of a request can arrive long after the caller has its answer. A trim beyond the log's end would
 //! then delete records that were appended since, so it is sent only once the log is known to reach it.
@@ -24,18 +23,16 @@ use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
-/// A long wait at a log's end is asked for in pieces of this length, so that a node that is alive
-/// is heard of at least that often.
+/// A long poll is split into waits of this length, so that a live node replies at least this often.
 const WAIT_PIECE: Nanos = Nanos::from_millis(1_000);
 
-/// A question unanswered for this long, beyond the wait it asked for, is asked again.
+/// A request is resent if it is unanswered for this long beyond the wait that it asked for.
 const OVERDUE: Nanos = Nanos::from_millis(1_000);
 
-/// Wait before replicas that all have lost a block are asked again: one of them may have been
-/// repaired meanwhile.
+/// Pause before retrying when all replicas have lost a block. One may be repaired meanwhile.
 const REPAIR_PAUSE: Nanos = Nanos::from_millis(100);
 
-/// Wait before a transfer that has begun is asked after, and after an answer "busy" without a time.
+/// Polling interval for a started transfer, and the minimum pause after a "busy" reply.
 const ASK_AGAIN: Nanos = Nanos::from_millis(10);
 
 /// A trim to this offset is refused whenever it arrives, and the refusal names the committed end.
@@ -46,16 +43,16 @@ const TRIM_PROBE: Offset = Offset(u64::MAX);
 pub struct FetchRequest {
     /// Offset of the first record wanted.
     pub from: Offset,
-    /// Bytes of blocks wanted at most; at least one block comes whatever this says.
+    /// Maximum bytes of blocks. The first block is returned even if it is larger.
     pub size_max: u32,
     /// How long to wait at the log's end for more; zero answers at once.
     pub wait: Nanos,
-    /// What the answer must rely on.
+    /// The consistency level.
     pub mode: ReadMode,
 }
 
-/// Why a question has no answer. Nothing was changed by it, but for a transfer that timed out:
-/// that may still come about.
+/// Why a fetch, trim or transfer failed. A trim or transfer that timed out may still take effect; otherwise
+/// nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AskError {
     /// The log does not exist.
@@ -70,20 +67,20 @@ pub enum AskError {
         /// Offset of the oldest record kept.
         first_offset: Offset,
     },
-    /// The blocks asked for are damaged on the nodes that were asked, and no other had them within
-    /// the time for requests.
+    /// The blocks are corrupt on the nodes that were tried, and no other node supplied them within the
+    /// request timeout.
     Damaged,
-    /// The node that shall lead is no voter of the log.
+    /// The transfer's target is not a voter of the log.
     NotVoter,
-    /// Another hand-over is under way.
+    /// Another leadership transfer is in progress.
     Busy,
-    /// The node that shall lead did not take over in time; the old leader goes on.
+    /// The target did not take over in time. The old leader continues.
     NotTakenOver,
-    /// Nodes were reached, but none that leads the log, within the time for requests.
+    /// Nodes were reached within the request timeout, but not the log's leader.
     NoLeader,
-    /// No node was reached within the time for requests.
+    /// No node was reached within the request timeout.
     Unreachable,
-    /// The leader was reached but did not answer within the time for requests.
+    /// The leader was reached but did not reply within the request timeout.
     TimedOut,
     /// The client was closed.
     Stopped,
@@ -116,7 +113,7 @@ impl fmt::Display for AskError {
 
 impl std::error::Error for AskError {}
 
-/// What is asked.
+/// The kind of a request, with its arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Question {
     Fetch(FetchRequest),
@@ -151,29 +148,29 @@ impl Question {
 struct Ask {
     token: u64,
     question: Question,
-    /// A fetch: until when it waits at the log's end.
+    /// Until when a fetch waits at the log's end.
     wait_until: Nanos,
-    /// When it is given up.
+    /// When the request times out.
     deadline: Nanos,
     not_before: Nanos,
     current: Option<Try>,
-    /// A fetch whose blocks a node has lost.
+    /// Set once a node reports the fetched blocks as corrupt.
     loss: Option<Loss>,
-    /// A transfer that a leader has begun for us.
+    /// A leader has started this transfer.
     begun: bool,
-    /// A trim whose offset the log has reached.
+    /// The log is known to reach this trim's offset.
     is_within_log: bool,
 }
 
-/// What is known of blocks that a node could not read. They are decided: that node found them below
-/// the log's end, after whatever the fetch must rely on was seen to. So any replica may give them.
+/// Tracks a fetch of blocks that a node could not read. That node found them below the committed end after
+/// the fetch's consistency check, so any replica may serve them.
 #[derive(Debug)]
 struct Loss {
-    /// Offset after the last record that was committed then.
+    /// The highest committed end reported with the failure.
     end_offset: Offset,
-    /// Who did not give them: they are damaged there, or have not arrived yet.
+    /// Connections that did not supply the blocks, because they are corrupt or missing there.
     asked: Vec<ConnectionId>,
-    /// When the last of them said so.
+    /// When the last of those replied.
     asked_at: Nanos,
 }
 
@@ -184,7 +181,7 @@ impl Ask {
         !any && self.loss.is_none()
     }
 
-    /// That node does not give the blocks, although they are decided.
+    /// Records that the node at `by` cannot supply the committed blocks.
     fn on_loss(&mut self, now: Nanos, by: ConnectionId, end_offset: Offset) {
         let loss = self.loss.get_or_insert(Loss {
             end_offset,
@@ -200,11 +197,11 @@ impl Ask {
 #[derive(Clone, Copy, Debug)]
 struct Try {
     connection: ConnectionId,
-    /// When the answer is due at the latest, by the wait that was asked for.
+    /// When the reply is due, given the wait that was requested.
     due: Nanos,
 }
 
-/// What an answer means for the belief about who leads.
+/// What a reply implies about the log's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AskAdvice {
     Serves,
@@ -212,11 +209,11 @@ pub(super) enum AskAdvice {
     None,
 }
 
-/// The open questions to one log.
+/// The pending requests to one log.
 #[derive(Debug, Default)]
 pub(super) struct Asks {
     list: Vec<Ask>,
-    /// Turns among replicas, for those that any may answer.
+    /// Round-robin counter for requests that any replica may serve.
     turn: usize,
 }
 
@@ -243,23 +240,23 @@ impl Asks {
         });
     }
 
-    /// Whether a question waits that any open connection would do for.
+    /// Whether an unsent request can go to any replica.
     pub(super) fn wants_any(&self) -> bool {
         let any = |ask: &Ask| ask.current.is_none() && !ask.needs_leader();
         self.list.iter().any(any)
     }
 
-    /// Whether a question waits for blocks that some node has lost, and any other may have.
+    /// Whether a fetch is searching the replicas for blocks that one node has lost.
     pub(super) fn wants_everybody(&self) -> bool {
         self.list.iter().any(|ask| ask.loss.is_some())
     }
 
-    /// Whether a question waits for the leader.
+    /// Whether a request needs the leader.
     pub(super) fn wants_leader(&self) -> bool {
         self.list.iter().any(|ask| ask.needs_leader())
     }
 
-    /// Questions asked of a node that is not believed to lead any more are asked again.
+    /// Marks requests that were sent to a former leader for resending.
     pub(super) fn aim_at(&mut self, leader: ConnectionId) {
         for ask in &mut self.list {
             if ask.needs_leader() && ask.current.is_some_and(|t| t.connection != leader) {
@@ -276,7 +273,7 @@ impl Asks {
         }
     }
 
-    /// Asks what is to be asked: of the leader's connection, or of `any`.
+    /// Sends the requests that are due: to `leader`, or to one of `any` if any replica will do.
     pub(super) fn send(
         &mut self,
         now: Nanos,
@@ -321,7 +318,7 @@ impl Asks {
                     let mut mode = fetch.mode;
                     let uses_leases = post.uses_leases;
                     if ask.loss.is_some() {
-                        // Who has not got them yet may say so at once.
+                        // A replica that lacks the blocks should reply at once.
                         (wait, mode) = (Nanos(0), ReadMode::AnyReplica);
                     }
                     due = now.after(wait);
@@ -330,7 +327,7 @@ impl Asks {
                         from: fetch.from.0,
                         group,
                         size_max: fetch.size_max,
-                        // A piece is far below what 32 bits of microseconds hold.
+                        // `WAIT_PIECE` fits in 32 bits of microseconds.
                         wait_us: (wait.0 / 1_000) as u32,
                         mode: match mode {
                             ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
@@ -368,7 +365,7 @@ impl Asks {
         }
     }
 
-    /// The question with that number, if its current try went out on that connection.
+    /// The index of the request with `token`, if its current attempt was sent on `connection`.
     fn find(&mut self, connection: ConnectionId, token: u64) -> Option<usize> {
         let found = |ask: &Ask| {
             ask.token == token && ask.current.is_some_and(|t| t.connection == connection)
@@ -376,7 +373,7 @@ impl Asks {
         self.list.iter().position(found)
     }
 
-    /// A fetch is answered. `Err` if the answer makes no sense.
+    /// Handles a fetch reply. Returns `None` if its outcome code is unknown.
     pub(super) fn on_fetch_reply(
         &mut self,
         now: Nanos,
@@ -436,7 +433,7 @@ impl Asks {
                 return Some(if served == AskAdvice::Serves {
                     AskAdvice::Denies
                 } else {
-                    // A replica that lags behind everything: another may do.
+                    // This replica cannot serve the log yet; try another.
                     ask.not_before = now.after(ASK_AGAIN);
                     AskAdvice::None
                 });
@@ -455,7 +452,7 @@ impl Asks {
         Some(served)
     }
 
-    /// A transfer is answered. `None` if the answer makes no sense.
+    /// Handles a transfer reply. Returns `None` if its outcome code is unknown.
     pub(super) fn on_transfer_reply(
         &mut self,
         now: Nanos,
@@ -480,7 +477,7 @@ impl Asks {
                 return Some(AskAdvice::None);
             }
             TransferOutcome::Started => {
-                // Asked again until somebody says "done": in the end the new leader itself does.
+                // Poll until a node, eventually the new leader, replies `Done`.
                 ask.begun = true;
                 ask.not_before = now.after(ASK_AGAIN);
                 return Some(AskAdvice::None);
@@ -500,7 +497,7 @@ impl Asks {
         Some(AskAdvice::None)
     }
 
-    /// A trim is answered. `None` if the answer makes no sense.
+    /// Handles a trim reply. Returns `None` if its outcome code is unknown.
     pub(super) fn on_trim_reply(
         &mut self,
         now: Nanos,
@@ -541,7 +538,7 @@ impl Asks {
         Some(AskAdvice::Serves)
     }
 
-    /// Ends the questions whose time is over, for the reason given.
+    /// Fails the timed-out requests with `reason`, or with `Damaged` if their blocks were reported corrupt.
     pub(super) fn expire(&mut self, now: Nanos, reason: AskError, effects: &mut Effects) {
         self.list.retain(|ask| {
             let expired = ask.deadline <= now;
@@ -562,7 +559,7 @@ impl Asks {
         }
     }
 
-    /// The log does not exist.
+    /// Fails all requests because the log does not exist.
     pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
         for ask in self.list.drain(..) {
             ask.question.end(ask.token, AskError::UnknownLog, effects);
@@ -575,7 +572,7 @@ impl Asks {
         }
     }
 
-    /// When something is to be done whatever is heard.
+    /// The time of the next retry or timeout.
     pub(super) fn next_timer(&self, now: Nanos) -> Option<Nanos> {
         let timers = self.list.iter().map(|ask| {
             let own = match (ask.current, &ask.loss) {
@@ -589,7 +586,7 @@ impl Asks {
         timers.min()
     }
 
-    /// When the oldest answer from a leader was due.
+    /// The earliest time at which an outstanding reply from the leader is due.
     pub(super) fn oldest_due(&self) -> Option<Nanos> {
         let waiting = self.list.iter().filter(|ask| ask.needs_leader());
         waiting.filter_map(|ask| ask.current).map(|t| t.due).min()

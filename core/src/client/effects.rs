@@ -1,6 +1,5 @@
-//! What a client's protocol half wants done: the one door out.
+//! The output of the client state machine: I/O for the caller to perform, and results to deliver.
 //!
-//! Keeps effects in the order in which they arose. Knows nothing of how they are performed.
 
 use std::collections::VecDeque;
 
@@ -13,70 +12,70 @@ use super::outcome::Outcome;
 use super::survey::NodeReport;
 use crate::id::{ConnectionId, Offset};
 
-/// One thing to be done.
+/// An action for the caller to perform, or a result to deliver.
 #[derive(Debug)]
 pub enum Effect {
-    /// Open a stream to an address, `host:port`; then say `Connected` or `Closed`.
+    /// Open a connection, then report `Input::Connected` or `Input::Closed`.
     Connect {
-        /// The stream's number from now on.
+        /// The id of the new connection.
         connection: ConnectionId,
-        /// Where to.
+        /// `host:port`.
         address: String,
     },
-    /// Send these bytes, all or none of them, after what was sent before on the connection.
+    /// Send a frame, whole or not at all, after the earlier frames on the connection.
     Send {
-        /// Where to.
+        /// The connection to send on.
         connection: ConnectionId,
         /// The frame up to its payload.
         head: Bytes,
         /// The payload and its padding, in slices that are not copied.
         payload: Vec<Bytes>,
     },
-    /// Close the connection, as soon as you like; nothing more is sent on it or heard of it.
+    /// Close the connection, at any time. The client no longer sends on it and ignores its input.
     Close {
-        /// Which.
+        /// The connection to close.
         connection: ConnectionId,
     },
-    /// What `Client::cluster` tells has changed, or which addresses lead to it.
+    /// The result of `Client::cluster`, or the set of usable addresses, has changed.
     Welcomed,
-    /// Records have their outcome.
+    /// An append has finished.
     Appended {
-        /// The caller's number for them.
+        /// The token from `Input::Append`.
         token: u64,
-        /// Of the first of them; the others follow it.
+        /// The outcome of the first record. The others have consecutive offsets.
         outcome: Outcome,
     },
-    /// A fetch is over.
+    /// A fetch has finished.
     Fetched {
-        /// The caller's number for it.
+        /// The token from `Input::Fetch`.
         token: u64,
-        /// What came of it.
+        /// The blocks, or the error.
         result: Result<Fetched, AskError>,
     },
-    /// A log's start was moved, or was there already, or could not be.
+    /// A trim has finished.
     Trimmed {
         /// As in `Input::Trim`.
         token: u64,
-        /// Offset of the oldest record that is kept now, or why it is not.
+        /// The offset of the oldest retained record, or the error.
         result: Result<Offset, AskError>,
     },
-    /// A request to hand over leadership is over.
+    /// A leadership transfer has finished.
     Transferred {
-        /// The caller's number for it.
+        /// The token from `Input::Transfer`.
         token: u64,
-        /// What came of it.
+        /// Whether the target became leader.
         result: Result<(), AskError>,
     },
-    /// All nodes have given an account of themselves, or will not.
+    /// Every node has reported its status, failed or timed out.
     Surveyed {
-        /// The caller's number for it.
+        /// The token from `Input::Survey`.
         token: u64,
         /// One for each node.
         reports: Vec<NodeReport>,
     },
 }
 
-/// Effects in order.
+/// A FIFO queue of effects.
 #[derive(Debug, Default)]
 pub struct Effects {
     list: VecDeque<(Effect, Option<Box<AppendError>>)>,
@@ -89,7 +88,7 @@ impl Effects {
         Self::default()
     }
 
-    /// The oldest effect that was not taken.
+    /// Removes and returns the oldest effect.
     pub fn take_next(&mut self) -> Option<Effect> {
         Some(self.list.pop_front()?.0)
     }
@@ -100,7 +99,7 @@ impl Effects {
         self.list.pop_front()
     }
 
-    /// Whether all were taken.
+    /// Whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()

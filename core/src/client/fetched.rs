@@ -1,7 +1,7 @@
-//! What a fetch gave, and whether that is what was asked for.
+//! The result of a fetch, and its validation.
 //!
-//! Whoever answered is not believed: a block counts by its own sums, as one of the log's, and where
-//! its records go on from the offset asked for. Knows no node and no question.
+//! The node is not trusted: each block must have valid checksums, belong to the log, and continue from the
+//! requested offset.
 
 use std::fmt;
 
@@ -13,11 +13,11 @@ use crate::log::block::Block;
 use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader, blocks};
 
-/// What a fetch gave.
+/// The result of a fetch.
 #[derive(Clone, Debug)]
 pub struct Fetched {
-    /// Blocks verbatim, not looked into yet. The first may begin below what was asked for; none if
-    /// the wait at the log's end ran out.
+    /// Raw blocks, not yet validated. The first may start below the requested offset. Empty if the wait at
+    /// the log's end expired.
     pub blocks: Bytes,
     /// Offset after the last committed record.
     pub end_offset: Offset,
@@ -26,13 +26,11 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// The records of a group's log from an offset on, as slices of `blocks`: that one and those that
-    /// follow it, without a gap; or none at all. Both are what was asked for.
+    /// Returns the consecutive records starting at `from`, as slices of `blocks`. There may be none.
     ///
     /// # Errors
     ///
-    /// If a block is not sound, by its sums or by its structure, is another log's, or is not where it
-    /// was asked for.
+    /// If a block is corrupt, belongs to another log, or does not continue at the expected offset.
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
         let blocks = self.checked(group, from)?;
         let records = blocks
@@ -167,7 +165,7 @@ impl BlockMark {
 /// A record that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Where it stands in its log.
+    /// Its offset in the log.
     pub offset: Offset,
     /// The bytes that were appended.
     pub bytes: Bytes,
@@ -185,21 +183,21 @@ pub struct StoredMessage {
     pub message: Message,
 }
 
-/// Why the blocks that came are not what was asked for. None of their records counts.
+/// Why fetched blocks are invalid. None of their records may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadBlocks {
-    /// One is damaged, or none.
+    /// A block is corrupt, or the bytes are not a block.
     Unsound(BlockError),
-    /// One is another log's.
+    /// A block belongs to another log.
     Foreign {
         /// That log's group.
         group: GroupId,
     },
-    /// Their records are others than those asked for.
+    /// The records are not at the requested offsets.
     Misplaced {
-        /// The offset that was to come.
+        /// The expected offset.
         expected: Offset,
-        /// The one that came.
+        /// The offset received.
         found: Offset,
     },
 }

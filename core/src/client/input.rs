@@ -1,6 +1,5 @@
-//! What a client's protocol half is told: the one door in.
+//! The configuration and the input events of the client state machine.
 //!
-//! Keeps nothing; knows nothing of what is made of it.
 
 use super::asks::FetchRequest;
 use super::produce::Identity;
@@ -10,92 +9,92 @@ use super::survey::Wish;
 use crate::frame::Frame;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
-/// What a client is told once.
+/// A client's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Addresses of some nodes, `host:port`; at least one.
     pub addresses: Vec<String>,
-    /// Who appends.
+    /// The producer identity used for appends.
     pub identity: Identity,
-    /// How long an append is tried.
+    /// How long an append is retried.
     pub append_timeout: Nanos,
-    /// How long a question is tried, beyond the wait that it asks for.
+    /// How long a fetch, trim or transfer is retried, in addition to a fetch's own wait.
     pub request_timeout: Nanos,
-    /// Where the random part of waits comes from.
+    /// The seed for retry jitter.
     pub seed: u64,
 }
 
-/// What a client is told from then on.
+/// An event or request for the client to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// Time has passed; the first one dials.
+    /// Time has passed. The first tick starts connecting.
     Tick,
-    /// The stream that was asked for is open.
+    /// A connection requested by `Effect::Connect` is open.
     Connected {
-        /// Which.
+        /// The connection that opened.
         connection: ConnectionId,
     },
-    /// A frame came.
+    /// A frame has arrived.
     Received {
-        /// Where from.
+        /// The connection that it arrived on.
         connection: ConnectionId,
-        /// What came.
+        /// The frame.
         frame: Frame<'a>,
     },
-    /// A stream could not be opened, broke, ended, or brought what is no frame.
+    /// A connection failed to open, broke, ended, or delivered invalid bytes.
     Closed {
-        /// Which.
+        /// The connection that closed.
         connection: ConnectionId,
-        /// Why.
+        /// The cause.
         fault: LinkFault,
     },
-    /// Records to be appended to a log, all in one append. They end in `Effect::Appended`.
+    /// Appends records to a log, all in one append. The result is `Effect::Appended`.
     Append {
         /// The log's group.
         group: GroupId,
-        /// The caller's number for them; used once.
+        /// A unique token that identifies the result.
         token: u64,
-        /// When the first of them was handed over: the append timeout counts from here.
+        /// When the first record was submitted. The append timeout starts here.
         since: Nanos,
         /// The records.
         records: Records,
     },
-    /// Blocks to be read. Ends in `Effect::Fetched`.
+    /// Reads blocks. The result is `Effect::Fetched`.
     Fetch {
         /// The log's group.
         group: GroupId,
-        /// The caller's number for it; used once.
+        /// A unique token that identifies the result.
         token: u64,
         /// What to read.
         request: FetchRequest,
     },
-    /// A log's start to be moved. Ends in `Effect::Trimmed`.
+    /// Deletes a prefix of a log. The result is `Effect::Trimmed`.
     Trim {
         /// The log's group.
         group: GroupId,
-        /// Names the question in its answer.
+        /// A unique token that identifies the result.
         token: u64,
         /// Offset of the first record that is to be kept.
         before: Offset,
     },
-    /// A log's leadership to be handed over. Ends in `Effect::Transferred`.
+    /// Transfers a log's leadership. The result is `Effect::Transferred`.
     Transfer {
         /// The log's group.
         group: GroupId,
-        /// The caller's number for it; used once.
+        /// A unique token that identifies the result.
         token: u64,
-        /// Who shall lead.
+        /// The node that should become leader.
         to: NodeId,
     },
-    /// All nodes to be asked how they are. Ends in `Effect::Surveyed`.
+    /// Requests every node's status. The result is `Effect::Surveyed`.
     Survey {
-        /// The caller's number for it; used once.
+        /// A unique token that identifies the result.
         token: u64,
-        /// What they are asked for beside that.
+        /// An action that each node should also perform.
         wish: Wish,
         /// How long to wait for answers.
         timeout: Nanos,
     },
-    /// Everything to be ended and closed.
+    /// Ends all pending requests and closes all connections.
     Stop,
 }

@@ -1,8 +1,6 @@
-//! One log in the eyes of a client: who leads it, what is appended, what is asked.
+//! The client's state for one log: its presumed leader, appends and other requests.
 //!
-//! Keeps a route, a producer and open questions, and brings them together: what may be sent is
-//! sent to the leader; while there is none, or it is silent, other nodes are probed. Knows no
-//! bytes.
+//! Pending requests are sent to the leader. While the leader is unknown or silent, other nodes are probed.
 
 use super::AppendError;
 use super::asks::{AskAdvice, AskError, Asks};
@@ -29,7 +27,7 @@ const BUSY_SPAN_MAX: Nanos = Nanos::from_millis(250);
 const DELAY_PER_REQUEST: Nanos = Nanos::from_micros(100);
 const DELAY_MAX: Nanos = Nanos::from_millis(100);
 
-/// What a log needs of the client that it belongs to.
+/// The parts of the client that all logs share.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
     pub(super) post: &'a mut Post,
@@ -72,12 +70,12 @@ impl Log {
         self.producer.is_idle() && self.direct.is_idle() && self.asks.is_empty()
     }
 
-    /// The term in which the leader was named.
+    /// The term in which the leader was reported.
     pub(super) fn term(&self) -> Term {
         self.route.term()
     }
 
-    /// Does all that can be done now.
+    /// Expires old requests, sends what can be sent, and probes for the leader if necessary.
     pub(super) fn drive(&mut self, now: Nanos, cx: &mut Context<'_>) {
         self.expire(now, cx);
         if self.is_idle() {
@@ -139,7 +137,7 @@ impl Log {
         !self.producer.is_idle() || !self.direct.is_idle() || self.asks.wants_leader()
     }
 
-    /// Whether others are to be asked who leads, or to be dialled at all.
+    /// Whether to probe other nodes, to find the leader or to get any connection.
     fn needs_probe(&self, now: Nanos, leader: Option<ConnectionId>, session: &Session) -> bool {
         if !self.needs_leader() {
             // Any replica will do; if none is there, probing dials them.
@@ -161,8 +159,7 @@ impl Log {
         Some(self.route.silent_at(since).after(self.delay))
     }
 
-    /// Asks the next node who leads, if it is time. Nodes without a connection are dialled on the
-    /// way.
+    /// Probes the next node for the leader, if a probe is due. Dials the unconnected nodes that it passes.
     fn maybe_probe(&mut self, now: Nanos, leader: Option<ConnectionId>, cx: &mut Context<'_>) {
         let Some(begin) = self.route.take_probe(now, cx.jitter) else {
             return;
@@ -183,13 +180,13 @@ impl Log {
             let node = cx.session.nodes()[place].id;
             match cx.session.open(node, shard) {
                 None => cx.session.want(now, node, shard, cx.effects),
-                // The leader itself tells most by answering what it was asked before.
+                // The leader already has requests to answer, so a probe would add nothing.
                 Some(connection) if Some(connection) == leader => {}
                 Some(connection) if self.route.is_probing(now, connection) => {}
                 Some(connection) => {
                     let asked = Asked::Probe(self.group);
                     let request = cx.post.ask(now, connection, asked).0;
-                    // No offset lies beyond this: a leader answers "beyond end", without blocks.
+                    // This offset is past any log's end, so a leader replies `BeyondEnd` without blocks.
                     let body = Fetch {
                         request,
                         from: u64::MAX,
@@ -215,7 +212,7 @@ impl Log {
         }
     }
 
-    // ---- what was heard
+    // ---- events
 
     /// A connection has opened.
     pub(super) fn on_opened(&mut self, now: Nanos) {
@@ -231,7 +228,7 @@ impl Log {
         self.route.hurry(now);
     }
 
-    /// A node was asked who leads the log and says that there is none.
+    /// Handles a probe reply that says that the log does not exist.
     pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
         self.producer.on_unknown(effects);
         self.direct.fail_while(
@@ -251,7 +248,7 @@ impl Log {
         self.asks.deny(|_| true, effects);
     }
 
-    /// The node's part in this log, from an answer to a probe.
+    /// Handles a probe reply, which gives the node's role in this log.
     pub(super) fn on_probe(
         &mut self,
         now: Nanos,
@@ -271,7 +268,7 @@ impl Log {
         }
     }
 
-    /// An append was answered, and this is what it means.
+    /// Updates the route after an append reply.
     pub(super) fn on_advice(
         &mut self,
         now: Nanos,
@@ -293,7 +290,7 @@ impl Log {
         }
     }
 
-    /// A question was answered, and this is what it means.
+    /// Updates the route after a fetch, trim or transfer reply.
     pub(super) fn on_ask_advice(
         &mut self,
         now: Nanos,
@@ -310,7 +307,7 @@ impl Log {
     }
 
     fn on_served(&mut self, now: Nanos, from: NodeId, term: Term) {
-        // The term of an old append may be below the leader's: only who it is counts then.
+        // A reply to an old append may carry an earlier term, so compare only the node.
         if self.route.leader() == Some(from) {
             self.route.on_served(now);
         } else {
@@ -330,7 +327,7 @@ impl Log {
 
     // ---- time
 
-    /// When `drive` has something to do whatever is heard.
+    /// When `drive` must next be called if no input arrives.
     pub(super) fn next_timer(
         &self,
         now: Nanos,

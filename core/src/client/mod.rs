@@ -1,9 +1,8 @@
-//! The client's half of the protocol, without I/O: times and bytes in, frames and outcomes out.
+//! The client's protocol state machine. It performs no I/O and reads no clock.
 //!
-//! One door in, one door out, as the shard: `step(now, input, &mut effects)`. It finds each log's
-//! leader, numbers and seals appends, resends what was lost under the same number, and ends every
-//! append in exactly one outcome; `produce` argues why no record is doubled, skipped or moved.
-//! Knows no socket and no clock.
+//! Like the shard, it has one entry point: `step(now, input, &mut effects)`. It finds each log's leader,
+//! batches appends and assigns their sequences, retries them under the same sequence, and gives every append
+//! exactly one outcome. `produce` explains why no record is duplicated, skipped or reordered.
 //!
 //! ```text
 //!             records            questions        status
@@ -77,7 +76,7 @@ use sealed::Reply;
 use session::{SILENCE_MAX, Session, read_refused};
 use survey::Survey;
 
-/// A timer that finds nothing to do goes off this much later at the earliest.
+/// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
 const TIMER_STEP: Nanos = Nanos::from_micros(50);
 
 /// A client of one cluster.
@@ -97,7 +96,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that knows nothing but addresses. It dials them at the first step.
+    /// Creates a client. It dials the configured addresses at the first step.
     ///
     /// # Panics
     ///
@@ -215,7 +214,7 @@ impl Client {
         self.session.cluster()
     }
 
-    /// Why addresses could not be used, of those that have no connection and were tried.
+    /// The last connection error of each address that was tried and is not connected.
     #[must_use]
     pub fn faults(&self) -> Vec<(String, LinkFault)> {
         self.session.faults()
@@ -227,21 +226,21 @@ impl Client {
         self.session.faults().len() == self.session.place_count()
     }
 
-    /// Which frames the stream that is opened now may bring.
+    /// The cluster tag policy for a newly opened connection.
     #[must_use]
     pub fn tag_policy(&self) -> TagPolicy {
         self.session.tag_policy()
     }
 
-    /// Whether records handed over now would be sealed at once, were the log's leader there. If
-    /// not, they are better gathered outside until there is room.
+    /// Whether records submitted now would enter the send window at once, given a connected leader. If not,
+    /// the caller should keep batching them.
     #[must_use]
     pub fn has_room(&self, group: GroupId) -> bool {
         let log = self.logs.get(&group);
         !self.stopped && log.is_none_or(|log| log.producer.has_room())
     }
 
-    /// When to step again at the latest, whatever is heard.
+    /// When `step` must next be called if no input arrives.
     #[must_use]
     pub fn deadline(&self) -> Option<Nanos> {
         let timers = [
@@ -253,7 +252,7 @@ impl Client {
         timers.into_iter().flatten().min()
     }
 
-    /// Takes one input, and does all that is due.
+    /// Handles one input, then runs all timers that are due.
     ///
     /// # Panics
     ///
@@ -411,8 +410,8 @@ impl Client {
         );
         let next = log.next_timer(now, self.config.append_timeout, &self.session);
         let next = next.map(|at| at.max(now.after(TIMER_STEP)));
-        // A timer only ever moves forward here: one that goes off too early does no harm, and most
-        // steps then leave the set alone.
+        // A pending timer is only ever moved earlier. Firing early is harmless, and most steps then need not
+        // update the set.
         let keep = match (log.armed, next) {
             (Some(armed), Some(next)) => armed > now && armed <= next,
             (Some(armed), None) => armed > now,
@@ -503,7 +502,7 @@ impl Client {
         effects: &mut Effects,
     ) -> Result<(), LinkFault> {
         if !self.session.has(connection) {
-            // It was closed here; what was under way on it counts as lost.
+            // The client has closed this connection, and treats its outstanding requests as lost.
             return Ok(());
         }
         let message = frame.message().map_err(LinkFault::Garbled)?;
@@ -605,7 +604,7 @@ impl Client {
         Ok(())
     }
 
-    /// `None`, here and below, if the answer says what this version cannot make sense of.
+    /// This and the following handlers return `None` if the reply is invalid or has an unknown code.
     fn on_append_reply(
         &mut self,
         now: Nanos,
@@ -716,7 +715,8 @@ impl Client {
         Some(())
     }
 
-    /// An answer that names no term: its hint is taken for one of the term that is believed in.
+    /// Handles a trim or transfer reply. It has no term, so its leader hint is attributed to the route's
+    /// term.
     fn on_ask_reply(
         &mut self,
         now: Nanos,
@@ -757,7 +757,7 @@ struct Answer {
     from: NodeId,
 }
 
-/// A leader hint as it stands on the wire: zero is unknown.
+/// Decodes a leader hint; zero means unknown.
 fn hint(leader: u64) -> Option<NodeId> {
     (leader != 0).then_some(NodeId(leader))
 }

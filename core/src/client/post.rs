@@ -1,7 +1,6 @@
-//! Requests that left and the answers that are due.
+//! Encodes requests and matches replies to them.
 //!
-//! Keeps what each request number stands for, by connection, and since when a connection owes an
-//! answer. Writes frames. Knows no meaning of a request.
+//! Tracks the outstanding requests of each connection, and how long it has gone without replying.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -16,25 +15,25 @@ use crate::frame::v2::append::Conditions;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
-/// Heads of frames are cut from one allocation of this size after the other.
+/// Frame headers and bodies are sliced from shared allocations of this size.
 const SCRATCH_SIZE: usize = 16 << 10;
 
-/// What a request asked.
+/// The purpose of an outstanding request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// An append of that name.
+    /// An append with this epoch and sequence.
     Append(GroupId, Name),
     /// A request that the client does not number.
     Direct(GroupId),
-    /// A fetch or a transfer with that number.
+    /// A fetch, trim or transfer with this token.
     Ask(GroupId, u64),
-    /// Who leads the group.
+    /// A probe for the group's leader.
     Probe(GroupId),
-    /// The node's status, for the survey with that number.
+    /// A status request for the survey with this token.
     Status(u64),
 }
 
-/// Everything that is under way to nodes.
+/// The outstanding requests on all connections.
 #[derive(Debug)]
 pub(super) struct Post {
     /// Linearizable fetches may use the leader's lease.
@@ -45,7 +44,7 @@ pub(super) struct Post {
     /// The connections to nodes that speak wire version 2.
     v2: BTreeSet<ConnectionId>,
     asked: BTreeMap<(ConnectionId, RequestId), Asked>,
-    /// Connections that owe an answer, and since when nothing was heard of them.
+    /// For each connection with outstanding requests, since when it has not replied.
     owing: BTreeMap<ConnectionId, Nanos>,
 }
 
@@ -75,7 +74,7 @@ impl Post {
         self.v2.contains(&connection)
     }
 
-    /// A number for a request that is about to be sent.
+    /// Registers a request that is about to be sent, and returns its id.
     pub(super) fn ask(&mut self, now: Nanos, connection: ConnectionId, asked: Asked) -> RequestId {
         let request = RequestId(self.next_request);
         self.next_request += 1;
@@ -125,7 +124,7 @@ impl Post {
         });
     }
 
-    /// What an answer answers; `None` if nothing was asked under that number there.
+    /// Removes and returns the request that a reply answers; `None` if it is not outstanding.
     pub(super) fn on_answer(
         &mut self,
         now: Nanos,
@@ -150,7 +149,7 @@ impl Post {
         self.asked.len()
     }
 
-    /// A connection is gone: nothing is owed on it any more.
+    /// Drops the outstanding requests of a closed connection.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
         self.v2.remove(&connection);
         let lost: Vec<_> = self.of(connection).collect();
@@ -160,12 +159,12 @@ impl Post {
         self.owing.remove(&connection);
     }
 
-    /// Since when this connection has owed an answer without giving any.
+    /// Since when this connection has had outstanding requests without replying.
     pub(super) fn owing_since(&self, connection: ConnectionId) -> Option<Nanos> {
         self.owing.get(&connection).copied()
     }
 
-    /// A connection that has owed an answer for longer than `silence`.
+    /// A connection that has had outstanding requests for `silence` without replying.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
         let mut owing = self.owing.iter();
         owing
@@ -173,7 +172,7 @@ impl Post {
             .map(|(connection, _)| *connection)
     }
 
-    /// Since when the connection that has been silent for longest owes an answer.
+    /// The earliest `owing_since` of all connections.
     pub(super) fn oldest_owing(&self) -> Option<Nanos> {
         self.owing.values().min().copied()
     }

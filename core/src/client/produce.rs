@@ -1,7 +1,7 @@
-//! Appends to one log: numbered, in flight, resent, resolved.
+//! The idempotent producer for one log: sequences, pipelines, retries and resolves appends.
 //!
-//! Keeps the queue of records, the window of sealed appends and the producer's epoch in this log.
-//! Knows no node and no connection but by number; who leads is told from outside.
+//! It holds the queued records, the window of sealed appends and the producer's epoch in this log. A sealed
+//! append has its final records and sequence. The caller supplies the leader's connection.
 //!
 #![doc = include_str!("produce.md")]
 
@@ -21,56 +21,56 @@ use crate::frame::v2::append::Conditions;
 use crate::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId, RequestId, Term};
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, PRODUCER_WINDOW};
 
-/// An append is not filled beyond this unless by its first records: eight of them in flight keep
-/// a leader busy, and larger ones would only be later to arrive.
+/// Batching stops at this size, unless the first submission alone is larger. Eight such appends keep a leader
+/// busy; larger ones would only add latency.
 pub const SEALED_SIZE_SOFT_MAX: usize = 256 << 10;
 
-/// Records handed over longer apart are not sealed together: an append ends at the timeout of its
-/// oldest record, which would be early for the others.
+/// Records submitted further apart than this are not batched together. An append times out with its oldest
+/// record, which would be too early for the others.
 pub const AGE_SPREAD_MAX: Nanos = Nanos::from_millis(1_000);
 
-/// Gaps in a row after which a server is not to be hurried: more than a window's worth of tries
-/// doomed by one refusal.
+/// Consecutive `SequenceGap` replies after which the client backs off. One refusal can cause a window's worth
+/// of them, so the limit is higher than that.
 const GAP_COUNT_MAX: u32 = 4 * PRODUCER_WINDOW as u32;
 
-/// Least and greatest wait after a refusal that names one.
+/// Bounds on the retry delay that a node may request.
 pub(super) const RETRY_AFTER_MIN: Nanos = Nanos::from_micros(100);
 pub(super) const RETRY_AFTER_MAX: Nanos = Nanos::from_millis(1_000);
 
 const _: () = assert!(SEALED_SIZE_SOFT_MAX <= APPEND_PAYLOAD_SIZE_MAX);
 
-/// Who appends: chosen once for a client.
+/// A client's producer identity, fixed at creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The producer.
     pub producer: ProducerId,
-    /// Its life: the epoch that it begins with in each log.
+    /// The initial epoch in each log.
     pub epoch: Epoch,
-    /// The last epoch that it may go on to by itself, where an epoch in a log is over.
+    /// The highest epoch that the client may advance to when it must abandon an epoch in a log.
     pub epoch_max: Epoch,
-    /// Others may have its name, before and after it: where a log has forgotten the name, nobody can tell
-    /// whether one of a higher life has written.
+    /// The caller chose the id, so other clients may use it. After eviction, the log cannot tell whether a
+    /// higher epoch has written.
     pub is_named: bool,
 }
 
-/// What an answer means for the belief about who leads.
+/// What a reply implies about the log's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Advice {
-    /// It leads, and takes appends.
+    /// The node leads and accepts appends.
     Serves,
-    /// It does not lead.
+    /// The node does not lead.
     Denies,
-    /// It refuses for now; another might not.
+    /// The node refuses for now; another node might accept.
     Doubt,
-    /// Nothing to be learned.
+    /// The reply says nothing about the leader.
     None,
 }
 
-/// The epoch cannot go on from this sequence.
+/// The sequence at which the current epoch cannot continue.
 #[derive(Clone, Copy, Debug)]
 struct Broken {
     sequence: u64,
-    /// The append with that sequence is proved absent, and so all behind it.
+    /// The append at `sequence` is known not to be stored, so no later one is.
     absent: bool,
 }
 
@@ -82,28 +82,28 @@ pub(super) struct Producer {
     epoch: Epoch,
     /// Sequence of the next append to be sealed.
     next_sequence: u64,
-    /// Records without a number, in order.
+    /// Records that have no sequence yet, in order.
     queue: VecDeque<Waiting>,
     /// Sealed appends in order; the first is unresolved.
     window: VecDeque<Sealed>,
     broken: Option<Broken>,
-    /// Nothing goes any more: a newer life of this producer has written, or may have.
+    /// Why the producer has stopped for good, for example because a higher epoch has or may have written.
     ended: Option<Reason>,
     /// All of the log below this offset is committed.
     offset_min: u64,
     /// The highest committed end that a probe has seen. It shortens the search for a receipt.
     probed_end: u64,
-    /// Highest term of a leader that acknowledged an append of ours: who leads in an earlier one may lack
-    /// that append, whatever the term of its block.
+    /// The highest term in which a leader acknowledged one of our appends. A leader of an earlier term may
+    /// lack that append, whatever the term of its block.
     committed_term: Term,
-    /// Nothing is sent before: the leader asked for it, or refused.
+    /// Nothing is sent before this time, after a refusal or a requested delay.
     resend_at: Nanos,
-    /// The leader had no room: one append at a time asks for it, and with the first that is taken the
-    /// others go. All of them again and again would keep it from making room.
+    /// The leader is overloaded, so only one append is in flight until one commits. Resending the whole
+    /// window would keep the leader from recovering.
     asks_for_room: bool,
-    /// Gaps answered since the last append was taken.
+    /// `SequenceGap` replies since the last accepted append.
     gap_count: u32,
-    /// What keeps appends from committing; reported for those that time out.
+    /// The latest reason why appends do not commit. It is reported for those that time out.
     last_reason: Reason,
     claim: Claim,
     /// End at the first append that is not committed, so that the log holds a prefix of the input.
@@ -142,7 +142,7 @@ impl Producer {
         self.queue.is_empty() && self.window.is_empty()
     }
 
-    /// Whether records handed over now would be sealed at once if the leader is there.
+    /// Whether records submitted now would be sealed at once, given a connected leader.
     pub(super) fn has_room(&self) -> bool {
         self.queue.is_empty() && self.window.len() < PRODUCER_WINDOW && self.broken.is_none()
     }
@@ -154,9 +154,9 @@ impl Producer {
         }
     }
 
-    // ---- towards the leader
+    // ---- sending
 
-    /// Tries on other connections than the leader's are given up: they leave doubt.
+    /// Abandons attempts on connections other than the leader's. Their appends may or may not be stored.
     pub(super) fn aim_at(&mut self, leader: ConnectionId) {
         self.abandon_tries(|connection| connection != leader);
     }
@@ -218,9 +218,9 @@ impl Producer {
         !self.asks_for_room || !self.window.iter().any(is_outstanding)
     }
 
-    /// Place in the window of the append to be sent next; seals one if it is time.
+    /// The window index of the next append to send. Seals a new one if none is waiting.
     fn next_to_send(&mut self) -> Option<usize> {
-        // What lies behind a break is not sent under this epoch.
+        // Appends at or after a break are not sent in this epoch.
         let end = self.broken.map_or(self.next_sequence, |b| b.sequence);
         let unsent = |sealed: &Sealed| !sealed.resolved && sealed.current.is_none();
         let Some(place) = self.window.iter().position(unsent) else {
@@ -234,7 +234,7 @@ impl Producer {
         (!doomed).then_some(place)
     }
 
-    /// Seals all that is queued, up to the bounds, if the window has room.
+    /// Seals queued records into one append, up to the size limits, if the window has room.
     fn maybe_seal(&mut self) -> bool {
         if self.window.len() >= self.claim.window() || self.broken.is_some() || self.ended.is_some()
         {
@@ -281,7 +281,7 @@ impl Producer {
         true
     }
 
-    // ---- answers
+    // ---- replies
 
     /// Handles the reply to a probe, which may be the claim's request for the log's end.
     pub(super) fn on_probe_reply(&mut self, now: Nanos, reply: &ArchivedFetchReply) {
@@ -291,7 +291,7 @@ impl Producer {
         }
     }
 
-    /// An answer has come, to the current try of an append or to an earlier one.
+    /// Handles the reply to an append's current or earlier attempt.
     pub(super) fn on_reply(
         &mut self,
         now: Nanos,
@@ -302,7 +302,7 @@ impl Producer {
     ) -> Advice {
         let advice = match self.find(name) {
             Some(place) => self.judge(now, request, place, reply, effects),
-            // Resolved long ago, or of an epoch that is over.
+            // The append is already resolved, or belongs to an earlier epoch.
             None => Advice::None,
         };
         if let Some(reason) = self.ended {
@@ -354,7 +354,7 @@ impl Producer {
                 }
                 Advice::Serves
             }
-            // An earlier try is in doubt already; the current one will tell.
+            // The earlier attempt already counts as possibly stored. Wait for the current one's reply.
             _ if !is_current => Advice::None,
             // Any node may deny a request, whether or not it leads.
             Answer::Refused(AppendError::Denied) => {
@@ -430,8 +430,8 @@ impl Producer {
         }
     }
 
-    /// The server does not know this producer, and may have forgotten a try of this append. All of the log
-    /// below `end` is committed.
+    /// Handles `Forgotten`: the leader does not know this producer, and may have evicted it after storing an
+    /// attempt of this append. The log is committed below `end`.
     fn on_forgotten(
         &mut self,
         now: Nanos,
@@ -454,13 +454,14 @@ impl Producer {
         sealed.offset_min = sealed.offset_min.max(end);
         self.offset_min = self.offset_min.max(end);
         if !is_news {
-            // What the server remembers is not committed yet.
+            // The offset from which the leader can deduplicate is not committed yet.
             self.pause_until(now.after(RETRY_AFTER_MIN));
         }
         Advice::Serves
     }
 
-    /// A name that has written here is forgotten here: a higher life may have written since. True if so.
+    /// Stops a named producer that was evicted after it wrote, because a higher epoch may have written since.
+    /// Returns whether it did.
     fn end_if_named(&mut self) -> bool {
         let is_lost = self.identity.is_named && self.committed_term > Term(0);
         if is_lost {
@@ -480,7 +481,7 @@ impl Producer {
         }
         let mut before = self.window.range(..place);
         if before.any(|sealed| !sealed.resolved) {
-            // A lower one was refused or is on its way again: this one follows it.
+            // An earlier append was refused or is being resent. This one is resent after it.
             return Advice::None;
         }
         let sealed = &self.window[place];
@@ -514,15 +515,15 @@ impl Producer {
         self.break_at(Broken { sequence, absent });
     }
 
-    /// The lowest break counts.
+    /// Records a break. The one with the lowest sequence wins.
     fn break_at(&mut self, broken: Broken) {
         if self.broken.is_none_or(|old| broken.sequence < old.sequence) {
-            // If a higher one was proved absent, the appends between cannot be told from this.
+            // That a higher sequence is absent proves nothing about the appends in between.
             self.broken = Some(broken);
         }
     }
 
-    /// Forgets what is resolved, and begins a new epoch if nothing is left to wait for in this.
+    /// Drops resolved appends, and starts a new epoch once all appends below a break are resolved.
     fn settle(&mut self, effects: &mut Effects) {
         while self.window.front().is_some_and(|sealed| sealed.resolved) {
             self.window.pop_front();
@@ -559,13 +560,13 @@ impl Producer {
             }
         }
         if !was_used {
-            // Nothing of it was ever sent: the numbers are as good as new.
+            // Nothing in the window was sent, so its sequences can be reused.
             self.next_sequence = first_sequence.unwrap_or(self.next_sequence);
         } else if self.epoch < self.identity.epoch_max {
             self.epoch.0 += 1;
             self.next_sequence = 0;
         } else {
-            // Going on would take the epochs of this producer's next life.
+            // Higher epochs are reserved for this producer's next instance.
             self.ended.get_or_insert(Reason::Fenced);
         }
         self.fail_queue_if_ended(effects);
@@ -587,7 +588,7 @@ impl Producer {
         self.resend_at = self.resend_at.max(at);
     }
 
-    /// The leader has changed: what the last one asked for is void.
+    /// Cancels the backoff after a leader change.
     pub(super) fn resume(&mut self) {
         self.resend_at = Nanos(0);
         self.asks_for_room = false;
@@ -611,7 +612,7 @@ impl Producer {
         }
     }
 
-    /// The log does not exist. What was sent has been told so itself, or is in doubt.
+    /// Fails queued records because the log does not exist. Sent appends get their own reply or time out.
     pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
         if self.window.is_empty() && !self.queue.is_empty() {
             self.fail_queue(Reason::UnknownLog, effects);
@@ -634,7 +635,7 @@ impl Producer {
         self.fail_queue_if_ended(effects);
     }
 
-    /// Ends everything: the client closes.
+    /// Resolves all appends because the client is closing.
     pub(super) fn stop(&mut self, effects: &mut Effects) {
         self.last_reason = Reason::Stopping;
         self.restart(effects);
@@ -642,7 +643,7 @@ impl Producer {
         assert!(self.is_idle());
     }
 
-    /// A producer that has ended sends nothing: ends what has no try outstanding.
+    /// Resolves the appends of a stopped producer, except those whose outstanding attempt may still commit.
     fn fail_idle(&mut self, reason: Reason, effects: &mut Effects) {
         // An append that follows an absent one is absent itself.
         let mut absent = false;
@@ -668,19 +669,19 @@ impl Producer {
 
     // ---- time
 
-    /// When `expire` would end something.
+    /// When the oldest append times out.
     pub(super) fn expires_at(&self, timeout: Nanos) -> Option<Nanos> {
         let oldest = self.window.front().map(|sealed| sealed.since);
         let oldest = oldest.or_else(|| self.queue.front().map(|waiting| waiting.since));
         oldest.map(|since| since.after(timeout))
     }
 
-    /// When the pause ends, if it holds something back.
+    /// When the backoff ends, if appends are waiting for it.
     pub(super) fn resumes_at(&self, now: Nanos) -> Option<Nanos> {
         (self.resend_at > now && !self.is_idle()).then_some(self.resend_at)
     }
 
-    /// When the oldest outstanding try was sent.
+    /// When the oldest outstanding attempt was sent.
     pub(super) fn oldest_sent(&self) -> Option<Nanos> {
         let tries = self.window.iter().filter_map(|sealed| sealed.current);
         let tries = tries.chain(self.claim.request());

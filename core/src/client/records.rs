@@ -1,8 +1,7 @@
-//! Records on their way into a log: framed, counted, not yet numbered.
+//! Encodes records into an append's payload, before they get a sequence.
 //!
-//! Keeps the payload's layout, `[size u32 LE][bytes]` back to back. A small record is copied here,
-//! once, next to its neighbours; a large one stays where it is and travels as a slice of its own.
-//! Knows no log and no sequence. First hop of the data path, on the client's side.
+//! The layout is `[size u32 LE][bytes]`, repeated. Small records are copied once into a shared buffer; a
+//! large record is sent as its own slice, without a copy.
 
 use std::fmt;
 
@@ -15,7 +14,7 @@ use crate::id::Nanos;
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, RECORD_SIZE_MAX};
 use crate::log::block::RECORD_PREFIX_SIZE;
 
-/// A record above this is not copied: the copy would cost more than a slice of its own.
+/// Larger records are not copied, because a separate slice is cheaper.
 const COPY_SIZE_MAX: usize = 8 << 10;
 
 // A record of the largest size must fit an append.
@@ -40,7 +39,7 @@ impl fmt::Display for RecordTooLarge {
 
 impl std::error::Error for RecordTooLarge {}
 
-/// Some records in order, framed as they travel. They stay together: one append holds them all.
+/// Encoded records, in order. They are never split across appends.
 #[derive(Clone, Debug)]
 pub struct Records {
     chunks: Vec<Bytes>,
@@ -68,13 +67,13 @@ impl Records {
         Ok(builder.finish())
     }
 
-    /// Bytes, with the sizes that stand before the records.
+    /// The payload size in bytes, including length prefixes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// How many; at least one.
+    /// The number of records; at least one, except in [`NONE`](Self::NONE).
     #[must_use]
     pub fn record_count(&self) -> u32 {
         self.record_count
@@ -86,7 +85,7 @@ impl Records {
         &self.chunks
     }
 
-    /// Adds the framed bytes to a sum.
+    /// Adds the encoded bytes to a checksum.
     pub(super) fn sum_into(&self, sum: &mut Sum) {
         self.chunks.iter().for_each(|chunk| sum.update(chunk));
     }
@@ -95,7 +94,7 @@ impl Records {
 /// Frames records one after the other.
 #[derive(Debug, Default)]
 pub struct RecordsBuilder {
-    /// What is framed and does not belong to a chunk yet.
+    /// Encoded bytes that are not in `chunks` yet.
     open: BytesMut,
     chunks: Vec<Bytes>,
     size: usize,
@@ -182,12 +181,12 @@ impl RecordsBuilder {
     }
 }
 
-/// Records that wait for their outcome: the unit that a client resolves.
+/// Submitted records that await their outcome. They are resolved together.
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {
-    /// The caller's number for them.
+    /// The caller's token.
     pub(super) token: u64,
-    /// When the first of them was handed over.
+    /// When the first record was submitted.
     pub(super) since: Nanos,
     pub(super) records: Records,
     pub(super) conditions: Conditions,

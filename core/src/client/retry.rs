@@ -1,25 +1,24 @@
-//! Where a log's leader is, as far as a client can tell, and how often it asks.
+//! Tracks a log's presumed leader, and paces the probes that search for it.
 //!
-//! Keeps one belief per log: a leader and the term in which some node named it. A belief only
-//! moves to a higher term, or when the leader itself denies, or after a second of trouble. While there is trouble (no leader
-//! known, its connection closed, or silence) nodes are probed one after the other at growing
-//! intervals. Knows no connection's state and no append.
+//! The presumed leader changes only for a report with a higher term, when it denies leading, or after a
+//! second of failures. While it is unknown, disconnected or silent, the nodes are probed in turn with
+//! increasing backoff.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::id::{ConnectionId, Nanos, NodeId, Term};
 
-/// Least and greatest wait between two probes, and between two dials of one address.
+/// Bounds on the backoff between two probes, and between two dials of one address.
 const WAIT_MIN: Nanos = Nanos::from_millis(1);
 const WAIT_MAX: Nanos = Nanos::from_millis(100);
 
-/// A leader that leaves requests unanswered for longer is doubted, and others are asked. Not an
-/// election timeout: asking costs a hundred bytes, and nothing moves until a node names a higher
-/// term. So it may lie below the time a commit takes on a slow disk.
+/// Other nodes are probed once the leader has left requests unanswered for this long. This is not an election
+/// timeout: a probe costs about 100 bytes, and changes nothing unless a node reports a higher term. So it may
+/// be shorter than a commit on a slow disk.
 pub(super) const SILENCE: Nanos = Nanos::from_millis(25);
 
-/// After this much trouble the belief is given up, so that no word, however wrong, holds for ever.
+/// The presumed leader and term are reset after failing for this long, so that a wrong report cannot persist.
 const BELIEF: Nanos = Nanos::from_millis(1_000);
 
 /// A node that has not answered a probe for this long may be asked again.
@@ -38,54 +37,52 @@ impl Jitter {
         self.0.next_u64()
     }
 
-    /// The span, three to five quarters of it.
+    /// Returns `span` with ±25 % jitter.
     pub(super) fn spread(&mut self, span: Nanos) -> Nanos {
         let quarter = span.0 / 4;
         Nanos(span.0 - quarter + self.next() % (2 * quarter + 1))
     }
 }
 
-/// How long to wait before the next try when tries have failed for `elapsed`.
+/// The backoff before the next attempt, when attempts have been failing for `elapsed`.
 ///
-/// A quarter of the outage so far, from 1 to 100 ms: it grows by a quarter each time, so whatever
-/// the outage lasts, its end is noticed within a quarter of that. Doubling would notice it up to
-/// as late again as it lasted.
+/// It is a quarter of the outage so far, clamped to 1 to 100 ms, with jitter. Recovery is thus noticed within
+/// about a quarter of the outage's length; doubling could take its whole length again.
 pub(super) fn wait(elapsed: Nanos, jitter: &mut Jitter) -> Nanos {
     let wait = Nanos(elapsed.0 / 4).clamp(WAIT_MIN, WAIT_MAX);
     jitter.spread(wait)
 }
 
-/// What a node said of its part in a log.
+/// A node's report of its role in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// It leads.
+    /// The node is the leader.
     Leads,
-    /// It does not; it names the leader if it knows one.
+    /// The node is not the leader. It names the leader if it knows one.
     Denies(Option<NodeId>),
 }
 
-/// Since when tries fail, and when the next is due.
+/// An ongoing outage: when it began, and when the next probe is due.
 #[derive(Clone, Copy, Debug)]
 struct Trouble {
     since: Nanos,
     next: Nanos,
-    /// When the belief of the time is given up.
+    /// When the presumed leader and term are reset.
     doubt_all: Nanos,
 }
 
-/// A client's belief about one log's leader.
+/// The presumed leader of one log, and the state of the search for it.
 #[derive(Debug)]
 pub(super) struct Route {
     leader: Option<NodeId>,
-    /// The term in which `leader`, or the one before it, was named.
+    /// The term in which `leader`, or its predecessor, was reported.
     term: Term,
-    /// Nodes that were believed to lead and denied it, in a term. Followers go on naming a leader
-    /// that has stepped down until they notice; without this a client would run to and fro between
-    /// the two. A node that was not believed is not put down here: it may be a candidate that wins
-    /// the very term in which it denied.
+    /// Presumed leaders that denied leading, with the term. Followers keep naming a deposed leader for a
+    /// while, and the client would otherwise bounce between them. Other nodes' denials are not recorded,
+    /// because a candidate may win the term in which it denied.
     denied: Vec<(NodeId, Term)>,
     trouble: Option<Trouble>,
-    /// The leader refuses for a reason that another might not have: ask around meanwhile.
+    /// The leader refuses for a reason that another node might not have, so probing continues.
     doubted: bool,
     /// When the leader last answered anything.
     heard: Nanos,
@@ -93,8 +90,7 @@ pub(super) struct Route {
     cursor: usize,
     /// A holder of the log, named by a node that has no replica.
     suggested: Option<NodeId>,
-    /// Connections with a probe under way, and since when: one that does not answer is not asked
-    /// again for a while.
+    /// Connections with an outstanding probe, and when it was sent. They are skipped until it is overdue.
     probing: Vec<(ConnectionId, Nanos)>,
 }
 
@@ -117,26 +113,26 @@ impl Route {
         self.leader
     }
 
-    /// The term in which the leader, or the one before it, was named.
+    /// The term in which the leader, or its predecessor, was reported.
     pub(super) fn term(&self) -> Term {
         self.term
     }
 
-    /// A node has said what it is. Returns whether the belief has changed.
+    /// Handles a node's report of its role. Returns whether the presumed leader changed.
     pub(super) fn on_word(&mut self, now: Nanos, from: NodeId, term: Term, word: Word) -> bool {
         let before = self.leader;
         if self.leader == Some(from) {
             self.heard = now;
         }
         match word {
-            // A node names its own term, which may lie below the one in which a node that was cut
-            // off has named it: without a leader the lower one must do.
+            // A partitioned node may have named this leader with an inflated term. So a lower term is
+            // accepted from the presumed leader itself, or if there is none.
             Word::Leads if term >= self.term || self.leader.is_none_or(|node| node == from) => {
                 self.denied.retain(|(node, _)| *node != from);
                 self.adopt(now, from, term);
                 self.trouble = None;
             }
-            // A leader of old that has not noticed yet.
+            // A deposed leader that has not noticed yet.
             Word::Leads => {}
             Word::Denies(hint) => {
                 if self.leader == Some(from) {
@@ -156,7 +152,7 @@ impl Route {
     }
 
     fn maybe_adopt(&mut self, now: Nanos, hint: NodeId, term: Term) {
-        // One term has one leader: a second name in the same term is for the one that denied.
+        // A term has one leader, so a hint for the same term counts only if no leader is presumed.
         let newer = match self.leader {
             Some(_) => term > self.term,
             None => term >= self.term,
@@ -181,7 +177,7 @@ impl Route {
         }
     }
 
-    /// Something fails: the first probe is due at once.
+    /// Starts an outage, unless one is ongoing. Its first probe is due at once.
     pub(super) fn trouble(&mut self, now: Nanos) {
         self.trouble.get_or_insert(Trouble {
             since: now,
@@ -190,27 +186,27 @@ impl Route {
         });
     }
 
-    /// The way to a node has opened or closed: what is waited for may be over.
+    /// Makes the next probe due now, because a connection has opened or closed.
     pub(super) fn hurry(&mut self, now: Nanos) {
         if let Some(trouble) = &mut self.trouble {
             trouble.next = trouble.next.min(now);
         }
     }
 
-    /// The leader refuses; returns how long to leave it alone.
+    /// Handles a temporary refusal by the leader. Returns how long to back off.
     pub(super) fn doubt(&mut self, now: Nanos, jitter: &mut Jitter) -> Nanos {
         self.doubted = true;
         self.trouble(now);
         wait(self.elapsed(now), jitter)
     }
 
-    /// Nothing is wanted of this log any more.
+    /// Stops probing, because the log has no pending requests.
     pub(super) fn rest(&mut self) {
         self.trouble = None;
         self.doubted = false;
     }
 
-    /// All is well again but for what probes would tell.
+    /// Whether the leader has refused a request, so that other nodes should be probed.
     pub(super) fn is_doubted(&self) -> bool {
         self.doubted
     }
@@ -227,7 +223,7 @@ impl Route {
             .map_or(Nanos(0), |trouble| now.since(trouble.since))
     }
 
-    /// From when on the leader counts as silent, if its oldest unanswered request left at `sent`.
+    /// When the leader counts as silent, if its oldest unanswered request was sent at `sent`.
     pub(super) fn silent_at(&self, sent: Nanos) -> Nanos {
         sent.max(self.heard).after(SILENCE)
     }
@@ -237,7 +233,7 @@ impl Route {
         self.trouble.map(|trouble| trouble.next)
     }
 
-    /// A probe is due now if this returns the place in the list of nodes to begin at.
+    /// If a probe is due, schedules the next one and returns the node index to start at.
     pub(super) fn take_probe(&mut self, now: Nanos, jitter: &mut Jitter) -> Option<usize> {
         let elapsed = self.elapsed(now);
         let trouble = self.trouble.as_mut()?;
@@ -265,12 +261,12 @@ impl Route {
         self.suggested.take()
     }
 
-    /// None of the next nodes could be asked.
+    /// Advances the cursor when none of the next nodes could be probed.
     pub(super) fn skip(&mut self) {
         self.cursor += 1;
     }
 
-    /// Node number `place` was asked on this connection.
+    /// Records a probe to the node at index `place`.
     pub(super) fn on_probe_sent(&mut self, now: Nanos, place: usize, connection: ConnectionId) {
         self.cursor = place + 1;
         self.on_probe_ended(connection);
@@ -282,7 +278,7 @@ impl Route {
         probing.any(|(asked, since)| *asked == connection && now.since(*since) < PROBE_OVERDUE)
     }
 
-    /// The probe on this connection is answered, or lost with it.
+    /// Clears the connection's probe after a reply or a disconnect.
     pub(super) fn on_probe_ended(&mut self, connection: ConnectionId) {
         self.probing.retain(|(probing, _)| *probing != connection);
     }
@@ -351,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_term_that_no_leader_has_is_not_believed_for_ever() {
-        // A node that was cut off and ran through terms names the old leader in its own term.
+        // A partitioned node with an inflated term names the old leader in that term.
         let mut route = Route::new();
         route.on_word(ms(1), B, Term(90), Word::Denies(Some(A)));
         assert!(!route.on_word(ms(2), B, Term(6), Word::Leads));

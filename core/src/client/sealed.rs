@@ -1,6 +1,6 @@
-//! One append with its number, its tries, and what a node says of it.
+//! An append with a fixed sequence, its attempts, and the decoding of replies to it.
 //!
-//! Keeps whether it may be in some log. Knows neither its neighbours nor its log.
+//! It tracks whether any attempt may have been stored.
 
 use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
@@ -18,7 +18,7 @@ use crate::id::GroupId;
 use crate::id::{ConnectionId, Epoch, Nanos, RequestId, Term};
 use bytes::Bytes;
 
-/// Where an append stands: stated in an answer's request, so that late answers find it.
+/// Identifies an append. It is recorded with each request, so that late replies can be matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Name {
     pub(super) epoch: Epoch,
@@ -32,7 +32,7 @@ pub(super) struct Try {
     pub(super) sent: Nanos,
 }
 
-/// An append with its number.
+/// An append whose records and sequence are fixed.
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) sequence: u64,
@@ -41,16 +41,16 @@ pub(super) struct Sealed {
     pub(super) parts: Vec<Waiting>,
     pub(super) conditions: Conditions,
     pub(super) receipt: Receipt,
-    /// No try of it stands below this offset.
+    /// No attempt is stored below this offset.
     pub(super) offset_min: u64,
-    /// When the oldest record was handed over.
+    /// When the oldest record was submitted.
     pub(super) since: Nanos,
-    /// The outstanding try; those before it are answered or in doubt.
+    /// The outstanding attempt. Earlier ones were answered or abandoned.
     pub(super) current: Option<Try>,
     pub(super) was_sent: bool,
-    /// A try was lost unanswered.
+    /// An earlier attempt may have been stored.
     pub(super) in_doubt: bool,
-    /// Its outcome has been told.
+    /// The outcome has been reported.
     pub(super) resolved: bool,
 }
 
@@ -151,7 +151,7 @@ impl Sealed {
         is_absent
     }
 
-    /// No log holds it or ever will by what was sent so far.
+    /// Whether no attempt so far is stored or can still be stored.
     pub(super) fn is_absent(&self) -> bool {
         !self.in_doubt && self.current.is_none()
     }
@@ -184,14 +184,14 @@ impl Sealed {
     }
 }
 
-/// An answer to an append, decoded.
+/// A decoded append reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reply {
     pub(super) answer: Answer,
     pub(super) term: Term,
 }
 
-/// What an answer to an append says.
+/// The result in an append reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Committed {
@@ -201,7 +201,7 @@ pub(super) enum Answer {
     NotCommitted {
         reason: NotCommittedReason,
         retry_after: Nanos,
-        /// What the reason names: a sequence, an epoch, an offset.
+        /// A sequence, epoch or offset, depending on the reason.
         detail: u64,
     },
     /// For a reason that wire version 2 added.
@@ -210,7 +210,7 @@ pub(super) enum Answer {
 }
 
 impl Reply {
-    /// `None` if a code is none that this version knows.
+    /// Returns `None` if the reply has an unknown code.
     pub(super) fn read(body: &ArchivedAppendReply) -> Option<Self> {
         let answer = match code::Outcome::from_code(body.outcome)? {
             code::Outcome::Committed => Answer::Committed {

@@ -1,9 +1,8 @@
-//! Who is where: addresses, the connections to them, and what their welcomes told.
+//! The client's addresses and connections, and the cluster metadata from their handshakes.
 //!
-//! Keeps one state per address, from dialling over the greeting to open, and how often it failed.
-//! A node may be known under several addresses (the one it was given as, the one the cluster
-//! advertises); any that leads to it will do. A client that speaks wire version 2 has one
-//! connection for each shard that it uses.
+//! Each address has a connection state (closed, opening or open) and a backoff. A node may have several
+//! addresses, such as a configured and an advertised one, and any of them may be used. A client that speaks
+//! wire version 2 has one connection for each shard that it uses.
 
 mod choice;
 mod greeting;
@@ -28,24 +27,24 @@ use crate::frame::{Kind, Lane};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId};
 use crate::placement::Placement;
 
-/// Addresses kept: those given, and those that welcomes told.
+/// The most addresses kept, both configured and learned from welcomes.
 pub const ADDRESS_COUNT_MAX: usize = 256;
 
-/// A dial must lead to a welcome within this.
+/// Time allowed from dialling to the welcome.
 const GREETING_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
-/// A connection that was open for longer counts as sound.
+/// A connection that stayed open for this long resets the reconnect backoff.
 const STEADY: Nanos = Nanos::from_millis(1_000);
 
-/// A connection that owes an answer and is silent for longer is given up. Above the longest wait
-/// of a fetch and the longest election timeout.
+/// A connection with outstanding requests is closed after this long without a reply. It exceeds the longest
+/// wait of a fetch and the longest election timeout.
 pub(super) const SILENCE_MAX: Nanos = Nanos::from_millis(5_000);
 
 #[derive(Debug)]
 enum State {
     /// No connection; not dialled before `retry_at`.
     Closed { retry_at: Nanos },
-    /// Dialled, or greeted, and not welcomed yet.
+    /// Connecting, or waiting for the welcome. `greeted` is set once the hello is sent.
     Opening {
         connection: ConnectionId,
         deadline: Nanos,
@@ -72,9 +71,9 @@ struct Place {
     revision: u64,
     /// The node there has this cluster's id, but another history.
     has_other_history: bool,
-    /// Why the last connection ended, or did not come about.
+    /// Why the last connection ended or failed to open.
     fault: Option<LinkFault>,
-    /// Since when dials fail.
+    /// When the current series of failures began.
     failing_since: Option<Nanos>,
 }
 
@@ -180,7 +179,7 @@ impl Session {
         self.placement.shard_of(group)
     }
 
-    /// Which frames a connection may bring.
+    /// The cluster tag policy for a new connection.
     pub(super) fn tag_policy(&self) -> TagPolicy {
         match &self.cluster {
             Some(cluster) => TagPolicy::Exact(ClusterTag::of(cluster.id)),
@@ -192,14 +191,14 @@ impl Session {
         &self.places[place].address
     }
 
-    // ---- who is reached how
+    // ---- lookup
 
     fn by_connection(&self, connection: ConnectionId) -> Option<usize> {
         let found = |place: &Place| place.connection() == Some(connection);
         self.places.iter().position(found)
     }
 
-    /// Whether it is one of ours, open or not.
+    /// Whether the connection is open or opening.
     pub(super) fn has(&self, connection: ConnectionId) -> bool {
         self.by_connection(connection).is_some()
     }
@@ -249,7 +248,7 @@ impl Session {
         self.places.iter().any(|place| place.open().is_some())
     }
 
-    /// The nodes known, by place in the cluster's list.
+    /// The known nodes, in the order of the cluster's list.
     pub(super) fn nodes(&self) -> &[NodeInfo] {
         self.cluster.as_ref().map_or(&[], |cluster| &cluster.nodes)
     }
@@ -273,7 +272,7 @@ impl Session {
         self.places.len()
     }
 
-    /// Whom a survey asks: every node once, or the addresses given while no node is known.
+    /// The targets of a survey: every node once, or the configured addresses while no node is known.
     pub(super) fn everyone(&self) -> Vec<(usize, Option<NodeId>, String)> {
         let Some(cluster) = &self.cluster else {
             return (0..self.places.len())
@@ -300,7 +299,7 @@ impl Session {
 
     // ---- dialling
 
-    /// A connection to this node is wanted: dials, unless one is there or it is too early.
+    /// Dials a shard of a node, unless it is connected or in backoff.
     pub(super) fn want(&mut self, now: Nanos, node: NodeId, shard: ShardId, effects: &mut Effects) {
         for at in 0..self.places.len() {
             let place = &self.places[at];
@@ -347,7 +346,7 @@ impl Session {
             .any(|place| place.leads_to(node, shard) && place.address == address)
     }
 
-    /// A connection to any node is wanted, while none is known.
+    /// Dials every address that is not connected or in backoff.
     pub(super) fn want_any(&mut self, now: Nanos, effects: &mut Effects) {
         for place in 0..self.places.len() {
             self.want_place(now, place, effects);
@@ -375,7 +374,7 @@ impl Session {
         });
     }
 
-    /// A stream is open: says hello.
+    /// Sends the hello on a connection that has just opened.
     pub(super) fn on_connected(
         &mut self,
         connection: ConnectionId,
@@ -413,7 +412,7 @@ impl Session {
             return false;
         };
         let place = &mut self.places[at];
-        // A node that welcomes and then closes, again and again, is not dialled ever more often.
+        // Keep backing off from a node that repeatedly welcomes and then closes.
         if let State::Open { since, .. } = place.state
             && now.since(since) >= STEADY
         {
@@ -456,7 +455,7 @@ impl Session {
         }
     }
 
-    /// A welcome has come. `Ok(true)` if it told something new about the cluster.
+    /// Handles a welcome. Returns `Ok(true)` if the cluster metadata changed.
     pub(super) fn on_welcome(
         &mut self,
         now: Nanos,
@@ -560,7 +559,7 @@ impl Session {
 
     // ---- time
 
-    /// A connection that was dialled and not welcomed in time.
+    /// A connection whose handshake has timed out.
     pub(super) fn take_late(&self, now: Nanos) -> Option<ConnectionId> {
         self.places.iter().find_map(|place| match place.state {
             State::Opening {
@@ -575,7 +574,7 @@ impl Session {
     pub(super) fn next_timer(&self) -> Option<Nanos> {
         let timers = self.places.iter().filter_map(|place| match place.state {
             State::Opening { deadline, .. } => place.offer.is_none().then_some(deadline),
-            // While no node is known all addresses are dialled again and again.
+            // Until the cluster is known, every address is redialled.
             State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
             State::Open { .. } => None,
         });

@@ -1,7 +1,6 @@
-//! Asking every node how it is.
+//! Collects the status of every node.
 //!
-//! Keeps what each node has answered until all have, or the time is over: a survey never fails as
-//! a whole. Knows no log and no leader.
+//! A survey ends when all nodes have replied or failed, or at its timeout. It never fails as a whole.
 
 use super::effects::{Effect, Effects};
 use super::post::{Asked, Post};
@@ -10,16 +9,16 @@ use crate::frame::client::{AcceptLoss, ScrubRequest, Status, StatusRequest};
 use crate::frame::message::Message;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId};
 
-/// A node's account of itself, or why there is none.
+/// One node's status, or why it is unavailable.
 #[derive(Clone, Debug)]
 pub struct NodeReport {
-    /// The node; `None` for an endpoint that never told.
+    /// The node; `None` for an endpoint that never identified itself.
     pub node: Option<NodeId>,
     /// Its name; empty if unknown.
     pub name: String,
     /// Its address, `host:port`.
     pub address: String,
-    /// What it said, or why it could not be asked.
+    /// Its status, or the connection error.
     pub result: Result<Box<Status>, LinkFault>,
 }
 
@@ -33,7 +32,7 @@ struct Target {
     result: Option<Result<Box<Status>, LinkFault>>,
 }
 
-/// One question to all nodes.
+/// One status request to all nodes.
 #[derive(Debug)]
 pub(super) struct Survey {
     token: u64,
@@ -42,14 +41,14 @@ pub(super) struct Survey {
     targets: Vec<Target>,
 }
 
-/// What the nodes are asked for beside their accounts.
+/// An action that nodes perform in addition to reporting their status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
     /// Nothing.
     Status,
-    /// To read all that their disks keep.
+    /// Start a scrub, which verifies all stored data.
     Scrub,
-    /// To go on with a log without what only replicas in doubt may have kept.
+    /// Resume a log without the records that only unsure replicas may hold.
     AcceptLoss(GroupId),
 }
 
@@ -69,7 +68,7 @@ impl Wish {
 }
 
 impl Survey {
-    /// Begins: dials where there is no connection.
+    /// Starts a survey, and dials the nodes that are not connected.
     pub(super) fn new(
         now: Nanos,
         token: u64,
@@ -104,7 +103,7 @@ impl Survey {
         self.deadline
     }
 
-    /// Asks whoever can be asked by now and was not. Returns whether the survey is over.
+    /// Sends the request to newly connected nodes. Returns whether the survey has finished.
     pub(super) fn drive(
         &mut self,
         now: Nanos,
@@ -121,7 +120,7 @@ impl Survey {
                 .and_then(|node| session.best_place(node, ShardId(0)))
             {
                 target.place = best;
-                // A welcome may have told a new address since the survey began.
+                // A welcome may have supplied a new address since the survey began.
                 if session.failed_place(best).is_none() {
                     session.want_place(now, best, effects);
                 }
@@ -150,7 +149,7 @@ impl Survey {
         over
     }
 
-    /// Ends with what is known.
+    /// Reports the results so far. Nodes without one are reported as silent.
     pub(super) fn end(&mut self, session: &Session, effects: &mut Effects) {
         let reports = self.targets.drain(..).map(|target| NodeReport {
             node: target.node,

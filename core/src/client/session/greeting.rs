@@ -1,4 +1,4 @@
-//! What a node answers to a client's hello, and why a connection can fail.
+//! The cluster metadata in a node's welcome, and connection errors.
 
 use std::fmt;
 
@@ -10,26 +10,26 @@ use crate::frame::header::VERSION;
 use crate::frame::refusal::Refusal;
 use crate::id::{ClusterId, GroupId, NodeId};
 
-/// Why a connection is not, or no longer, there.
+/// Why a connection failed or closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkFault {
-    /// It could not be opened, or broke; the system's words.
+    /// It could not be opened, or broke. Holds the error message.
     Unreachable(String),
-    /// The other side closed it, or closed it within a frame.
+    /// The other side closed it, possibly within a frame.
     Closed,
-    /// The other side is silent though it owes an answer.
+    /// The other side did not reply in time.
     Silent,
-    /// What came is no sound frame of this protocol.
+    /// The received bytes are not a valid frame.
     Garbled(Refusal),
-    /// A sound frame that a node never sends to a client, or not at that moment.
+    /// A valid frame of a kind that a client does not expect, at least at this point.
     Unexpected(Kind),
-    /// A frame that says what this version cannot make sense of.
+    /// A frame has invalid contents, or a code that this version does not know.
     Senseless(Kind),
     /// The node refused the connection.
     Refused {
         /// Why; `None` if this version does not know the code.
         reason: Option<RefusedReason>,
-        /// The node's sentence.
+        /// The node's error message.
         detail: String,
     },
     /// The node belongs to another cluster than the one that the client has chosen.
@@ -88,7 +88,7 @@ impl fmt::Display for LinkFault {
 
 impl std::error::Error for LinkFault {}
 
-/// The cluster, as the last welcome told.
+/// The cluster, as described by the latest welcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// Its id, never zero.
@@ -102,7 +102,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Whether some group is another log there. Groups are never reused, so no history has both.
+    /// Whether a group id names different logs in the two. Ids are never reused, so their histories differ.
     pub(super) fn has_other_logs(&self, other: &Self) -> bool {
         self.logs.iter().any(|known| {
             let found = other.logs.binary_search_by_key(&known.group, |it| it.group);
@@ -125,13 +125,13 @@ pub struct NodeInfo {
 /// A log and its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogInfo {
-    /// The group that keeps it.
+    /// The log's Raft group.
     pub group: GroupId,
     /// Its name.
     pub name: String,
 }
 
-/// The reason and sentence of a refusal.
+/// Converts a `Refused` frame into a fault.
 pub(in crate::client) fn read_refused(refused: &Refused) -> LinkFault {
     LinkFault::Refused {
         reason: RefusedReason::from_code(refused.reason),
@@ -147,7 +147,7 @@ pub(super) fn wrong_cluster(detail: impl Into<String>) -> LinkFault {
     }
 }
 
-/// `None` if it says what cannot be.
+/// Decodes a welcome; `None` if it is invalid.
 pub(super) fn read_welcome(welcome: Welcome) -> Option<Cluster> {
     let id = ClusterId(u128::from_le_bytes(welcome.cluster));
     if id == ClusterId(0) || welcome.node == 0 || welcome.version != VERSION {
