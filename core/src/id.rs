@@ -1,6 +1,5 @@
-//! The numbers of the system, each a type of its own, so that none can be taken for another.
+//! Newtypes for identifiers, positions and times, so that they cannot be mixed up.
 //!
-//! Knows no message and no rule; a number's meaning is its doc line.
 
 use std::fmt;
 
@@ -28,7 +27,7 @@ number! {
     NodeId(u64)
 }
 number! {
-    /// One life of a node's data directory: random, written at `init`, never changed.
+    /// Identifies a node's data directory: random, written at `init`, never changed.
     Incarnation(u64)
 }
 number! {
@@ -52,17 +51,17 @@ number! {
     Offset(u64)
 }
 number! {
-    /// Byte position in a shard's endless journal; a multiple of the sector size. A run is named
-    /// by the position it begins at.
+    /// A byte position in a shard's logical journal, which never wraps; a multiple of the sector size. A
+    /// write batch is identified by its start position.
     Lsn(u64)
 }
 number! {
-    /// Nanoseconds: a moment of the shard's monotonic clock, or a span of it.
+    /// Nanoseconds: a time on the shard's monotonic clock, or a duration.
     Nanos(u64)
 }
 number! {
-    /// Seconds since 1970 by some node's wall clock; 0 is unknown. Clocks differ and jump, so nothing
-    /// rests on it but how long something is kept beyond need.
+    /// Seconds since 1970 on some node's wall clock; 0 is unknown. Clocks differ and jump, so only retention
+    /// depends on this.
     UnixSeconds(u64)
 }
 number! {
@@ -70,11 +69,11 @@ number! {
     ProducerId(u64)
 }
 number! {
-    /// A producer's life; a higher one fences the lower.
+    /// A producer's epoch. A higher epoch fences lower ones.
     Epoch(u32)
 }
 number! {
-    /// Number of a record in its producer's life and log, dense from 0.
+    /// A record's number within its producer's epoch and log, consecutive from 0.
     Sequence(u64)
 }
 number! {
@@ -107,13 +106,13 @@ impl Nanos {
         Self(millis * 1_000_000)
     }
 
-    /// This moment moved later by `span`.
+    /// This time plus `span`, saturating.
     #[must_use]
     pub fn after(self, span: Self) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 
-    /// The span since `earlier`; zero if that lies ahead.
+    /// The time elapsed since `earlier`; zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
         Self(self.0.saturating_sub(earlier.0))

@@ -1,8 +1,7 @@
-//! The deciding half of Ringwood.
+//! Ringwood's protocol and storage logic, without I/O.
 //!
-//! This crate knows no socket, file, clock, thread, environment or randomness: time, bytes and
-//! completions come in as arguments, and what is to be done leaves as values. The modules stand in
-//! the order in which a record meets them.
+//! This crate uses no sockets, files, clocks, threads, environment or system randomness. Time, bytes and I/O
+//! completions are passed in as arguments, and the actions to perform are returned as values.
 
 #[cfg(not(feature = "bugs"))]
 mod bugs;
@@ -32,6 +31,6 @@ pub mod sim;
 #[doc(hidden)]
 pub mod topology;
 
-/// A list that mostly has an item or two, and then needs no memory of its own: what an append passes on
-/// its way is one block, in one run.
+/// A vector that stores up to two items inline. A typical append involves one block in one write batch, so
+/// its lists need no allocation.
 pub type InlineVec<T> = smallvec::SmallVec<[T; 2]>;

@@ -1,10 +1,11 @@
-//! Every bound of the system, with its reason, and how the bounds relate.
+//! The main size and count limits, with their reasons and the relations between them. A limit that only one
+//! module needs is defined in that module.
 //!
-//! What is full pushes back; nothing grows until it dies.
+//! A full queue or table applies backpressure; it never grows without bound.
 
 use crate::id::Nanos;
 
-/// Unit of direct I/O and of tearing: runs, flushes and segment writes are multiples of it.
+/// The unit of direct I/O and of torn writes. Journal and segment writes are multiples of it.
 pub const SECTOR_SIZE: usize = 4096;
 
 /// Alignment of frames, bodies, items and blocks: rkyv's widest field, with room to spare.
@@ -14,7 +15,7 @@ pub const FRAME_ALIGN: usize = 16;
 pub const RECORD_SIZE_MAX: usize = 1 << 20;
 /// Largest key of a record. It also counts against the size of the record.
 pub const KEY_SIZE_MAX: usize = 64 << 10;
-/// The same for all headers of a record, with 8 bytes for each.
+/// Largest total size of a record's headers, counting 8 bytes of overhead for each.
 pub const HEADERS_SIZE_MAX: usize = 64 << 10;
 
 /// Largest payload of one append (all its records with their length prefixes).
@@ -26,20 +27,19 @@ pub const APPEND_RECORD_COUNT_MAX: usize = 65_536;
 /// Largest block: one largest append with its headers, or many small ones.
 pub const BLOCK_SIZE_MAX: usize = APPEND_PAYLOAD_SIZE_MAX + 4096;
 
-/// Appends gathered into one block; keeps the walk over a block short.
+/// Appends in one block. This keeps a scan of a block short.
 pub const BLOCK_APPEND_COUNT_MAX: usize = 4096;
 
-/// Largest run (one flush): at least one largest block, its flush header and its vote sector.
+/// Largest write batch (one flush). It holds at least the largest block, a flush header and a vote sector.
 pub const RUN_SIZE_MAX: usize = 2 << 20;
 
-/// One allocation from which runs are cut.
+/// Size of an arena, the allocation from which write batches are sliced.
 pub const ARENA_SIZE: usize = 8 << 20;
 
-/// Arenas of a shard: runs being written, and the tail cache of runs kept for readers and peers.
+/// Arenas per shard. They hold the batches being written, and cache recent ones for readers and peers.
 pub const ARENA_COUNT_MAX: usize = 8;
 
-/// With more logs than these for each of its arenas, a shard has more arenas: 96 MiB with as many logs as
-/// there may be.
+/// A shard gets at least one arena per this many logs: 96 MiB at the maximum log count.
 pub const ARENA_LOG_COUNT: usize = 854;
 
 /// Size of a journal file; a power of two.
@@ -48,31 +48,31 @@ pub const JOURNAL_FILE_SIZE: u64 = 64 << 20;
 /// Files in a shard's journal ring.
 pub const JOURNAL_FILE_COUNT: u32 = 4;
 
-/// Journal writes in flight at a time. Two keep the device busy while the next run fills;
-/// more would only make each smaller.
+/// Concurrent journal writes. Two keep the device busy while the next batch fills; more would only make each
+/// write smaller.
 pub const JOURNAL_WRITES_MAX: usize = 2;
 
 /// Size at which a segment is closed and the next begun.
 pub const SEGMENT_SIZE_MAX: u64 = 64 << 20;
 
-/// Bytes between two places in a segment that its footer names, at least: half of what a reader
-/// takes at a time, so that entering costs about one read.
+/// Minimum distance in bytes between index entries in a segment's footer. It is half of a reader's read size,
+/// so a seek costs about one read.
 pub const SEGMENT_POINT_DISTANCE: u64 = 512 << 10;
 
-/// Segments of a log whose footers a shard keeps in mind: one for each of a few readers.
+/// Segment footers cached per log: enough for a few concurrent readers.
 pub const SEGMENT_INDEX_COUNT_MAX: usize = 4;
 
-/// Committed bytes of one log that wait in the journal before they are gathered into its segment.
+/// Committed bytes of one log that accumulate in the journal before they are written to its segment.
 pub const SEGMENT_WRITE_SIZE: usize = 2 << 20;
 
-/// Of that, what a log has less of does not become a write of its own when the journal wants its
-/// place: it is put again. Ten thousand small logs would else be ten thousand syncs.
+/// When journal space is reclaimed, a log with fewer pending bytes is relocated within the journal instead of
+/// written to its segment. Otherwise 10,000 small logs would cost 10,000 syncs.
 pub const SEGMENT_WRITE_SIZE_MIN: usize = SEGMENT_WRITE_SIZE / 32;
 
-/// Logs whose blocks are read for a segment write at a time.
+/// Logs whose blocks are read concurrently for segment writes.
 pub const GATHER_COUNT_MAX: usize = 16;
 
-/// Segment writes under way at a time: each keeps its file open.
+/// Concurrent segment writes. Each keeps its file open.
 pub const SEGMENT_WRITE_COUNT_MAX: usize = 256;
 
 /// A shard with this many logs stores small segment writes in packs. With fewer, the journal holds enough
@@ -80,54 +80,53 @@ pub const SEGMENT_WRITE_COUNT_MAX: usize = 256;
 #[doc(hidden)]
 pub const PACK_LOG_COUNT_MIN: usize = 512;
 
-/// The part of the journal's ring that may go round so: what a flood of appends rewrites for it.
+/// Small logs are relocated until they fill 1/8 of the journal. This bounds the extra writes.
 pub const CARRY_DECIDED_PART: u64 = 8;
 
-/// Body of a frame: fixed fields and a list bounded by the groups of a shard.
+/// Largest frame body: fixed fields, and lists bounded by the shard's group count.
 pub const FRAME_BODY_SIZE_MAX: usize = 4 << 20;
 
-/// Payload of a frame: an AppendEntries frame carries up to a run of blocks.
+/// Largest frame payload. An AppendEntries frame carries up to one write batch of blocks.
 pub const FRAME_PAYLOAD_SIZE_MAX: usize = RUN_SIZE_MAX;
 
-/// Bytes a leader sends to one follower ahead of its answers.
+/// Unacknowledged bytes that a leader may have in flight to one follower.
 pub const PEER_WINDOW_SIZE: u64 = 8 << 20;
 
-/// AppendEntries a leader sends to one follower ahead of its answers.
+/// Unacknowledged AppendEntries that a leader may have in flight to one follower.
 pub const PEER_WINDOW_COUNT: usize = 256;
 
-/// Bytes of a group that are in its journal and not committed; beyond, it refuses appends.
+/// Uncommitted bytes that a group may have in the journal. Beyond this, it refuses appends.
 pub const UNDECIDED_SIZE_MAX: u64 = 16 << 20;
 
-/// Headers of blocks in segments that a group keeps in memory: some 64 KiB.
+/// Headers that a group keeps in memory for blocks already in segments: about 64 KiB.
 pub const TAIL_KEEP_COUNT: u64 = 1024;
 
-/// The same of all groups of a shard together: some 8 MiB.
+/// The limit on those headers over all groups of a shard: about 8 MiB.
 pub const TAIL_KEEP_SHARD_COUNT: u64 = 128 * TAIL_KEEP_COUNT;
 
 /// Voters of a group.
 pub const VOTER_COUNT_MAX: usize = 7;
-/// Starts of its own that a node remembers and tells: a peer that was away for more of them cannot
-/// see any more that the directory is the one it knew. A supervisor restarts a node that fails at
-/// once a few dozen times in a night.
+/// Recent starts that a node records and reports to peers. A peer that missed more cannot verify that the
+/// directory is the one it knew. A supervisor may restart a failing node dozens of times in a night.
 pub const START_COUNT_MAX: usize = 64;
 
-/// Groups of a shard: bounds the heartbeat frame and the state re-journaled at a file's start.
+/// Groups per shard. This bounds the heartbeat frame and the state rewritten at the start of a journal file.
 pub const GROUP_COUNT_MAX: usize = 10_240;
 
-/// Producers a group remembers; the one silent for longest is forgotten first.
+/// Producers that a group tracks. The least recently active one is evicted first.
 pub const PRODUCER_COUNT_MAX: usize = 256;
 /// Producers that a log of an upgraded cluster remembers. Its checkpoint must fit in one flush.
 pub const LOG_PRODUCER_COUNT_MAX: usize = 12_288;
-/// The most bytes that one of them takes in a checkpoint.
+/// The most bytes that one producer takes in a checkpoint.
 pub(crate) const EXTENDED_PRODUCER_SIZE_MAX: usize = 24 + PRODUCER_WINDOW * 17;
 /// The largest encoded state of a log: its producers, and a sector for everything else.
 pub(crate) const LOG_STATE_SIZE_MAX: usize =
     LOG_PRODUCER_COUNT_MAX * EXTENDED_PRODUCER_SIZE_MAX + SECTOR_SIZE;
 
-/// Those of all groups of a shard together: they are part of the state that is re-journaled.
+/// Producers tracked over all groups of a shard. They are part of the state rewritten to the journal.
 pub const PRODUCER_SHARD_COUNT_MAX: usize = 256_000;
 
-/// Producers that each of so many groups remembers.
+/// Producers that each group tracks on a shard with `group_count` groups.
 #[must_use]
 pub fn producer_count_max(group_count: usize) -> usize {
     PRODUCER_COUNT_MAX.min(PRODUCER_SHARD_COUNT_MAX / group_count.max(1))
@@ -136,95 +135,93 @@ pub fn producer_count_max(group_count: usize) -> usize {
 /// Appends of one producer that are recognised when retried, and so may be in flight at once.
 pub const PRODUCER_WINDOW: usize = 8;
 
-/// Retries that wait for an append to be committed, per group: each append that is recognised, once.
+/// Retries per group that wait for the original append to commit: one for each deduplicated append.
 pub const RETRY_COUNT_MAX: usize = PRODUCER_COUNT_MAX * PRODUCER_WINDOW;
 
-/// Reads that wait for a quorum's word, per group.
+/// Reads per group that wait for a quorum to confirm the leader.
 pub const READ_PENDING_MAX: usize = 4096;
 
-/// Bytes of blocks in one answer to a fetch.
+/// Bytes of blocks in one fetch reply.
 pub const FETCH_SIZE_MAX: u32 = 1 << 20;
 
-/// Bytes of blocks given to readers in one turn: what one shard may queue before any reader has
-/// had a chance to read. Whoever comes later is asked to come again.
+/// Bytes of blocks sent to readers in one turn. This bounds what a shard queues before any reader can drain
+/// it. Later fetches are told to retry.
 pub const FETCH_TURN_SIZE_MAX: usize = 16 << 20;
 
 /// Fetches that wait at the end of one log.
 pub const FETCH_WAITING_MAX: usize = 4096;
 
-/// Reads of one shard in flight; beyond, clients are asked to come again.
+/// Concurrent disk reads per shard. Beyond this, clients are told to retry.
 pub const LOAD_COUNT_MAX: usize = 256;
 
-/// Readers of segments on one shard for whom is read ahead, a few megabytes for each. What others read
-/// is read when they ask.
+/// Segment readers per shard that get read-ahead, a few megabytes each. Others are served on demand.
 pub const AHEAD_STREAM_COUNT_MAX: usize = 4;
 
 /// Bytes of one chunk for a peer that catches up: large enough to be sequential for the disk, small
 /// enough not to hold up the sender's other work.
 pub const CATCH_UP_SIZE: usize = 1 << 20;
 
-/// Bytes a second of chunks for peers, at most, while the journal is written to: one chunk each 16 ms,
-/// of whose time a disk of 1 GiB/s spends a sixteenth on it. A shard at rest gives what it can.
+/// Catch-up bytes per second while the journal is being written: one chunk per 16 ms, or 1/16 of a 1 GiB/s
+/// disk. An idle shard is not throttled.
 pub const CATCH_UP_RATE_MAX: u64 = 64 << 20;
 
-/// Besides, so many bytes of chunks for each that the journal takes: a follower must come nearer to a
-/// log however fast it grows, and two of them behind one leader still do.
+/// Extra catch-up bytes allowed per byte written to the journal. Two followers of one leader can then catch
+/// up however fast the log grows.
 pub const CATCH_UP_APPEND_PART: u64 = 2;
 
-/// Bytes of chunks on their way to one peer, of all groups together.
+/// Catch-up bytes in flight to one peer, over all groups.
 pub const CATCH_UP_WINDOW_SIZE: u64 = PEER_WINDOW_SIZE;
 
-/// A follower gets a chunk for each round trip from another replica. Where that takes longer than the
-/// budget takes for a chunk, the leader itself is quicker: it sends a window ahead of the answers.
+/// Catch-up from another follower transfers one chunk per round trip. If a round trip takes longer than the
+/// rate limit allows per chunk, the leader is faster, because it pipelines chunks.
 pub const REFERRAL_ROUND_TRIP_MAX: Nanos =
     Nanos(CATCH_UP_SIZE as u64 * 1_000_000_000 / CATCH_UP_RATE_MAX);
 
-/// Logs of which a follower fetches blocks elsewhere than from their leader at a time, one chunk of each:
-/// what is on its way to it so, and what its disk has yet to store.
+/// Logs that a follower catches up from other followers at a time, with one chunk each. This bounds the data
+/// in flight or waiting for its disk.
 pub const PULL_COUNT_MAX: usize = 4;
 
-/// Blocks of which a shard keeps what came before their connection broke, each less than a largest block;
-/// the oldest makes room. A broken connection leaves one.
+/// Partly received blocks that a shard keeps; the oldest is evicted first. A broken connection leaves at most
+/// one, smaller than the largest block.
 pub const FRAGMENT_COUNT_MAX: usize = 8;
 
-/// Answers that wait for their turn to be read, on one shard; who asks beyond is told that it is busy.
-/// The last has its turn within what whoever asks waits for an answer.
+/// Block requests per shard that wait for their disk read; further ones are answered as busy. The last one is
+/// served before its requester times out.
 pub const ANSWER_COUNT_MAX: usize = 32;
 
-/// Bytes queued on one lane to one peer; beyond, frames are dropped and Raft sends again. What is
-/// queued holds arenas, and a stuck peer must not hold them all.
+/// Bytes queued on one lane to one peer. Beyond this, frames are dropped and Raft resends them. Queued frames
+/// pin arenas, and a stuck peer must not pin them all.
 pub const PEER_QUEUE_SIZE_MAX: usize = 16 << 20;
 
-/// Reads under way for blocks that leave the journal's oldest file. Several, for each brings one run,
-/// and those were small if the shard was quiet when it wrote them.
+/// Concurrent reads of blocks that leave the oldest journal file. Each read returns one write batch, and
+/// batches are small if the shard was quiet when it wrote them.
 pub const CARRY_READ_MAX: usize = 8;
 
-/// Questions to peers for lost blocks that wait for an answer at a time: each may bring a megabyte,
-/// and repair must not fill the lane of those who catch up.
+/// Outstanding requests to peers for lost blocks. Each may return a megabyte, and repair must not fill the
+/// lane that catch-up uses.
 pub const ASK_COUNT_MAX: usize = 4;
 
-/// Bytes that one such question gathers; who wants more asks again.
+/// Bytes that one fetch of lost blocks collects. A caller that needs more fetches again.
 pub const ASK_SIZE_MAX: usize = 16 << 20;
 
-/// Damaged stretches of the journal that are under repair at a time. What is found beyond is found
-/// again when it is read again.
+/// Corrupt journal ranges under repair at a time. Further ones are detected again when they are next read.
 pub const REPAIR_COUNT_MAX: usize = 256;
 
-/// Bytes of a segment that is written anew, at a time.
+/// Bytes per write when a corrupt segment is rebuilt.
 pub const MEND_WRITE_SIZE: usize = 1 << 20;
 
-/// Bytes looked at for a block behind a damaged place before others get their turn: a client may have
-/// filled a record with what looks like the beginnings of large blocks, each of which is summed.
+/// Bytes scanned for the next valid block after corruption before the scan yields. A record may contain many
+/// lookalike headers of large blocks, and each costs a checksum.
 pub const MEND_LOOK_SIZE: usize = 256 << 10;
 
-/// All that a disk keeps is read once in this time. Sectors rot within months, and a second copy must
-/// not rot unseen meanwhile; more often would only wear the disk.
+/// A scrub reads all stored data once per period. Sectors decay within months, and a fault must be found
+/// before a second copy fails too. Scrubbing more often would only wear the disk.
 pub const SCRUB_PERIOD: Nanos = Nanos::from_millis(24 * 3_600_000);
 
-/// Bytes a second that a scrub reads at most: a small share of what any disk gives.
+/// Bytes per second that a scrub may read: a small share of any disk's bandwidth.
 pub const SCRUB_RATE_MAX: u64 = 32 << 20;
 
-/// The first scrub begins so long after a start, which has enough to do.
+/// Delay before the first scrub, so that it does not compete with startup.
 pub const SCRUB_DELAY: Nanos = Nanos::from_millis(60_000);
 
 /// Segment files a shard keeps open.
@@ -233,15 +230,15 @@ pub const SEGMENT_OPEN_MAX: usize = 512;
 /// Accepted connections of clients on one shard. Voters have their own: one for each lane.
 pub const CLIENT_COUNT_MAX: usize = 4096;
 
-/// Accepted connections that have not said hello, beside the others: as many as come at once when
-/// every client of a dead node turns here, and no more than the listener's queue holds.
+/// Accepted connections that have not sent a hello, counted separately. It allows for all clients of a failed
+/// node reconnecting at once, and does not exceed the listen backlog.
 pub const STRANGER_COUNT_MAX: usize = 1024;
 
-/// Bytes queued to one client. With as much it gets no more blocks, but the word to ask again; beyond,
-/// its connection is closed.
+/// Bytes queued to one client. At this size its fetches are told to retry; beyond it, its connection is
+/// closed.
 pub const CONNECTION_QUEUE_SIZE_MAX: usize = 8 << 20;
 
-/// A client to which so much is queued, and which has taken nothing for so long, does not read.
+/// A client whose queue is full, and which has read nothing for this long, counts as a slow reader.
 pub const READER_PATIENCE: Nanos = Nanos::from_millis(1_500);
 
 /// Shards of a node. Each has a thread, 256 MiB of journal and six connections per peer.
@@ -272,8 +269,8 @@ const _: () = assert!(FRAME_PAYLOAD_SIZE_MAX >= BLOCK_SIZE_MAX);
 const _: () = assert!(PEER_WINDOW_SIZE >= FRAME_PAYLOAD_SIZE_MAX as u64);
 // A full window of chunks must leave room on the lane for one more of another group, and for answers.
 const _: () = assert!(CATCH_UP_WINDOW_SIZE as usize + 4 * CATCH_UP_SIZE <= PEER_QUEUE_SIZE_MAX);
-// Whoever asks waits for a second.
+// The queue must drain within the requester's timeout of one second.
 const _: () = assert!(ANSWER_COUNT_MAX as u64 * (CATCH_UP_SIZE as u64) < CATCH_UP_RATE_MAX);
-// Those that are being written may not be all that stay open.
+// Segments being written must not use up all open files.
 const _: () = assert!(2 * SEGMENT_WRITE_COUNT_MAX <= SEGMENT_OPEN_MAX);
 const _: () = assert!(JOURNAL_FILE_SIZE.is_power_of_two() && SECTOR_SIZE.is_power_of_two());
