@@ -1,9 +1,8 @@
-//! Received bytes to checked frames: hop 2 of the data path.
+//! Assembles received bytes into validated frames.
 //!
-//! Keeps the chunks of one stream until their frames are consumed. The header is judged, lengths
-//! first, before anything is allocated for what it promises; header and body are copied only where
-//! they arrived in pieces or misaligned; the payload stays where it arrived. Knows no connection,
-//! and no message beyond its kind and size.
+//! A stream's chunks are held until their frames are consumed. The header is validated before any memory is
+//! allocated for the sizes that it declares. Header and body are copied only if they arrived split or
+//! misaligned; the payload is read where it arrived.
 //!
 //! ```text
 //!   push(chunk)*  ->  next()? -> Some(frame)   until None, then
@@ -22,18 +21,18 @@ use super::{Frame, Gate, Kind};
 use crate::bugs::{self, Bug};
 use crate::limits::FRAME_ALIGN;
 
-/// Largest scratch that is kept after its frame; a heartbeat of all groups fits.
+/// The largest scratch buffer that is kept for reuse after a frame.
 const SCRATCH_SIZE_MAX: usize = 64 << 10;
 
-/// Which cluster's frames a stream may bring.
+/// Which cluster tags a stream accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TagPolicy {
-    /// This cluster's. For links between nodes, and clients that know their cluster.
+    /// Only this tag. For links between nodes, and for clients that know their cluster.
     Exact(ClusterTag),
-    /// This cluster's, and a hello of a client that does not know it yet. For a node's door.
+    /// This tag, or a hello without one from a client that does not know it yet. For accepted connections.
     ExactOrHello(ClusterTag),
-    /// Any, but one: the first frame's becomes the exact one. For a client that does not know its
-    /// cluster yet.
+    /// The first frame's tag, which is required from then on. For a client that does not know its cluster
+    /// yet.
     Learn,
 }
 
@@ -63,24 +62,24 @@ impl TagPolicy {
     }
 }
 
-/// Cuts one stream of received chunks into frames.
+/// Splits one stream of received chunks into frames.
 ///
-/// A chunk is any lease on bytes; it is held until the frames in it are consumed and then given
-/// back through [`take_released`](Self::take_released).
+/// A chunk is any handle to bytes, such as a leased receive buffer. It is held until its frames are consumed,
+/// and then returned by [`take_released`](Self::take_released).
 #[derive(Debug)]
 pub struct Assembler<C> {
     policy: TagPolicy,
     gate: Gate,
     held: Held<C>,
-    /// Header of the frame at the front, once it is there and judged.
+    /// The front frame's header, once it has arrived and is validated.
     header: Option<FrameHeader>,
-    /// Bytes at the front that the last frame given out lies in; consumed at the next call.
+    /// The size of the frame that was last returned. It is consumed at the next call.
     lent_size: Option<usize>,
     /// While it has messages, the front frame is the first of them, and only its payload is held.
     batch: Unpacker,
     /// The front frame's body with its padding, where it could not be read in place.
     scratch: AlignedVec<FRAME_ALIGN>,
-    /// A refusal was given: where the next frame would begin is unknown.
+    /// The stream was refused or abandoned, so the next frame boundary is unknown.
     dead: bool,
 }
 
@@ -100,14 +99,14 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
     }
 
-    /// From the next frame on only kinds that pass this gate are taken; what does not is refused by
-    /// its header, before any of its body is waited for.
+    /// Restricts the kinds accepted from the next frame on. Other kinds are refused by their header, without
+    /// waiting for the body.
     pub fn set_gate(&mut self, gate: Gate) {
         self.gate = gate;
     }
 
-    /// Takes the next chunk of the stream. Call [`next`](Self::next) until there is no frame, then
-    /// [`take_released`](Self::take_released): what is pushed and not consumed is held in memory.
+    /// Adds the stream's next chunk. Call [`next`](Self::next) until it returns no frame, then
+    /// [`take_released`](Self::take_released). Unconsumed bytes stay in memory.
     pub fn push(&mut self, chunk: C) {
         let lacking = self.pending_size().saturating_sub(self.held.size());
         self.held.push(chunk, lacking);
@@ -116,12 +115,11 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
     }
 
-    /// The next whole frame, or `None` until more is pushed. The frame given before is consumed.
+    /// Consumes the previous frame and returns the next one, or `None` if it is incomplete.
     ///
     /// # Errors
     ///
-    /// What is wrong with the stream, once; after it the stream is dead and there are no frames
-    /// and no errors any more.
+    /// If the stream is invalid. The error is returned once; later calls return `Ok(None)`.
     #[expect(
         clippy::should_implement_trait,
         reason = "an iterator cannot lend its items"
@@ -273,14 +271,14 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.held.detach_exact(size);
     }
 
-    /// Takes back the frame just given: the next call of [`next`](Self::next) gives it again. For
-    /// a caller that has no room for it now.
+    /// Makes the next call of [`next`](Self::next) return the last frame again. For a caller that has no room
+    /// for it yet.
     pub fn hold_back(&mut self) {
         self.lent_size = None;
     }
 
-    /// The frame that the stream ended in, as if its payload ended there, too. `None` if its payload had
-    /// not begun, or its body is damaged. Call it when `next` gives none and nothing more will be pushed.
+    /// Returns the frame in which the stream ended, with its payload truncated. `None` if no payload has
+    /// arrived or the body is corrupt. Call it after the last push, once `next` returns no frame.
     pub fn cut(&mut self) -> Option<Frame<'_>> {
         self.consume_lent();
         let header = self.header.filter(|_| !self.dead)?;
@@ -311,34 +309,34 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.held.lease_count
     }
 
-    /// Copies what is left of an unfinished frame, so that none of its chunks is held any longer.
-    /// For receive buffers that all streams share: senders that stop in mid-frame would otherwise
-    /// hold them all, and no frame could ever be finished. Call it when `next` gives none.
+    /// Copies an incomplete frame's bytes and releases its chunks. Streams share the receive buffers, so
+    /// senders that stall in mid-frame could otherwise hold them all and block every other stream. Call it
+    /// when `next` returns no frame.
     pub fn detach(&mut self) {
         self.consume_lent();
         let lacking = self.pending_size().saturating_sub(self.held.size());
         self.held.detach(lacking);
     }
 
-    /// Chunks that no frame needs any more, in the order in which they were pushed. The frame
-    /// given last keeps its chunks until the following call of [`next`](Self::next).
+    /// Returns the chunks that are no longer needed, in the order in which they were pushed. The last frame
+    /// keeps its chunks until the next call of [`next`](Self::next).
     pub fn take_released(&mut self) -> impl Iterator<Item = C> + '_ {
         self.held.take_released()
     }
 
-    /// Whether a refusal was given.
+    /// Whether the stream was refused or abandoned.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.dead
     }
 
-    /// Bytes held that no frame given out has consumed.
+    /// Bytes held beyond the frames already returned.
     #[must_use]
     pub fn held_size(&self) -> usize {
         self.held.size() - self.lent_size.unwrap_or(0)
     }
 
-    /// Nothing more is wanted of this stream: what is held is given back, what is still pushed too.
+    /// Discards the stream: releases all held chunks, and any that are pushed later.
     pub fn abandon(&mut self) {
         self.dead = true;
         self.lent_size = None;
@@ -347,11 +345,11 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.held.consume(self.held.size());
     }
 
-    /// The stream has ended.
+    /// Checks that the stream ended at a frame boundary.
     ///
     /// # Errors
     ///
-    /// `Truncated` if it ended within a frame. A stream that was refused has nothing to add.
+    /// `Truncated` if it ended within a frame. A stream that was already refused returns `Ok`.
     pub fn finish(&self) -> Result<(), Refusal> {
         if !self.is_within_frame() {
             return Ok(());
@@ -389,7 +387,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
     }
 
-    /// The front frame's header, once the frame is whole and all but its structure is checked.
+    /// The front frame's header, once the frame is complete and validated, except for its body's structure.
     fn collect(&mut self) -> Result<Option<FrameHeader>, Refusal> {
         assert_eq!(self.lent_size, None);
         let Some(header) = self.collect_header()? else {
@@ -409,7 +407,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             return Ok(self.header);
         }
         if self.held.size() < HEADER_SIZE {
-            // A stranger may wait for an answer long before it has sent a header's worth.
+            // A caller that speaks another protocol may wait for a reply before it has sent a full header.
             if let Some(magic) = self.first::<{ MAGIC.len() }>() {
                 judge_magic(magic)?;
             }
@@ -465,7 +463,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
     }
 
-    /// The body with its padding as it was received, if it lies so that it can be read.
+    /// The padded body in the receive buffer, if it is contiguous and aligned.
     fn body_in_place(&self, header: &FrameHeader) -> Option<&[u8]> {
         let size = padded(header.body_size as usize);
         let bytes = self.held.view(HEADER_SIZE, size).chunks().next()?;

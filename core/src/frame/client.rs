@@ -1,11 +1,11 @@
 //! Bodies of the frames between a client and a node.
 //!
-//! `request` is the client's number for a request on its connection; the answer carries it back.
-//! `leader` is a hint, zero if unknown. Layout: see `message`. Codes: see `code`.
+//! The client chooses a `request` id per connection, and the reply repeats it. `leader` is a hint, zero if
+//! unknown. See `message` for the layout and `code` for the enum codes.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// One sealed append; the payload holds its records, the frame header their size and sum.
+/// Appends records. The payload holds them, and the frame header has their size and checksum.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Append {
@@ -13,15 +13,15 @@ pub struct Append {
     pub request: u64,
     /// Producer, chosen at random by the client.
     pub producer: u64,
-    /// The producer's number for the first record.
+    /// The producer's sequence for the first record.
     pub sequence: u64,
-    /// No try of it stands in the log below this offset.
+    /// No earlier attempt of this append is stored below this offset.
     pub offset_min: u64,
-    /// Group that keeps the log.
+    /// The log's group.
     pub group: u32,
     /// Records in the payload, at least 1.
     pub record_count: u32,
-    /// The producer's life.
+    /// The producer's epoch.
     pub epoch: u32,
 }
 
@@ -34,8 +34,8 @@ pub struct AppendReply {
     /// Committed: offset of the first record. Sequence gap: the sequence expected. Fenced: the
     /// newest epoch. Forgotten: the offset after the last committed record. Otherwise 0.
     pub offset: u64,
-    /// The group's term as far as known to who answers: of whoever leads, its own, though the block that
-    /// holds a retried append may be of an earlier one.
+    /// The group's term at the replying node. A leader gives its own term, even if a retried append is stored
+    /// in a block of an earlier one.
     pub term: u64,
     /// Leader, a hint.
     pub leader: u64,
@@ -43,9 +43,9 @@ pub struct AppendReply {
     pub retry_after_us: u32,
     /// How it ended: an `Outcome`.
     pub outcome: u8,
-    /// Why not: a `NotCommittedReason`, 0 unless not committed.
+    /// A `NotCommittedReason`; 0 for other outcomes.
     pub reason: u8,
-    /// What it has survived: a `Durability`, 0 unless committed.
+    /// A `Durability`; 0 unless committed.
     pub durability: u8,
 }
 
@@ -57,13 +57,13 @@ pub struct Fetch {
     pub request: u64,
     /// Offset of the first record wanted.
     pub from: u64,
-    /// Group that keeps the log.
+    /// The log's group.
     pub group: u32,
-    /// Bytes of blocks wanted at most; at least one block comes whatever this says.
+    /// Maximum bytes of blocks. The first block is returned even if it is larger.
     pub size_max: u32,
     /// Microseconds to wait at the log's end for more; 0 answers at once.
     pub wait_us: u32,
-    /// What the answer must rely on: a `ReadMode`.
+    /// The consistency level: a `ReadMode`.
     pub mode: u8,
 }
 
@@ -87,7 +87,7 @@ pub struct FetchReply {
     pub outcome: u8,
 }
 
-/// Asks a node how it and its groups are.
+/// Requests the status of a node and its groups.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct StatusRequest {
@@ -95,7 +95,7 @@ pub struct StatusRequest {
     pub request: u64,
 }
 
-/// Asks a node to read all that its disk keeps, now. Answered as a status request is.
+/// Asks a node to verify all its stored data now. The reply is a `Status`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct ScrubRequest {
@@ -103,18 +103,17 @@ pub struct ScrubRequest {
     pub request: u64,
 }
 
-/// Tells a node that somebody would rather have a log go on than wait for what only replicas in doubt may
-/// have kept of it. Answered as a status request is.
+/// Asks a node to resume a log without records that only unsure replicas may hold. The reply is a `Status`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct AcceptLoss {
     /// Request.
     pub request: u64,
-    /// Group that keeps the log.
+    /// The log's group.
     pub group: u32,
 }
 
-/// A node's account of itself.
+/// A node's status.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Status {
@@ -122,33 +121,33 @@ pub struct Status {
     pub request: u64,
     /// Node.
     pub node: u64,
-    /// Life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: u64,
     /// Its election timeout, nanoseconds.
     pub timeout_ns: u64,
-    /// Bytes that the scrub under way has read, or the last one.
+    /// Bytes read by the current or last scrub.
     pub scrub_done: u64,
-    /// Bytes that there were to read when it began.
+    /// Total bytes to read when that scrub began.
     pub scrub_total: u64,
-    /// Scrubs that came to their end since the node's start.
+    /// Scrubs completed since the node started.
     pub scrub_passes: u64,
-    /// Damaged places found since then: segments, and stretches of the journal.
+    /// Corrupt segments and journal ranges found since the node started.
     pub damage_found: u64,
-    /// Those of them that were healed.
+    /// How many of those were repaired.
     pub damage_healed: u64,
-    /// Version of its program, UTF-8.
+    /// Its software version, UTF-8.
     pub version: Vec<u8>,
     /// The other nodes, as it sees them.
     pub peers: Vec<PeerStatus>,
-    /// What needs somebody's attention, a UTF-8 sentence each.
+    /// Problems that need an operator, one UTF-8 message each.
     pub alarms: Vec<Vec<u8>>,
-    /// How its disk is written, in words, UTF-8.
+    /// A description of its disk write mode, UTF-8.
     pub storage: Vec<u8>,
     /// Its groups.
     pub groups: Vec<GroupStatus>,
     /// Replicas of the groups it leads, in the order of group and node.
     pub progress: Vec<ReplicaStatus>,
-    /// Where the time of appends went, by part of their way.
+    /// Append latency by stage.
     pub stages: Vec<StageStatus>,
     /// What set the timeout: a `TimeoutReason`.
     pub timeout_reason: u8,
@@ -166,19 +165,19 @@ pub struct PeerStatus {
     pub connected: u8,
 }
 
-/// How long one part of an append's way took, of those that were followed.
+/// The latency of one stage, over the sampled appends.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct StageStatus {
-    /// Appends followed through it since the node's start.
+    /// Appends sampled since the node started.
     pub count: u64,
-    /// What they took in all, nanoseconds.
+    /// Their total latency in nanoseconds.
     pub sum_ns: u64,
-    /// Median of the last 10 to 20 s, nanoseconds, to an eighth of itself; 0 if there were none.
+    /// Median over the last 10 to 20 s, in nanoseconds, accurate to 1/8; 0 without samples.
     pub p50_ns: u64,
     /// 99th percentile of the same.
     pub p99_ns: u64,
-    /// Which part: a `Stage`.
+    /// A `Stage`.
     pub stage: u8,
 }
 
@@ -192,7 +191,7 @@ pub struct GroupStatus {
     pub leader: u64,
     /// Commit index.
     pub commit: u64,
-    /// Index through which this replica's disk has the group.
+    /// The last index that is durable on this replica.
     pub durable: u64,
     /// Last index here.
     pub last: u64,
@@ -202,7 +201,7 @@ pub struct GroupStatus {
     pub first_offset: u64,
     /// Group.
     pub group: u32,
-    /// What this replica does: a `ReplicaState`.
+    /// A `ReplicaState`.
     pub state: u8,
 }
 
@@ -212,23 +211,23 @@ pub struct GroupStatus {
 pub struct ReplicaStatus {
     /// Node that keeps the replica.
     pub node: u64,
-    /// Index through which its disk is known to have the group.
+    /// The last index known to be durable on the replica.
     pub durable: u64,
     /// Bytes of blocks that it lacks.
     pub lag_bytes: u64,
     /// Group.
     pub group: u32,
-    /// What it does: a `ReplicaState`.
+    /// A `ReplicaState`.
     pub state: u8,
 }
 
-/// Asks the leader of a group to hand over.
+/// Asks a group's leader to transfer leadership.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Transfer {
     /// Request.
     pub request: u64,
-    /// Node that shall lead.
+    /// The node that should become leader.
     pub to: u64,
     /// Group.
     pub group: u32,
@@ -246,7 +245,7 @@ pub struct TransferReply {
     pub outcome: u8,
 }
 
-/// Asks the leader of a log to move its start: what lies before is not kept any more.
+/// Asks a log's leader to delete the records before an offset.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct TrimRequest {
@@ -254,7 +253,7 @@ pub struct TrimRequest {
     pub request: u64,
     /// Offset of the first record that is to be kept.
     pub before: u64,
-    /// Group that keeps the log.
+    /// The log's group.
     pub group: u32,
 }
 

@@ -3,7 +3,7 @@
 //! Codes are only ever added, and an unknown one decodes as `None`. Zero means "not applicable",
 //! except in [`ReadMode`], where it is the default.
 
-/// Defines an enum with its numbers and its words: `Name(width) { Variant = number "word", }`.
+/// Defines an enum with wire codes and names: `Name(width) { Variant = number "name", }`.
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident($width:ty) {
         $($(#[$variant_doc:meta])* $variant:ident = $code:literal $word:literal,)*

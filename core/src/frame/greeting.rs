@@ -1,7 +1,7 @@
 //! Bodies of the frames that open and close every connection.
 //!
-//! The first frame of a connection is a hello, from either kind of caller; a client is answered
-//! with a welcome, a peer by frames. Layout: see `message`. Codes: see `code`.
+//! Every connection starts with a hello. A client gets a welcome in reply; a peer does not. See `message` for
+//! the layout and `code` for the enum codes.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -13,21 +13,20 @@ pub struct Hello {
     pub cluster: [u8; 16],
     /// Node that calls; zero from a client.
     pub node: u64,
-    /// Which data directory the calling node has; zero from a client.
+    /// The incarnation of the caller's data directory; zero from a client.
     pub incarnation: u64,
-    /// Life of its journal; zero from a client.
+    /// The caller's journal generation; zero from a client.
     pub life: u64,
-    /// Numbers drawn at its starts by life, this one's first; 0 where none is known. None from a
-    /// client.
+    /// The random ids of the caller's recent starts, one per generation, newest first; 0 where unknown. Empty
+    /// from a client.
     pub starts: Vec<u64>,
-    /// Up to where the journal of the node that is called was durable, as it last told the caller;
-    /// zero from a client.
+    /// The durable LSN that the called node last reported to the caller; zero from a client.
     pub heard_through: u64,
-    /// In which life of its journal it told that.
+    /// The called node's journal generation at that report.
     pub heard_life: u64,
     /// Shard that the connection is for, on the node that is called.
     pub shard: u16,
-    /// What travels here: a `Lane`.
+    /// The connection's `Lane`.
     pub lane: u8,
     /// Oldest frame version that the caller reads.
     pub version_min: u8,
@@ -49,7 +48,7 @@ pub struct Welcome {
     pub nodes: Vec<NodeAddress>,
     /// All logs of the cluster.
     pub logs: Vec<LogName>,
-    /// Frame version spoken from here on.
+    /// The frame version used from here on.
     pub version: u8,
 }
 
@@ -69,7 +68,7 @@ pub struct NodeAddress {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct LogName {
-    /// Group that keeps the log.
+    /// The log's group.
     pub group: u32,
     /// Its name, UTF-8.
     pub name: Vec<u8>,
@@ -79,7 +78,7 @@ pub struct LogName {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Refused {
-    /// A sentence for people, UTF-8, at most `DETAIL_SIZE_MAX` bytes.
+    /// A human-readable message, UTF-8, at most `DETAIL_SIZE_MAX` bytes.
     pub detail: Vec<u8>,
     /// Why: a `RefusedReason`.
     pub reason: u16,

@@ -1,7 +1,6 @@
 //! The header that every frame begins with.
 //!
-//! Keeps the layout of its 32 bytes and judges them one at a time. Knows no body, no stream and no
-//! cluster but by its tag. All numbers are little endian.
+//! Encodes and validates its 32 bytes. All numbers are little endian.
 //!
 //! ```text
 //!       0       1       2       3       4       5       6       7
@@ -60,15 +59,15 @@ pub const fn padded(size: usize) -> usize {
     size.next_multiple_of(FRAME_ALIGN)
 }
 
-/// A cluster, folded to 32 bits: guards against crossed wires, not against malice.
+/// A 32-bit hash of the cluster id. It detects misdirected connections, but does not authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterTag(u32);
 
 impl ClusterTag {
-    /// Of a client that does not know its cluster yet. Only its hello may carry it.
+    /// The tag of a client that does not know its cluster yet. Only its hello may carry it.
     pub const UNKNOWN: Self = Self(0);
 
-    /// The tag of a cluster; unknown for the cluster id zero, and for that alone.
+    /// The tag of a cluster. It is `UNKNOWN` only for cluster id zero.
     #[must_use]
     pub fn of(cluster: ClusterId) -> Self {
         if cluster == ClusterId(0) {
@@ -85,7 +84,7 @@ impl fmt::Display for ClusterTag {
     }
 }
 
-/// A header whose every field has been judged, but for the cluster, which the stream's owner knows.
+/// A validated frame header. The stream's owner still has to check the cluster tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// What the frame is.
@@ -151,7 +150,7 @@ impl FrameHeader {
         }
     }
 
-    /// What the fields may be for this kind.
+    /// Checks the sizes and the payload checksum field against the kind's limits.
     pub(super) fn judge(&self) -> Result<(), Refusal> {
         let Self {
             kind,
@@ -186,11 +185,11 @@ impl FrameHeader {
         Ok(())
     }
 
-    /// The header's bytes, stamped with version and sum.
+    /// Encodes the header, with the version and its checksum.
     ///
     /// # Panics
     ///
-    /// If a reader would refuse what is written: a bug here, not the peer's.
+    /// If a reader would refuse the header, which is a bug in the sender.
     #[must_use]
     pub fn write(&self) -> [u8; HEADER_SIZE] {
         assert_eq!(self.judge(), Ok(()), "this frame would be refused");
@@ -227,11 +226,11 @@ impl FrameHeader {
     }
 }
 
-/// Whether a frame may begin with these four bytes.
+/// Checks that the first four bytes are the frame magic.
 ///
 /// # Errors
 ///
-/// `NotAFrame`, which says whom the bytes look like.
+/// `NotAFrame`, with the protocol that the bytes resemble.
 pub fn judge_magic(found: [u8; 4]) -> Result<(), Refusal> {
     if found == MAGIC {
         return Ok(());
@@ -265,7 +264,7 @@ mod tests {
         }
     }
 
-    /// A sample with one byte changed and the sum put right again.
+    /// Reads the sample header with some bytes replaced and its checksum recomputed.
     fn changed(at: usize, value: &[u8]) -> Result<FrameHeader, Refusal> {
         let mut bytes = sample().write();
         bytes[at..at + value.len()].copy_from_slice(value);

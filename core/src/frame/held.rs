@@ -1,8 +1,7 @@
-//! Received bytes that are not consumed yet, in order, in the chunks they came in.
+//! A queue of received, unconsumed bytes, kept in the chunks in which they arrived.
 //!
-//! A chunk is a lease on a receive buffer, of which there are few: a slow sender of a large frame
-//! must not keep many. So a bound holds for the chunks kept; what arrives beyond it is copied into
-//! a buffer of our own and its lease ends at once. Knows no frame.
+//! A chunk is a lease on one of few receive buffers, so a slow sender of a large frame must not hold many.
+//! Beyond a limit, chunks are copied into an owned buffer and released at once.
 //!
 //! ```text
 //!   consumed  | not consumed                                 | arrives
@@ -17,10 +16,10 @@ use super::payload::{Payload, Slices};
 /// Chunks held as leases; beyond, bytes are copied. 32 buffers of 64 KiB hold one largest payload.
 pub(super) const LEASE_COUNT_MAX: usize = 32;
 
-/// Leases given back and not yet taken; a caller that never takes them is stopped here.
+/// Limit on released chunks that the caller has not taken. Exceeding it is a bug, and panics.
 const RELEASED_COUNT_MAX: usize = 4096;
 
-/// Largest own buffer that is kept for the next time.
+/// The largest owned buffer that is kept for reuse.
 const SPARE_SIZE_MAX: usize = 256 << 10;
 
 /// The queue of bytes.
@@ -29,7 +28,7 @@ pub(super) struct Held<C> {
     /// None is empty; at most `LEASE_COUNT_MAX` are leases.
     segments: VecDeque<Segment<C>>,
     pub(super) lease_count: usize,
-    /// Whether a chunk may follow our own bytes as a lease, although a frame then lies in pieces.
+    /// Whether a leased chunk may follow an owned buffer, although that splits a frame.
     pub(super) prefers_leases: bool,
     /// Consumed bytes of the first segment; less than its size.
     skip: usize,
@@ -72,8 +71,8 @@ impl<C: AsRef<[u8]>> Held<C> {
         self.size
     }
 
-    /// Takes the next chunk. `lacking` is how many more bytes are expected for certain, this chunk
-    /// included: an own buffer is made that large at once.
+    /// Adds a chunk. `lacking` is the number of bytes certain to arrive, including this chunk; a new owned
+    /// buffer reserves that much.
     pub(super) fn push(&mut self, chunk: C, lacking: usize) {
         assert!(
             self.released.len() < RELEASED_COUNT_MAX,
@@ -93,12 +92,12 @@ impl<C: AsRef<[u8]>> Held<C> {
         }
     }
 
-    /// Copies all that is held into an own buffer, so that every lease ends. `lacking` is how many
-    /// more bytes are expected for certain.
+    /// Copies all held bytes into an owned buffer and releases every lease. `lacking` is the number of bytes
+    /// certain to arrive.
     pub(super) fn detach(&mut self, lacking: usize) {
         if self.lease_count == 0 {
-            // What frames have used of our own buffer goes, or a stream that never pauses between
-            // two frames would let it grow for ever.
+            // Drop the consumed prefix, or the buffer would grow without bound on a stream that never pauses
+            // at a frame boundary.
             if let Some(Segment::Own(own)) = self.segments.front_mut() {
                 own.drain(..self.skip);
                 self.skip = 0;
@@ -145,7 +144,7 @@ impl<C: AsRef<[u8]>> Held<C> {
         }
     }
 
-    /// Whether the last bytes are our own: what follows joins them, so that a frame lies together.
+    /// Whether the last segment is an owned buffer. Further bytes extend it, to keep a frame contiguous.
     fn is_spilling(&self) -> bool {
         matches!(self.segments.back(), Some(Segment::Own(_)))
     }
@@ -179,7 +178,7 @@ impl<C: AsRef<[u8]>> Held<C> {
         }
     }
 
-    /// Drops the first `size` bytes; chunks that end by it are released.
+    /// Drops the first `size` bytes, and releases the chunks that are fully consumed.
     pub(super) fn consume(&mut self, size: usize) {
         assert!(size <= self.size);
         self.size -= size;
@@ -209,7 +208,7 @@ impl<C: AsRef<[u8]>> Held<C> {
         }
     }
 
-    /// Leases that are over, in the order in which they were pushed.
+    /// The released chunks, in the order in which they were pushed.
     pub(super) fn take_released(&mut self) -> std::vec::Drain<'_, C> {
         self.released.drain(..)
     }

@@ -1,11 +1,10 @@
-//! Messages: what a frame's body may be, one type for each kind.
+//! The body type of each frame kind, with its size limits.
 //!
-//! A body is a plain struct of fixed-width integers, byte arrays and vectors of such, in
-//! `greeting`, `peer` and `client`; never a pointer that is shared, a niche or `dyn`. Its bytes are
-//! rkyv's archived form: little endian, aligned, 32-bit relative pointers, the root at the end.
-//! Fields stand by falling width, so that holes are only at the end of a struct; they are written
-//! as zeros and not read. A published type never changes: what has another shape is another kind.
-//! Knows no stream.
+//! A body is a plain struct of fixed-width integers, byte arrays and vectors of these, defined in `greeting`,
+//! `peer` or `client`. It has no shared pointers, niches or `dyn`. It is encoded in rkyv's archived form:
+//! little endian, aligned, with 32-bit relative pointers and the root at the end. Fields are ordered by
+//! decreasing width, so padding occurs only at a struct's end; it is written as zeros and ignored. A
+//! published type never changes: a new layout needs a new kind.
 
 use rkyv::api::low::{LowDeserializer, LowSerializer, LowValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -41,20 +40,20 @@ pub trait Body:
     > + for<'a> Serialize<LowSerializer<BodyOut<'a>, ArenaHandle<'a>, Failure>>
     + Sized
 {
-    /// What a frame with this body is.
+    /// The kind of frame that has this body.
     const KIND: Kind;
 
-    /// Smallest body of this kind, in bytes: that with nothing in its vectors.
+    /// The size in bytes of a body whose vectors are empty.
     const SIZE_MIN: usize = fixed::<Self>();
 
-    /// Largest body of this kind, in bytes; of a type without vectors the only size.
+    /// The largest size in bytes. A type without vectors always has this size.
     const SIZE_MAX: usize;
 
-    /// An own copy of a body that was received, where one is needed for longer than its frame.
+    /// Copies a received body, so that it can outlive its frame.
     ///
     /// # Errors
     ///
-    /// `Malformed`; not reached for what a frame's `message` gave.
+    /// `Malformed`. This cannot happen for a body returned by a frame's `message`.
     fn owned(archived: &Archived<Self>) -> Result<Self, Refusal> {
         rkyv::api::low::deserialize::<Self, Failure>(archived)
             .map_err(|Failure| Refusal::Malformed { kind: Self::KIND })
@@ -71,7 +70,7 @@ const fn listed<T: Archive, Element: Archive>(count_max: usize) -> usize {
     fixed::<T>() + (count_max * fixed::<Element>()).next_multiple_of(align_of::<Archived<T>>())
 }
 
-/// Bytes of the sentence that goes with a refusal.
+/// The maximum size in bytes of a refusal's message.
 pub const DETAIL_SIZE_MAX: usize = 1024;
 
 /// All logs and the catalog.
@@ -157,10 +156,10 @@ messages! {
     AcceptLoss: fixed::<AcceptLoss>(),
 }
 
-/// Largest account of one log: its own, and its leader's of each replica.
+/// The largest status of one log: the group's own, and the leader's view of each replica.
 const LOG_STATUS_SIZE: usize = fixed::<GroupStatus>() + VOTER_COUNT_MAX * fixed::<ReplicaStatus>();
 
-// One answer tells of all logs, and one names them all.
+// One `Status` and one `Welcome` must each have room for all logs.
 const _: () = assert!(GROUP_COUNT_MAX * LOG_STATUS_SIZE <= FRAME_BODY_SIZE_MAX / 4 * 3);
 const _: () =
     assert!(GROUP_COUNT_MAX * (fixed::<LogName>() + NAME_SIZE_MAX) <= FRAME_BODY_SIZE_MAX / 4);
@@ -171,8 +170,8 @@ fn access<T: Body>(body: &[u8]) -> Result<&Archived<T>, Refusal> {
         .map_err(|Failure| Refusal::Malformed { kind: T::KIND })
 }
 
-// The format is chosen by features of rkyv, and features of all dependents add up: here a build
-// that got others stops. The types are equal only if numbers are little endian and aligned.
+// rkyv's features select the format, and Cargo unifies features across dependents. These lines fail to
+// compile unless numbers are little endian and aligned, and pointers have 32 bits.
 const _: fn(rkyv::primitive::ArchivedU16) -> rkyv::rend::u16_le = |number| number;
 const _: fn(rkyv::primitive::ArchivedU32) -> rkyv::rend::u32_le = |number| number;
 const _: fn(rkyv::primitive::ArchivedU64) -> rkyv::rend::u64_le = |number| number;

@@ -1,9 +1,8 @@
-//! Frames: how bytes on a connection become checked messages, and messages bytes.
+//! The wire format: encodes messages as frames, and validates received ones.
 //!
-//! A frame is a header of fixed layout, a body that rkyv reads in place, and a payload that this
-//! module never looks into. What a [`Frame`] holds has been checked: header sum, kind, sizes,
-//! cluster, body sum; [`Frame::message`] adds the body's structure. Hop 2 of the data path. Knows
-//! no connection and no meaning of a message; `docs/FORMAT.md` has every byte.
+//! A frame has a fixed header, a body that rkyv reads in place, and an opaque payload. A [`Frame`] has passed
+//! the checks of its header checksum, kind, sizes, cluster tag and body checksum; [`Frame::message`] also
+//! validates the body's structure. `docs/FORMAT.md` specifies the bytes.
 
 pub mod assembler;
 pub mod client;
@@ -32,8 +31,8 @@ use payload::Payload;
 use refusal::Refusal;
 
 codes! {
-    /// What a frame is. Numbers below 16 open and close connections, 16 to 31 pass between nodes,
-    /// from 32 on between client and node. Clients, too, may ask for blocks by their sums.
+    /// The kind of a frame. Codes below 16 open and close connections, 16 to 31 pass between nodes, and codes
+    /// from 32 pass between client and node. Clients may also send `BlockRequest`.
     Kind(u8) {
         /// First frame of a connection.
         Hello = 1 "hello",
@@ -41,33 +40,34 @@ codes! {
         Welcome = 2 "welcome",
         /// Last frame of a connection closed for a reason.
         Refused = 3 "refused",
-        /// A leader's word on all its groups.
+        /// One heartbeat for all groups that the sender leads.
         Heartbeat = 16 "heartbeat",
         /// Answer to a heartbeat.
         HeartbeatAck = 17 "heartbeat_ack",
         /// Blocks for a follower.
         AppendEntries = 18 "append_entries",
-        /// Answer to blocks.
+        /// Answer to `AppendEntries`.
         AppendEntriesAck = 19 "append_entries_ack",
         /// Asks for a vote.
         VoteRequest = 20 "vote_request",
         /// Answer to a vote request.
         VoteReply = 21 "vote_reply",
-        /// Campaign at once.
+        /// Tells the target of a leadership transfer to start an election at once.
         TimeoutNow = 22 "timeout_now",
         /// Asks for blocks that a disk has lost.
         BlockRequest = 23 "block_request",
         /// Answer to a block request.
         BlockReply = 24 "block_reply",
-        /// A leader tells a follower where its log begins now; the payload is a segment's head.
+        /// Raft's InstallSnapshot: tells a follower where the leader's log starts. The payload is a segment's
+        /// head.
         Restore = 27 "restore",
-        /// What a voter says of itself to one whose disk has lost something.
+        /// A voter's Raft state, for a replica that may have lost some of its own.
         StateReport = 28 "state_report",
-        /// What a replica holds at some places of its logs.
+        /// Block checksums, with which replicas compare their logs.
         BlockSums = 29 "block_sums",
-        /// A leader tells a follower who else has the blocks that it lacks.
+        /// A leader tells a follower to catch up from another replica.
         Referral = 30 "referral",
-        /// A follower gets no more from whom it was referred to.
+        /// A follower cannot continue catching up from that replica.
         ReferralEnd = 31 "referral_end",
         /// Records for a log.
         Append = 32 "append",
@@ -77,11 +77,11 @@ codes! {
         Fetch = 34 "fetch",
         /// Answer to a fetch.
         FetchReply = 35 "fetch_reply",
-        /// Asks how a node is.
+        /// Requests a node's status.
         StatusRequest = 36 "status_request",
-        /// A node's account of itself.
+        /// A node's status.
         Status = 37 "status",
-        /// Asks a leader to hand over.
+        /// Asks a leader to transfer leadership.
         Transfer = 38 "transfer",
         /// Answer to a transfer.
         TransferReply = 39 "transfer_reply",
@@ -89,9 +89,9 @@ codes! {
         TrimRequest = 40 "trim_request",
         /// Answer to a trim.
         TrimReply = 41 "trim_reply",
-        /// Asks a node to look at all that its disk keeps.
+        /// Asks a node to verify all its stored data.
         ScrubRequest = 42 "scrub_request",
-        /// Accepts the loss of what only replicas in doubt may have kept of a log.
+        /// Asks a node to resume a log without records that only unsure replicas may hold.
         AcceptLoss = 43 "accept_loss",
     }
 }
@@ -99,11 +99,11 @@ codes! {
 codes! {
     /// What a connection carries. One lane's backlog never delays another's frames.
     Lane(u8) {
-        /// Between nodes: heartbeats, votes, acknowledgements. Never behind blocks.
+        /// Between nodes: heartbeats, votes and acknowledgements, which must not queue behind blocks.
         Control = 1 "control",
-        /// Between nodes: blocks of the moment.
+        /// Between nodes: live replication of new blocks.
         Data = 2 "data",
-        /// Between nodes: blocks of the past, for a follower that catches up or a disk that lost them.
+        /// Between nodes: older blocks, for catch-up and repair.
         Bulk = 3 "bulk",
         /// Between a client and a node.
         Client = 4 "client",
@@ -123,21 +123,21 @@ impl Kind {
         }
     }
 
-    /// Whether the header carries the payload's sum. Blocks bring their own sums, so theirs is 0.
+    /// Whether the header has a payload checksum. Blocks have their own, so frames of blocks use 0.
     #[must_use]
     pub const fn has_payload_sum(self) -> bool {
         matches!(self, Self::Append)
     }
 
-    /// Whether a frame of this kind has a place on this lane.
+    /// Whether this kind is allowed on `lane`.
     #[must_use]
     pub const fn travels_on(self, lane: Lane) -> bool {
         match self {
             Self::Hello | Self::Refused => true,
             Self::AppendEntries => matches!(lane, Lane::Data | Lane::Bulk),
-            // Tools that mend a stopped node's files ask as clients.
+            // Tools that repair a stopped node's files connect as clients.
             Self::BlockRequest | Self::BlockReply => matches!(lane, Lane::Bulk | Lane::Client),
-            // A referral comes behind the blocks that its leader has sent itself.
+            // A referral must arrive after the blocks that the leader has already sent.
             Self::Restore | Self::Referral => matches!(lane, Lane::Bulk),
             Self::Heartbeat
             | Self::HeartbeatAck
@@ -164,11 +164,10 @@ impl Kind {
         }
     }
 
-    /// Whether whoever opened a connection on this lane may send a frame of this kind on it, after
-    /// its hello.
+    /// Whether the side that opened a connection on `lane` may send this kind after its hello.
     #[must_use]
     pub const fn enters_on(self, lane: Lane) -> bool {
-        // Between nodes answers travel on the answering side's own connections.
+        // A node replies to a peer on its own outgoing connection, so those replies are allowed.
         let is_answer = matches!((self, lane), (Self::BlockReply, Lane::Client))
             || matches!(
                 self,
@@ -185,19 +184,19 @@ impl Kind {
     }
 }
 
-/// Which kinds of frames a stream may bring at this moment.
+/// The frame kinds that a stream currently accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gate {
-    /// Any: the side that dialled looks at what it is answered itself.
+    /// Any kind. The side that dialled checks the replies itself.
     Any,
-    /// A hello and nothing else: whoever called has not said who it is.
+    /// Only a hello, because the caller has not identified itself yet.
     Hello,
-    /// What enters on this lane: whoever called has.
+    /// The kinds that a caller may send on this lane after its hello.
     Lane(Lane),
 }
 
 impl Gate {
-    /// Judges by the kind alone, before anything is known of a body.
+    /// Checks a frame's kind, before its body is read.
     ///
     /// # Errors
     ///
@@ -218,8 +217,8 @@ impl Gate {
 
 /// A whole frame that was received; borrows the bytes it arrived in.
 ///
-/// Only an assembler makes one, so all that a header can tell has been checked, and the body's sum
-/// too. The payload's sum, where there is one, is checked by whoever copies the payload.
+/// Frames come from an assembler, which has validated the header and the body's checksum. The code that
+/// copies the payload verifies the payload's checksum, if there is one.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     /// The header.
@@ -250,8 +249,8 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     ///
-    /// [`Refusal::Malformed`] if the body's structure is not its kind's. The assembler does not
-    /// know of it: close the connection as for any other refusal.
+    /// [`Refusal::Malformed`] if the body's structure is invalid. The assembler does not see this error, so
+    /// the caller must close the connection.
     pub fn message(&self) -> Result<Message<'a>, Refusal> {
         let body = match self.header.kind {
             // An extended append's conditions follow.

@@ -1,7 +1,6 @@
 //! The payload of a received frame: opaque bytes, in the slices they arrived in.
 //!
-//! Keeps an order of slices and a size; knows neither records nor blocks. Nothing here copies but
-//! where it says so.
+//! Only `contiguous` copies bytes.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,7 +9,7 @@ use super::sum::Sum;
 
 /// Where the slices after a payload's first one are found.
 pub(super) trait Slices {
-    /// The bytes of slice `number`; asked only for slices that are there.
+    /// The bytes of slice `number`, which must exist.
     fn slice(&self, number: usize) -> &[u8];
 }
 
@@ -19,7 +18,7 @@ pub(super) trait Slices {
 pub struct Payload<'a> {
     /// Never longer than `size`; empty only if `size` is zero.
     first: &'a [u8],
-    /// Needed only if `first` is not all: where to go on, and the number of the next slice.
+    /// The source of further slices and the next one's number, if `first` is not the whole payload.
     rest: Option<(&'a dyn Slices, usize)>,
     size: usize,
 }
@@ -41,7 +40,7 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// Bytes in all.
+    /// The total size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size
@@ -92,7 +91,7 @@ impl<'a> Payload<'a> {
         Some((head, tail))
     }
 
-    /// All bytes together: borrowed if they arrived so, else copied.
+    /// The payload as one slice: borrowed if it is contiguous, otherwise copied.
     #[must_use]
     pub fn contiguous(&self) -> Cow<'a, [u8]> {
         if self.is_contiguous() {

@@ -1,7 +1,7 @@
 //! Bodies of the frames between nodes: heartbeats, replication, votes, repair, comparison.
 //!
-//! Flags are a byte that is 0 or 1. Indexes, terms and times are what `id` says. Layout: see
-//! `message`. What the fields mean for safety is `raft`'s business.
+//! A flag is a byte that is 0 or 1. See `id` for indexes, terms and times, `message` for the layout, and
+//! `raft` for how the fields are used.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -15,25 +15,24 @@ pub struct Heartbeat {
     pub timeout: u64,
     /// The sender's next heartbeat follows within this, nanoseconds.
     pub interval: u64,
-    /// How long the oldest of the sender's journal writes has been under way, nanoseconds; 0 if
-    /// none is.
+    /// The age of the sender's oldest unfinished journal write, in nanoseconds; 0 if there is none.
     pub write_age: u64,
-    /// The longest that a journal write of the sender took lately, one under way included,
-    /// nanoseconds.
+    /// The sender's longest recent journal write, including unfinished ones, in nanoseconds.
     pub write_span: u64,
-    /// The sender's epoch: while it stays the same, all that it said of its groups holds.
+    /// The sender's quiescence epoch. While it is unchanged, all that it reported about its groups still
+    /// holds.
     pub epoch: u64,
-    /// All of the sender's journal below is durable; 0 to who has not said hello since it began.
+    /// The sender's durable LSN; 0 if the receiver has not sent a hello since the sender started.
     pub durable_through: u64,
-    /// One for each group that the sender leads and the receiver votes in, but for those of which the
-    /// receiver knows all that the beat would say.
+    /// One for each group that the sender leads and the receiver votes in, unless the receiver already knows
+    /// its contents.
     pub beats: Vec<Beat>,
-    /// 1: the sender doubts whatever it promised in earlier lives of its journal and does not have, and
-    /// that is durable.
+    /// 1: the sender has durably recorded that it may have lost state acknowledged in earlier journal
+    /// generations.
     pub doubts_past: u8,
 }
 
-/// A leader's word about one group.
+/// The part of a heartbeat for one group.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Beat {
@@ -41,9 +40,9 @@ pub struct Beat {
     pub term: u64,
     /// The leader's commit index.
     pub commit: u64,
-    /// Index through which the leader's own disk has the group.
+    /// The last index that is durable on the leader.
     pub durable: u64,
-    /// Number of the read round that an answer to this confirms.
+    /// The ReadIndex round that a reply confirms.
     pub round: u64,
     /// Group.
     pub group: u32,
@@ -59,12 +58,12 @@ pub struct HeartbeatAck {
     pub epoch: u64,
     /// One for each beat answered.
     pub acks: Vec<BeatAck>,
-    /// Blocks of the receiver's logs of which the sender has a beginning only: at most
+    /// The blocks of the receiver's logs that the sender has only partly received; at most
     /// `FRAGMENT_COUNT_MAX`.
     pub fragments: Vec<Fragment>,
 }
 
-/// The beginning of a block whose connection broke before its end.
+/// The part of a block that arrived before its connection broke.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Fragment {
@@ -72,13 +71,13 @@ pub struct Fragment {
     pub index: u64,
     /// Group.
     pub group: u32,
-    /// Bytes that are there, header included.
+    /// Bytes received, including the header.
     pub size: u32,
-    /// Sum of the block.
+    /// The block's checksum.
     pub sum: u32,
 }
 
-/// A follower's word about one group.
+/// The part of a heartbeat reply for one group.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct BeatAck {
@@ -110,7 +109,7 @@ pub struct AppendEntries {
     pub group: u32,
     /// Blocks in the payload; 0 is a probe.
     pub count: u32,
-    /// Bytes of the first block that are left out: the receiver said that it has them.
+    /// Leading bytes of the first block that are omitted, because the receiver reported having them.
     pub skip: u32,
 }
 
@@ -120,13 +119,13 @@ pub struct AppendEntries {
 pub struct AppendEntriesAck {
     /// The follower's term.
     pub term: u64,
-    /// Matched: durable through here. Conflict: try again from at most here.
+    /// On a match, the last durable index. On a conflict, the highest index from which to retry.
     pub index: u64,
     /// Conflict: term of the follower's block at `index`; 0 is none.
     pub conflict_term: u64,
     /// `AppendEntries::prev_index`, unchanged, by which a stale refusal is recognised.
     pub prev_index: u64,
-    /// All of the follower's journal below is durable.
+    /// The follower's durable LSN.
     pub durable_through: u64,
     /// Group.
     pub group: u32,
@@ -146,9 +145,9 @@ pub struct VoteRequest {
     pub last_term: u64,
     /// Group.
     pub group: u32,
-    /// 1: would you vote (nothing is promised)?
+    /// 1: a pre-vote, which does not bind the voter.
     pub pre: u8,
-    /// 1: the leader itself asked the candidate to stand.
+    /// 1: the election is part of a leadership transfer.
     pub transfer: u8,
 }
 
@@ -160,7 +159,7 @@ pub struct VoteReply {
     pub term: u64,
     /// The voter's own term.
     pub voter_term: u64,
-    /// All of the voter's journal below is durable.
+    /// The voter's durable LSN.
     pub durable_through: u64,
     /// Group.
     pub group: u32,
@@ -170,7 +169,7 @@ pub struct VoteReply {
     pub granted: u8,
 }
 
-/// A leader hands over: campaign at once. Control lane.
+/// Tells the target of a leadership transfer to start an election at once. Control lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct TimeoutNow {
@@ -192,16 +191,16 @@ pub struct BlockRequest {
     pub last: u64,
     /// Group.
     pub group: u32,
-    /// Sum of the last, and so, by what each block names before it, of all.
+    /// The last block's checksum. Checksums are chained, so it identifies all the blocks.
     pub sum: u32,
     /// Bytes of the first block that the sender has; 0 if none.
     pub fragment_size: u32,
-    /// Sum of that block; 0 if there is none.
+    /// That partial block's checksum; 0 if there is none.
     pub fragment_sum: u32,
 }
 
-/// Answer to a block request; the payload holds the first of the blocks asked for, or the head of the
-/// first segment where those are trimmed. Bulk lane.
+/// Answer to a block request. The payload holds a prefix of the requested blocks, or the first segment's head
+/// if they were trimmed. Bulk lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct BlockReply {
@@ -213,15 +212,15 @@ pub struct BlockReply {
     pub group: u32,
     /// Blocks in the payload; 0 unless found.
     pub count: u32,
-    /// Bytes of the first block that are left out: `BlockRequest::fragment_size`, less up to 15, or 0 if
-    /// that was of another block.
+    /// Leading bytes of the first block that are omitted: `BlockRequest::fragment_size` minus up to 15, or 0
+    /// if the fragment was of another block.
     pub skip: u32,
     /// How it ended: a `BlockOutcome`.
     pub outcome: u8,
 }
 
-/// A leader's log begins behind what the follower has: go on from there. The payload is the head of
-/// the leader's first segment, as it stands on disk. Bulk lane.
+/// Raft's InstallSnapshot: the leader's log starts after the follower's end, so the follower continues from
+/// that start. The payload is the head of the leader's first segment, as stored. Bulk lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Restore {
@@ -233,12 +232,12 @@ pub struct Restore {
     pub group: u32,
 }
 
-/// What a voter says of itself, to one whose disk has lost something; or that one, asking. Control
-/// lane.
+/// A voter's Raft state. A replica that may have lost state sends it as a request, and the other voters reply
+/// with theirs. Control lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct StateReport {
-    /// The asker's number for its questions, another one after every start.
+    /// The requester's id for its requests. It changes at every start.
     pub number: u64,
     /// The sender's term.
     pub term: u64,
@@ -246,19 +245,19 @@ pub struct StateReport {
     pub last_index: u64,
     /// Term of the block there.
     pub last_term: u64,
-    /// What it knows to be committed.
+    /// Its commit index.
     pub commit: u64,
     /// Group.
     pub group: u32,
-    /// What it may have forgotten: 1 blocks, 2 its term or vote, 3 both.
+    /// What it may have lost: 1 blocks, 2 its term or vote, 3 both.
     pub doubt: u8,
     /// 1: it leads.
     pub is_leader: u8,
-    /// 1: it answers; 0: it asks.
+    /// 1: a reply. 0: a request.
     pub is_reply: u8,
 }
 
-/// What the sender holds at some places of its logs, and what it asks of the receiver's. Control lane.
+/// Reports and requests block checksums, so that replicas can compare their logs. Control lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct BlockSums {
@@ -266,24 +265,24 @@ pub struct BlockSums {
     pub sums: Vec<BlockSum>,
 }
 
-/// A place in a log. A block names the sum of the one before it, so its sum stands for all through it.
+/// A block's checksum. Checksums are chained, so it covers the log up to that block.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct BlockSum {
-    /// Index of a block; if it is told, it is committed at the sender.
+    /// The block's index. If `is_told` is set, the block is committed at the sender.
     pub index: u64,
     /// Group.
     pub group: u32,
-    /// Sum of the block; 0 if it is not told.
+    /// The block's checksum; 0 unless `is_told` is set.
     pub sum: u32,
-    /// 1: the sum is told.
+    /// 1: `sum` is present.
     pub is_told: u8,
-    /// 1: the receiver is asked for its own.
+    /// 1: the receiver should reply with its own checksum.
     pub is_asked: u8,
 }
 
-/// A leader tells a follower that is far behind from whom to get what it lacks: that one holds the
-/// leader's own blocks through `last`, all of them committed. Bulk lane.
+/// Tells a lagging follower to catch up from another replica, which has the leader's blocks through `last`,
+/// all committed. Bulk lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct Referral {
@@ -291,18 +290,18 @@ pub struct Referral {
     pub term: u64,
     /// The first block that the follower was not sent.
     pub first: u64,
-    /// The last one that it may take so.
+    /// The last block to fetch from `source`.
     pub last: u64,
-    /// Who has them.
+    /// The node to fetch from.
     pub source: u64,
     /// Group.
     pub group: u32,
-    /// Sum of the last, and so, by what each block names before it, of all.
+    /// The last block's checksum. Checksums are chained, so it identifies all the blocks.
     pub sum: u32,
 }
 
-/// A follower does not get on by a referral: its leader is to send what is missing. If it has come to
-/// the end, nothing is said but the acknowledgement of the last block. Control lane.
+/// A follower's catch-up from another replica has stalled, so the leader must send the rest. A follower that
+/// finishes only acknowledges the last block. Control lane.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]
 pub struct ReferralEnd {

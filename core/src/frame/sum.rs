@@ -1,7 +1,6 @@
 //! The one checksum of Ringwood: CRC-32C, of frames, blocks, flushes and segments alike.
 //!
-//! Keeps the choice of polynomial and of implementation in one place; knows no layout. A sum tells
-//! damage from no damage; it authenticates nobody.
+//! All checksums are computed here. They detect corruption, but do not authenticate.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -12,27 +11,27 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// CRC-32C of bytes whose first part has the sum `first`, and whose rest of `size` bytes `rest`.
+/// The CRC-32C of a concatenation, from the checksums of its two parts. `size` is the second part's length.
 #[must_use]
 pub fn joined(first: u32, rest: u32, size: usize) -> u32 {
     let (first, rest, size) = (first.into(), rest.into(), size as u64);
     crc_fast::checksum_combine(CrcAlgorithm::Crc32Iscsi, first, rest, size) as u32
 }
 
-/// A CRC-32C over bytes that do not lie together; equal to [`crc32c()`] of them joined.
+/// An incremental CRC-32C. It equals [`crc32c()`] of the concatenated input.
 #[derive(Clone, Copy, Debug)]
 pub struct Sum {
     value: u32,
 }
 
 impl Sum {
-    /// The sum of nothing yet.
+    /// The checksum of no bytes.
     #[must_use]
     pub fn new() -> Self {
         Self::resumed(0)
     }
 
-    /// Goes on where a sum of earlier bytes ended with `value`.
+    /// Continues from `value`, the checksum of the preceding bytes.
     #[must_use]
     pub fn resumed(value: u32) -> Self {
         Self { value }
@@ -42,7 +41,7 @@ impl Sum {
     #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
         self.value = match self.value {
-            // A digest is some hundred bytes to set up, and most sums have one piece.
+            // A `Digest` takes a few hundred bytes to set up, and most inputs are a single slice.
             0 => crc32c(bytes),
             value => {
                 let mut digest =

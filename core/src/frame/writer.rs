@@ -1,7 +1,7 @@
-//! Messages to bytes: header, body and padding at the end of the caller's buffer.
+//! Encodes a frame's header, body and padding at the end of the caller's buffer.
 //!
-//! The payload is not copied: whoever sends puts its slices, and [`padding`] after them, behind
-//! what is written here. Knows no connection. Allocates nothing in the long run.
+//! The payload is not copied: the sender appends its slices and their [`padding`]. The writer does not
+//! allocate in the steady state.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use super::message::Body;
 use super::sum::crc32c;
 use crate::limits::FRAME_ALIGN;
 
-/// What the header says of a payload that the caller sends behind it.
+/// The size and checksum of a payload that the caller sends separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PayloadClaim {
     /// Bytes, without padding.
@@ -47,8 +47,7 @@ impl FrameWriter {
     ///
     /// # Panics
     ///
-    /// If the body is longer than its kind allows. Lists in it are bounded by `limits`; whoever
-    /// fills them keeps to that.
+    /// If the body is longer than its kind allows. The caller must keep its lists within `limits`.
     pub fn write<B: Body>(&mut self, body: &B, out: &mut BytesMut) {
         self.write_with_payload(body, PayloadClaim::default(), out);
     }
@@ -107,8 +106,8 @@ pub fn padding(size: usize) -> &'static [u8] {
     &ZEROS[..padded(size) - size]
 }
 
-/// Where rkyv writes a body: the caller's buffer, counted from the body's own beginning, so that
-/// fields are aligned within the frame wherever the buffer stands.
+/// rkyv's output for a body. Positions count from the body's start, so that fields are aligned within the
+/// frame at any buffer address.
 #[derive(Debug)]
 pub struct BodyOut<'a> {
     out: &'a mut BytesMut,
