@@ -1,13 +1,11 @@
-//! The only place that asks the time and that draws randomness; everything else is handed both.
-//!
-//! Knows nothing of what either is used for. Off the data path but for one reading a turn.
+//! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
 use ringwood_core::id::{Nanos, UnixSeconds};
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds since the machine started, sleep included.
+/// Nanoseconds since boot, including time spent suspended.
 ///
 /// `CLOCK_BOOTTIME`, not `CLOCK_MONOTONIC`: a lease must expire while its holder's machine is
 /// suspended. It is never set back and shares no epoch with any other machine.
@@ -18,7 +16,7 @@ pub fn now() -> Nanos {
     Nanos(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
 }
 
-/// Seconds since 1970, as whoever set this machine's clock has it: for ages, never for order.
+/// Wall-clock seconds since 1970. The clock can jump, so use it for ages and never for ordering.
 #[must_use]
 pub fn date() -> UnixSeconds {
     let time = clock_gettime(ClockId::Realtime);
@@ -40,7 +38,7 @@ pub fn fill_random(bytes: &mut [u8]) {
     }
 }
 
-/// A random 64-bit number: the seed of a shard's own generator, an incarnation, a producer.
+/// A random 64-bit number, for seeds, incarnations and producer ids.
 #[must_use]
 pub fn random_u64() -> u64 {
     let mut bytes = [0; 8];

@@ -66,9 +66,9 @@ impl ClientBuilder {
 
     /// Uses only nodes of the cluster with this name.
     ///
-    /// Without it, the client uses the cluster that its endpoints lead to. If they lead to several, it
-    /// needs a majority of the endpoints for one. Only the name protects a client that reaches no
-    /// other node than a stranger.
+    /// Without it, the client uses the cluster that its endpoints lead to. If they lead to several, it needs
+    /// a majority of the endpoints for one. Only the name protects a client whose reachable endpoints all
+    /// belong to another cluster.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = Some(name.into());
         self
@@ -213,7 +213,7 @@ impl ClientBuilder {
         tokio::spawn(Driver::new(core, shared, ready));
         match tokio::time::timeout(self.request_timeout, reached).await {
             Ok(Ok(result)) => result.map(|()| client),
-            // The task has ended with its runtime, or takes too long.
+            // The driver ended with its runtime, or the request timeout expired.
             Ok(Err(_)) | Err(_) => Err(ConnectError::TimedOut),
         }
     }

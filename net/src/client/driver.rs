@@ -1,8 +1,8 @@
-//! The one task of a client: sockets, timers and handles on one side, the protocol on the other.
+//! The background task that connects a client's handles, sockets and timers to its state machine.
 //!
-//! Keeps the streams, and who waits for which outcome. Decides nothing: it hands what came to
-//! `ringwood_core::client` and performs the effects. All of it is polled together, so that what
-//! several sockets and handles brought becomes one pass, and one write for each node.
+//! It passes events to `ringwood_core::client` and performs the resulting effects. All sources are polled in
+//! one pass, so their output is combined into one write per connection. Dialling, catalog calls and lease
+//! renewal run outside this task.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,7 +29,7 @@ use crate::clock;
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
 
-/// Who waits for the outcome behind a token.
+/// The recipient of a token's result.
 enum Waiter {
     Batch { fate: Arc<Fate>, cost: usize },
     Fetch(oneshot::Sender<Result<Fetched, Failed>>),
@@ -39,7 +39,7 @@ enum Waiter {
 }
 
 impl Waiter {
-    /// Whether nobody wants to know any more. What becomes of a record counts all the same.
+    /// Whether the caller has dropped the request. Appends are completed regardless.
     fn is_gone(&mut self, cx: &mut Context<'_>) -> bool {
         match self {
             Self::Batch { .. } => false,
@@ -51,13 +51,13 @@ impl Waiter {
     }
 }
 
-/// Whether nobody waits for an answer; if somebody does, the task is woken when he goes. Asked first
-/// without the task, whose budget would not last for thousands that are gone.
+/// Whether the receiver was dropped; if not, the task is woken when it is. `is_closed` comes first because
+/// polling thousands of dropped receivers would exhaust tokio's cooperative budget.
 fn is_dropped<T>(answer: &mut oneshot::Sender<T>, cx: &mut Context<'_>) -> bool {
     answer.is_closed() || answer.poll_closed(cx).is_ready()
 }
 
-/// The task.
+/// The client's background task.
 pub(super) struct Driver {
     core: Core,
     effects: Effects,
@@ -65,18 +65,18 @@ pub(super) struct Driver {
     links: BTreeMap<ConnectionId, Link>,
     waiters: BTreeMap<u64, Waiter>,
     next_token: u64,
-    /// Logs with batches that were not handed to core yet.
+    /// Logs with batches that have not been submitted to `core` yet.
     queues: Vec<Arc<LogQueue>>,
-    /// Logs were listed in `queues` since batches were handed over last.
+    /// Logs were added to `queues` since the last `maybe_gather`.
     fresh: bool,
-    /// Other tasks were let go first just now.
+    /// The previous pass yielded to other tasks.
     gathered: bool,
     sleep: Pin<Box<Sleep>>,
-    /// For when `sleep` is set.
+    /// The deadline that `sleep` is set to.
     asleep_until: Option<Nanos>,
-    /// Whoever waits for the cluster to be chosen.
+    /// Completes `connect` once the cluster is chosen.
     ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
-    /// To end once nobody waits.
+    /// The task ends once no request is pending.
     closing: bool,
     ended: Vec<oneshot::Sender<()>>,
 }
@@ -179,10 +179,10 @@ impl Driver {
         self.next_token
     }
 
-    /// Whether to let other tasks go first, once: records have come while others are under way,
-    /// so that more are about to. On a runtime of several threads this task would otherwise be
-    /// quicker than those it has just woken, and take their records one by one (measured at 1,024
-    /// tasks: 25 records a sealed append without, 190 with, and twice the rate).
+    /// Whether to yield once before submitting. If records arrive while others are in flight, more are likely
+    /// to follow. On a multi-threaded runtime this task would otherwise outrun the tasks that it has just
+    /// woken, and form small batches. Measured with 1,024 tasks, yielding raises an append from 25 to 190
+    /// records and doubles the throughput.
     fn maybe_gather(&mut self) -> bool {
         let gather = self.fresh && !self.gathered && !self.waiters.is_empty();
         self.fresh = false;
@@ -190,7 +190,7 @@ impl Driver {
         gather
     }
 
-    /// Hands batches to core wherever there is room. Returns whether there were any.
+    /// Submits batches for the logs whose window has room. Returns whether there were any.
     fn feed(&mut self) -> bool {
         let mut fed = false;
         let mut queues = std::mem::take(&mut self.queues);
@@ -220,7 +220,7 @@ impl Driver {
 
     // ---- from the sockets
 
-    /// Takes what the sockets have. Returns whether there was anything.
+    /// Polls every connection for input. Returns whether there was any.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         let mut any = false;
         let (core, effects) = (&mut self.core, &mut self.effects);
@@ -265,7 +265,7 @@ impl Driver {
 
     // ---- effects
 
-    /// Performs what core wants. Returns whether it wanted anything.
+    /// Performs the queued effects. Returns whether there were any.
     fn perform(&mut self) -> bool {
         let any = !self.effects.is_empty();
         while let Some((effect, error)) = self.effects.take_with_error() {
@@ -290,7 +290,7 @@ impl Driver {
                     head,
                     payload,
                 } => {
-                    // One that broke meanwhile is known to core already, or will be.
+                    // A missing link has broken; `core` is told through `Input::Closed`.
                     if let Some(link) = self.links.get_mut(&connection) {
                         link.push(head, payload);
                     }
@@ -308,7 +308,7 @@ impl Driver {
                         fate.settle(outcome);
                     }
                 }
-                // Whoever asked may have gone: nobody misses the answer then.
+                // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
                     if let Some(Waiter::Fetch(answer)) = self.waiters.remove(&token) {
                         let _ = answer.send(result.map_err(failed));
@@ -365,7 +365,7 @@ impl Driver {
 
     // ---- time
 
-    /// Returns whether core's deadline has passed; else the task is woken then.
+    /// Returns whether `core`'s deadline has passed. If not, arranges a wake-up for it.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(deadline) = self.core.deadline() else {
             return false;
@@ -381,14 +381,14 @@ impl Driver {
         }
         let woken = self.sleep.as_mut().poll(cx).is_ready();
         if woken {
-            // The two clocks differ by a little: sleep again for the rest.
+            // Tokio's clock differs slightly from ours, so sleep again for the remainder.
             self.asleep_until = None;
             cx.waker().wake_by_ref();
         }
         false
     }
 
-    /// Whether the task is over.
+    /// Whether the task can end.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self
             .ready
@@ -438,7 +438,7 @@ impl Future for Driver {
 }
 
 impl Drop for Driver {
-    /// Whatever ends the task (a close, the runtime's end, a panic in it): nobody waits for ever.
+    /// Resolves every pending request, whether the task ends by a close, a runtime shutdown or a panic.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.step(Input::Stop);
@@ -474,12 +474,12 @@ fn take_frames(
             }
         }
     }
-    // Consumed chunks are dropped: they are slices of memory that nobody pools.
+    // The read buffers are not pooled, so consumed chunks are simply dropped.
     link.assembler.take_released().for_each(drop);
     Ok(())
 }
 
-/// What is known before the first welcome.
+/// The placeholder for the cluster before the first welcome.
 pub(super) fn unknown_cluster() -> Cluster {
     Cluster {
         id: ringwood_core::id::ClusterId(0),

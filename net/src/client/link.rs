@@ -1,7 +1,6 @@
-//! One stream to a node: dialled, read into frames, written from slices.
+//! One connection to a node: dials it, assembles received frames and writes queued slices.
 //!
-//! Keeps the socket, the bytes that are not a frame yet and the bytes that are not sent yet. What
-//! is sent is not copied. Knows no message.
+//! Without TLS, large payloads are written without being copied.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -19,14 +18,13 @@ use tokio::net::TcpStream;
 use super::dial::{self, Greeted};
 use crate::security::{Session, Tls};
 
-/// Bytes read at a time; what is read is not copied again, so a piece is held until its frames
-/// are done with.
+/// The size of a read buffer. Frames refer to it in place, so it lives until they are consumed.
 const READ_SIZE: usize = 64 << 10;
 
-/// A rest below this is not read into.
+/// A read buffer with less free space than this is replaced.
 const READ_SIZE_MIN: usize = 4 << 10;
 
-/// Slices given to the system at a time.
+/// Slices per vectored write.
 const SLICE_COUNT: usize = 64;
 
 /// Bytes encrypted at a time: few enough to be sent while they are in the cache.
@@ -46,7 +44,7 @@ enum Stage {
     Open(TcpStream),
 }
 
-/// One stream.
+/// One connection.
 pub(super) struct Link {
     stage: Stage,
     pub(super) assembler: Assembler<Bytes>,
@@ -59,20 +57,20 @@ pub(super) struct Link {
     pub(super) packer: Option<Packer>,
 }
 
-/// What a look at the socket gave.
+/// The result of polling a connection for input.
 pub(super) enum Read {
     /// The link is ready for the hello.
     Opened,
-    /// The assembler has more.
+    /// The assembler has new bytes.
     Bytes,
-    /// Nothing, until the task is woken.
+    /// No input. The task is woken when there is some.
     Nothing,
-    /// No more for ever.
+    /// The connection has ended.
     Ended(LinkFault),
 }
 
 impl Link {
-    /// Begins to dial `host:port`; all addresses of the name are tried.
+    /// Creates a link to `host:port`. Dialling starts with the hello, and tries all addresses of the name.
     pub(super) fn dial(address: String, policy: TagPolicy, tls: Option<Tls>) -> Self {
         Self {
             stage: Stage::New {
@@ -102,7 +100,7 @@ impl Link {
         }
     }
 
-    /// Goes on with what comes in.
+    /// Advances the dial, or reads from the socket.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Read {
         let stream = match &mut self.stage {
             Stage::New {
@@ -152,7 +150,7 @@ impl Link {
         Read::Bytes
     }
 
-    /// Sends what is queued, as far as the system takes it.
+    /// Writes queued bytes until the socket would block.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkFault> {
         let Stage::Open(stream) = &self.stage else {
             return Ok(());

@@ -46,9 +46,9 @@ enum State {
     Refused(Box<AppendError>),
     Waiting {
         fate: Arc<Fate>,
-        /// Place of the record in its batch.
+        /// The record's index in its batch.
         place: u64,
-        /// Place of this task's waker, once it has left one.
+        /// The index of this future's waker, once registered.
         waker: Option<usize>,
     },
 }

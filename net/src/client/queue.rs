@@ -1,8 +1,7 @@
-//! What handles hand over to the driver: records by log, and questions.
+//! The queues from a client's handles to its driver: batches of records for each log, and commands.
 //!
-//! Keeps the batches that fill while earlier ones fly, and the bound on bytes that are handed over
-//! and not settled. A record costs a short lock and a copy into its batch; the driver is woken for
-//! the first of a batch only. Knows no connection and no protocol.
+//! Batches fill while earlier ones are in flight, and the bytes without an outcome are bounded. Queuing a
+//! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -28,15 +27,15 @@ use super::lease::Keeper;
 use super::pending::{Fate, Pending};
 use crate::clock;
 
-/// What a record counts beside its bytes, so that empty ones are bounded too.
+/// Overhead charged per submission, so that empty records also count against the queue limit.
 const RECORD_COST: usize = 60;
 
-/// Locks; a handle that panicked within a lock has left nothing half done that others rely on.
+/// Locks a mutex and ignores poisoning: no panic under these locks leaves inconsistent state.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Records that travel together and share a fate.
+/// A batch that still accepts records. They are sent together and share one outcome.
 #[derive(Debug)]
 struct Filling {
     builder: RecordsBuilder,
@@ -47,14 +46,14 @@ struct Filling {
     fate: Arc<Fate>,
 }
 
-/// A batch on its way.
+/// A finished batch, ready to submit.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) records: Records,
     pub(super) options: Options,
-    /// When its first record was handed over.
+    /// When its first record was queued.
     pub(super) since: Nanos,
-    /// What it counts against the bound on bytes.
+    /// Its share of the queue limit, in bytes.
     pub(super) cost: usize,
     pub(super) fate: Arc<Fate>,
 }
@@ -63,7 +62,7 @@ pub(super) struct Batch {
 struct Batches {
     /// In order; records are added to the last.
     list: VecDeque<Filling>,
-    /// The driver knows that there are some.
+    /// The driver has been notified of this queue.
     listed: bool,
     /// A record was submitted.
     is_used: bool,
@@ -86,7 +85,8 @@ impl LogQueue {
         }
     }
 
-    /// Adds records of `size` bytes to one append. Returns the first one's outcome, and whether the driver must be told.
+    /// Adds records of `size` bytes to one batch. Returns the first one's future, and whether the driver must
+    /// be notified.
     fn push(
         &self,
         messages: &mut [Message],
@@ -135,7 +135,7 @@ impl LogQueue {
         Ok((pending, tell))
     }
 
-    /// The oldest batch, with all that was added until now.
+    /// Removes and finishes the oldest batch.
     pub(super) fn take(&self) -> Option<Batch> {
         let mut batches = lock(&self.batches);
         let filled = batches.list.pop_front();
@@ -157,7 +157,7 @@ impl LogQueue {
     }
 }
 
-/// A question and where its answer goes.
+/// A request to the driver, with its reply channel if it has one.
 #[derive(Debug)]
 pub(super) enum Command {
     Fetch {
@@ -180,9 +180,9 @@ pub(super) enum Command {
         timeout: Nanos,
         answer: oneshot::Sender<Vec<NodeReport>>,
     },
-    /// To fetch metadata of at least this revision.
+    /// Fetch metadata of at least this revision.
     Refresh { revision: u64 },
-    /// To end once all that was handed over is settled; dropping `ended` tells.
+    /// End once all submitted work has finished. `ended` is dropped then.
     Close { ended: Option<oneshot::Sender<()>> },
 }
 
@@ -207,7 +207,7 @@ pub(super) struct Shared {
     logs: RwLock<BTreeMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
-    /// A permit for each byte that may be handed over and not settled.
+    /// One permit per byte of the queue limit.
     room: Semaphore,
     queue_bytes: usize,
     stops_on_failure: bool,
@@ -241,7 +241,7 @@ impl Shared {
 
     // ---- the handles' side
 
-    /// Takes records for one append, as soon as there is room.
+    /// Queues records for one append, waiting for queue space.
     pub(super) async fn enqueue(
         &self,
         queue: Option<Arc<LogQueue>>,
@@ -262,7 +262,7 @@ impl Shared {
             return refused(NotCommittedReason::UnknownLog);
         };
         options.conditions.has_attributes = messages.iter().any(Message::has_attributes);
-        // A record larger than the bound waits until it is alone.
+        // A submission larger than the limit waits until the queue is empty.
         let cost = (size + RECORD_COST).min(self.queue_bytes);
         // Fits: a record is far below 4 GiB.
         let permits = cost as u32;
@@ -288,8 +288,7 @@ impl Shared {
         }
     }
 
-    /// Asks the driver for something. If it has ended the command is dropped, and its answer with
-    /// it.
+    /// Sends a command to the driver. If the driver has ended, the command and its reply channel are dropped.
     pub(super) fn command(&self, command: Command) {
         self.tell(|inbox| inbox.commands.push(command));
     }
@@ -297,7 +296,7 @@ impl Shared {
     fn tell(&self, put: impl FnOnce(&mut Inbox)) {
         let mut inbox = lock(&self.inbox);
         if inbox.ended {
-            // Settles what has come after the end.
+            // Refuse work that arrives after the driver has ended.
             let mut late = Inbox::default();
             put(&mut late);
             drop(inbox);
@@ -322,14 +321,14 @@ impl Shared {
         Arc::clone(&cluster)
     }
 
-    /// Nothing is handed over any more.
+    /// Stops accepting records.
     pub(super) fn close(&self) {
         self.room.close();
     }
 
     // ---- the driver's side
 
-    /// What has come; `waker` is woken when more does.
+    /// Takes the inbox's contents, and registers `waker` for the next arrival.
     pub(super) fn receive(&self, waker: &Waker) -> Inbox {
         let mut inbox = lock(&self.inbox);
         let received = Inbox {
@@ -349,8 +348,8 @@ impl Shared {
         logs.insert(CATALOG_NAME.to_owned(), Arc::new(LogQueue::new(CATALOG)));
     }
 
-    /// Updates the names. A client that promises a prefix stays with a deleted log, so that the rest
-    /// of its records is refused and does not go to a new log of that name.
+    /// Updates the map of log names. With `stop_on_failure`, a deleted log that was used keeps its entry, so
+    /// that further records are refused and do not go to a new log of that name.
     pub(super) fn on_cluster(&self, cluster: &Cluster) {
         let mut logs = self.logs.write().unwrap_or_else(PoisonError::into_inner);
         let groups: BTreeSet<GroupId> = cluster
@@ -372,12 +371,12 @@ impl Shared {
         *known = Arc::new(cluster.clone());
     }
 
-    /// A batch is settled: others have its room.
+    /// Releases the queue space of a resolved batch.
     pub(super) fn on_settled(&self, cost: usize) {
         self.room.add_permits(cost);
     }
 
-    /// The driver ends: what it has not seen, and all that comes from now on, is refused.
+    /// Refuses all unseen and future work, because the driver is ending.
     pub(super) fn end(&self) {
         self.room.close();
         let mut inbox = lock(&self.inbox);
@@ -395,7 +394,7 @@ impl Shared {
 
     fn refuse(&self, inbox: Inbox) {
         inbox.queues.iter().for_each(|queue| refuse_all(queue));
-        // Dropping a command drops its answer: the other end sees that.
+        // Dropping a command closes its reply channel, which wakes the caller.
         drop(inbox.commands);
     }
 }

@@ -1,4 +1,4 @@
-//! Following a log: record after record, for ever, across changes of leader.
+//! Follows a log continuously, across leader changes.
 //!
 //! Each batch must continue the checksum chain of the one before. That detects a log that was
 //! restored from a backup, even if it has grown past the reader's position since. Where blocks without
@@ -20,7 +20,7 @@ use super::{Asked, Client, FetchError, Fetched, Record};
 /// nothing was appended is noticed.
 const WAIT: Duration = Duration::from_millis(500);
 
-/// Wait before a fetch that failed for now is repeated.
+/// Pause before a fetch is retried after a transient error.
 const RETRY: Duration = Duration::from_millis(10);
 
 /// Reads a log's records in order as they are committed, across leader changes.

@@ -1,7 +1,6 @@
-//! A node of a few lines: frames over a loopback socket, a log in memory.
+//! A fake node: frames over a loopback socket and an in-memory log, without Raft.
 //!
-//! It keeps what a node promises (a retry is answered, not written again) and misbehaves on
-//! request. Knows no Raft.
+//! It deduplicates retries like a real node, and misbehaves on request.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -28,14 +27,14 @@ use tokio::net::{TcpListener, TcpStream};
 pub(super) const CLUSTER: ClusterId = ClusterId(0xFA5E);
 pub(super) const GROUP: GroupId = GroupId(1);
 
-/// How a node behaves. Changed at any time.
+/// How a node behaves. Tests can change it at any time.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Manner {
     /// Leads, and answers at once.
     Leads,
-    /// Knows the leader, by its number.
+    /// Redirects to the leader with this node id.
     Follows(u64),
-    /// Takes what comes and never answers anything but the hello.
+    /// Reads requests, but answers only the hello.
     Mute,
     /// Answers the first append with half a frame and closes. Leads after that.
     BreaksOff,
@@ -43,7 +42,7 @@ pub(super) enum Manner {
     Garbage(&'static [u8]),
     /// Refuses appends for now.
     Refuses(NotCommittedReason),
-    /// Leads, keeps what is appended, and closes instead of the next answer.
+    /// Stores the next append, then closes the connection instead of replying.
     SwallowsAnswer,
 }
 
@@ -64,7 +63,7 @@ pub(super) struct Log {
     pub(super) end: u64,
     index: u64,
     last_sum: u32,
-    /// Payload bytes are not kept: for measuring.
+    /// Discards payloads, for throughput measurements.
     pub(super) forgetful: bool,
     pub(super) append_count: u64,
 }
@@ -76,7 +75,7 @@ impl Log {
         self.last_sum = !self.last_sum;
     }
 
-    /// Offset of the append, written now or before; `None` if some are missing before it.
+    /// Stores or deduplicates an append and returns its offset; `None` on a sequence gap.
     fn append(&mut self, header: AppendHeader, payload: &[u8]) -> Option<u64> {
         self.append_count += 1;
         let own = self.kept.iter().rev();

@@ -1,6 +1,6 @@
-//! The client over real sockets, against nodes that do as the test says.
+//! Tests of the client over real sockets, against fake nodes.
 //!
-//! What is decided is tried in core; here it is that bytes, wake-ups and ends arrive.
+//! Core tests the protocol decisions. These tests cover I/O, wake-ups and shutdown.
 
 mod addresses;
 mod fake;
@@ -95,7 +95,7 @@ async fn a_node_that_never_answers_runs_into_each_timeout() {
     assert_eq!(error, FetchError::TimedOut);
     assert!(error.is_retryable());
     assert!(begin.elapsed() >= ms(400) && begin.elapsed() < ms(2_000));
-    // What follows an append that is given up goes on under a new epoch.
+    // After an abandoned append, the next one uses a new epoch.
     cluster.behave(0, Manner::Leads);
     assert_eq!(offset(client.append("log-0", "c").await), 1);
 }
@@ -297,7 +297,7 @@ async fn closing_waits_for_what_was_handed_over_and_dropping_loses_nothing() {
     assert_eq!(offset(pending.await), 1);
 }
 
-/// A program that has read enough drops its last question, and ends.
+/// A program that has read enough drops its last fetch and exits.
 #[tokio::test]
 async fn closing_waits_for_no_answer_that_nobody_wants() {
     let cluster = Cluster::start(&[Manner::Leads]).await;
@@ -330,7 +330,7 @@ fn the_end_of_the_runtime_settles_what_is_open() {
     assert!(pending.outcome().is_some());
 }
 
-/// Appends of 256 bytes, so many in flight, for a while; returns acknowledged records a second.
+/// Keeps `in_flight` appends of 256 bytes outstanding, and returns acknowledged records per second.
 async fn rate(in_flight: usize, tasks: bool) -> f64 {
     let cluster = Cluster::start(&[Manner::Leads]).await;
     cluster.log.lock().unwrap().forgetful = true;
@@ -374,7 +374,7 @@ async fn rate(in_flight: usize, tasks: bool) -> f64 {
     rate
 }
 
-/// Run by hand, in release: what the client alone can do.
+/// Measures the client's own throughput. Run it manually, in a release build.
 #[test]
 #[ignore = "a measurement: it asserts nothing of speed, run it by hand"]
 fn the_client_s_own_rate() {
