@@ -1,5 +1,4 @@
 //! Newtypes for identifiers, positions and times, so that they cannot be mixed up.
-//!
 
 use std::fmt;
 

@@ -1,5 +1,4 @@
 //! The output of the client state machine: I/O for the caller to perform, and results to deliver.
-//!
 
 use std::collections::VecDeque;
 

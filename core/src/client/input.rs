@@ -1,5 +1,4 @@
 //! The configuration and the input events of the client state machine.
-//!
 
 use super::asks::FetchRequest;
 use super::produce::Identity;

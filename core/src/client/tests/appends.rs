@@ -1,4 +1,4 @@
-//! Stories of appends: what a client does when a node answers this, or nothing.
+//! How the client handles each reply to an append, and missing replies.
 
 use super::*;
 use crate::limits::PRODUCER_WINDOW;
@@ -32,7 +32,7 @@ fn what_is_queued_while_the_window_is_full_becomes_one_append() {
     let sent: Vec<Append> = (0..window).map(|_| rig.take_append().1).collect();
     assert!(rig.sent.is_empty(), "the window is full");
     assert!(!rig.client.has_room(GROUP));
-    // Resolved appends in the middle make no room: what is retried must stay recognisable.
+    // Resolving an append in the middle frees no slot: retries must stay within the deduplication window.
     rig.reply(a, &committed(sent[3].request, 3, 1));
     assert!(rig.sent.is_empty());
     rig.reply(a, &committed(sent[0].request, 0, 1));
@@ -65,7 +65,7 @@ fn every_final_refusal_ends_the_append_and_the_log_goes_on_under_a_new_epoch() {
         );
         rig.reply(a, &refused(sent[2].request, Reason::SequenceGap, 1, None));
         rig.reply(a, &committed(sent[0].request, 7, 1));
-        // The one behind was never accepted: its record goes on under a new name.
+        // The following append was never accepted, so its record is resent in a new epoch.
         let (_, append) = rig.take_append();
         assert_eq!((append.epoch, append.sequence), (1, 0), "{reason}");
         rig.reply(a, &committed(append.request, 8, 1));
@@ -217,7 +217,7 @@ fn a_leader_that_steps_down_leaves_doubt_and_the_next_one_settles_it() {
     assert_eq!(rig.outcome_of(1), None);
     let b = rig.fail_over_to_b();
     let (_, again) = rig.take_append();
-    // Fenced, but the first try may have got in before: nobody can say that it did not.
+    // Fenced, but the first attempt may have been stored, so the outcome is unknown.
     rig.reply(b, &refused(again.request, Reason::Fenced, 2, None));
     assert_eq!(rig.outcome_of(1), Some(Outcome::Unknown));
 }
@@ -251,10 +251,10 @@ fn a_frozen_leader_is_left_only_for_a_higher_term_and_its_late_answer_still_coun
     rig.sent
         .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     assert_eq!(appends(&rig), 2);
-    // A thaws: it had committed the first in its term.
+    // A resumes and reports that it committed the first append in its term.
     rig.reply(a, &committed(first[0].request, 30, 1));
     assert!(is_committed(rig.outcome_of(1), 30));
-    // What A refuses now says nothing: the try at B is the one that counts.
+    // A's refusal is ignored, because the current attempt is at B.
     rig.reply(a, &refused(first[1].request, Reason::NotLeader, 2, Some(B)));
     assert_eq!(rig.outcome_of(2), None);
     let (b, _) = rig.take_append();
@@ -290,7 +290,7 @@ fn a_server_that_has_forgotten_the_producer_leaves_doubt_where_there_was_some() 
     let b = rig.fail_over_to_b();
     let sent: Vec<Append> = (0..2).map(|_| rig.take_append().1).collect();
     rig.reply(b, &refused(sent[0].request, Reason::SequenceGap, 2, None));
-    // Both may have been committed by A before the server forgot.
+    // A may have committed both before the producer was evicted.
     assert_eq!(rig.outcome_of(2), Some(Outcome::Unknown));
     assert_eq!(rig.outcome_of(3), Some(Outcome::Unknown));
     rig.append(4);
@@ -316,14 +316,14 @@ fn an_append_that_is_nowhere_goes_again_where_producers_were_forgotten() {
     rig.reply(a, &forgotten(first.request, 700));
     let (_, again) = rig.take_append();
     assert_eq!((again.epoch, again.sequence, again.offset_min), (0, 0, 700));
-    // What the node remembers is not committed yet: it is not asked at once.
+    // The offset from which the node can deduplicate is not committed yet, so the retry is delayed.
     rig.reply(a, &forgotten(again.request, 700));
     assert!(rig.sent.is_empty());
     rig.pass(ms(1));
     let (_, again) = rig.take_append();
     rig.reply(a, &committed(again.request, 700, 1));
     assert!(is_committed(rig.outcome_of(1), 700));
-    // What is known to be committed holds for the next one.
+    // The next append starts from the known committed end.
     rig.append(2);
     assert_eq!(rig.take_append().1.offset_min, 701);
 }
@@ -352,7 +352,7 @@ fn a_name_that_is_forgotten_where_it_has_written_ends() {
         rig.append(1);
         rig.answer_claim();
         let (_, first) = rig.take_append();
-        // New here: nobody knows it, and that is no news.
+        // A new producer is expected to be unknown, so the append is retried.
         rig.reply(a, &forgotten(first.request, 70));
         let (_, again) = rig.take_append();
         rig.reply(a, &committed(again.request, 70, 1));
@@ -416,7 +416,7 @@ fn a_gap_from_a_leader_of_old_does_not_end_the_epoch() {
     rig.reply(a, &committed(first.request, 0, 4));
     rig.append(2);
     let (_, second) = rig.take_append();
-    // A's log lacks what was committed in term 4: it cannot know.
+    // A is deposed and lacks what was committed in term 4, so its gap proves nothing.
     rig.reply(a, &refused(second.request, Reason::SequenceGap, 3, None));
     rig.pass(ms(50));
     rig.sent
@@ -443,12 +443,12 @@ fn at_the_timeout_doubt_ends_unknown_and_what_is_absent_goes_on_or_is_not_commit
     rig.dials.clear();
     rig.sent.clear();
     rig.pass(ms(60));
-    // 1 was sent and never answered; 2 was refused, so 3 behind it cannot be in either.
+    // 1 was sent and never answered. 2 was refused, so 3 cannot be stored either.
     assert_eq!(rig.outcome_of(1), Some(Outcome::Unknown));
     assert_eq!((rig.outcome_of(2), rig.outcome_of(3)), (None, None));
     let (_, again) = rig.take_append();
     assert_eq!((again.epoch, again.sequence, again.record_count), (1, 0, 2));
-    // The late answer to 1 is too late; 2 and 3 run into their own timeout, in doubt by now.
+    // The late reply to 1 is ignored. 2 and 3 were resent, and time out as unknown.
     rig.reply(a, &committed(one.request, 6, 1));
     rig.pass(ms(60));
     assert_eq!(rig.outcome_of(2), Some(Outcome::Unknown));

@@ -1,7 +1,7 @@
-//! A client against nodes that say what the test tells them to.
+//! Tests of the client state machine against scripted nodes.
 //!
-//! `appends` and `questions` hold one story after the other; `model` runs random ones against servers that keep
-//! the promises that `produce` relies on. Here is what both need: a clock, a wire, decoded frames.
+//! `appends` and `questions` have one scenario per test. `model` runs random schedules against model servers
+//! with the guarantees that `produce` relies on. This module has the shared clock and frame codec.
 
 mod appends;
 mod choice;
@@ -119,7 +119,7 @@ fn decode(head: &Bytes, payload: &[Bytes]) -> Sent {
     }
 }
 
-/// Hands a frame to the client as the wire would.
+/// Encodes a frame and delivers it to the client.
 fn deliver<B: Body>(
     client: &mut Client,
     now: Nanos,
@@ -146,7 +146,7 @@ fn deliver<B: Body>(
     client.step(now, Input::Received { connection, frame }, effects);
 }
 
-/// A client whose every effect the test sees.
+/// A client whose effects are recorded for the test.
 struct Rig {
     client: Client,
     effects: Effects,
@@ -208,7 +208,7 @@ impl Rig {
         }
     }
 
-    /// Lets time pass, as often as the client asks to be stepped.
+    /// Advances the clock, stepping the client at each of its deadlines.
     fn pass(&mut self, span: Nanos) {
         let end = self.now.after(span);
         let mut steps = 0;
@@ -241,7 +241,7 @@ impl Rig {
         self.drain();
     }
 
-    /// Opens the oldest dial, hears the hello, and welcomes.
+    /// Completes the oldest dial and its handshake.
     fn accept(&mut self) -> (ConnectionId, NodeId) {
         let (connection, node) = self.dials.pop_front().expect("a dial");
         self.input(Input::Connected { connection });
@@ -353,7 +353,7 @@ impl Rig {
         Self::led_with(config(TIMEOUT, 5))
     }
 
-    /// As `led`, with a name that others may have before and after.
+    /// Like `led`, with a named producer.
     fn named() -> (Self, ConnectionId) {
         let mut config = config(TIMEOUT, 5);
         config.identity.is_named = true;

@@ -1,9 +1,9 @@
-//! Random schedules against servers that keep their promises and nothing more.
+//! Random schedules against model servers that give only the protocol's guarantees.
 //!
-//! Three nodes with a log each; one leads, and its uncommitted end may be cut when another takes
-//! over. Answers are delayed, reordered, doubled and lost; connections break with requests in
-//! them; leaders that are deposed go on accepting until they notice; producers are forgotten. In
-//! the end every append has one outcome, and the log agrees with all of them.
+//! Three nodes each have a log. One leads, and its uncommitted suffix may be truncated by the next leader.
+//! Replies are delayed, reordered, duplicated and lost; connections break with requests in flight; deposed
+//! leaders accept appends until they notice; producers are evicted. At the end, every append must have one
+//! outcome, and the log must agree with all of them.
 
 mod nodes;
 
@@ -25,7 +25,7 @@ enum Event {
     Trouble,
 }
 
-/// What may go wrong in one run, in per mille of the occasions.
+/// Fault probabilities for one run, per thousand.
 #[derive(Debug)]
 struct Faults {
     lose_reply: u64,
@@ -44,14 +44,14 @@ struct World {
     events: BTreeMap<(Nanos, u64), Event>,
     next_event: u64,
     nodes: Vec<Node>,
-    /// Entries that a majority has: no log of a leader lacks them.
+    /// The number of committed entries. Every leader's log has them.
     committed: usize,
-    /// Entries below are forgotten for the judgement of appends.
+    /// Entries below this index are ignored for deduplication.
     forgotten: usize,
-    /// No node is reached before.
+    /// No node is reachable before this time.
     dark_until: Nanos,
     links: BTreeMap<ConnectionId, NodeId>,
-    /// When the last request on a connection arrives: requests keep their order.
+    /// The arrival time of each connection's last request, to keep requests in order.
     arrivals: BTreeMap<ConnectionId, Nanos>,
     offered: u64,
     outcomes: BTreeMap<u64, Outcome>,
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    /// Ten milliseconds in which nothing goes wrong.
+    /// Runs ten milliseconds without injecting faults.
     fn calm(&mut self) {
         [A, B, C].into_iter().for_each(|node| self.notice(node));
         self.soon(1_000, Event::Commit);
@@ -238,7 +238,7 @@ impl World {
         self.run(end);
     }
 
-    /// What the log and the outcomes say of each other.
+    /// Checks that the log agrees with the outcomes.
     fn check(&self) {
         let seed = self.seed;
         let log = &self.nodes[self.leader().0 as usize - 1].log;
@@ -273,7 +273,7 @@ struct Tally {
 /// Offers records during faults, then waits for all outcomes.
 fn run_faults(world: &mut World) {
     world.step(Input::Tick);
-    // A time of trouble.
+    // The period with faults.
     let bursts = 40;
     for _ in 0..bursts {
         for _ in 0..world.random.next() % 6 {
@@ -287,7 +287,7 @@ fn run_faults(world: &mut World) {
         let end = world.now.after(ms(10));
         world.run(end);
     }
-    // Then all is well: what is still under way ends, and something new gets through.
+    // Without faults, all pending appends must finish.
     world.faults.lose_reply = 0;
     world.faults.refuse = 0;
     world.dark_until = Nanos(0);
@@ -324,7 +324,7 @@ fn a_client_that_stops_on_failure_stores_a_prefix_of_its_input() {
 fn run(seed: u64, tally: &mut Tally) {
     let mut world = World::new(seed);
     run_faults(&mut world);
-    // The first may be too early: the client's patience can be shorter than its waits.
+    // The first append may time out, because the timeout can be shorter than the client's backoff.
     let got_through = (0..10).any(|_| {
         let last = world.offered;
         world.offer();
@@ -371,7 +371,7 @@ fn whatever_the_servers_do_within_their_promises_the_log_agrees_with_every_outco
     for seed in 0..600 {
         run(seed, &mut tally);
     }
-    // The runs are of use only if all three ends are common in them.
+    // The runs prove something only if all three outcomes are common.
     let Tally {
         committed,
         not_committed,

@@ -1,4 +1,4 @@
-//! Stories of fetches, transfers, surveys, and of connections that go wrong.
+//! Tests of fetches, transfers, surveys and connection failures.
 
 use super::*;
 use crate::frame::Kind;
@@ -264,7 +264,7 @@ fn frames_that_have_no_place_here_cost_the_connection_and_nothing_else() {
     rig.reply(a, &senseless);
     assert_eq!(rig.closed, [a]);
     assert_eq!(rig.outcome_of(1), None);
-    // An answer to nothing that was asked is let pass.
+    // A reply with an unknown request id is ignored.
     let (mut rig, a) = Rig::led();
     rig.reply(a, &committed(12345, 0, 1));
     assert!(rig.closed.is_empty() && rig.outcomes.is_empty());
@@ -335,7 +335,7 @@ fn stopping_ends_everything_that_waits() {
     assert_eq!(rig.client.deadline(), None);
 }
 
-/// Answers every fetch that was sent, by the node it went to.
+/// Answers every sent fetch with the outcome chosen for its connection.
 fn answer_fetches(rig: &mut Rig, outcomes: &mut dyn FnMut(ConnectionId) -> FetchOutcome) -> usize {
     let mut count = 0;
     while let Some((connection, sent)) = rig.sent.pop_front() {
@@ -366,7 +366,7 @@ fn what_one_disk_has_lost_is_read_from_another() {
         let (_, fetch) = rig.take_fetch();
         rig.reply(a, &fetch_reply(fetch.request, FetchOutcome::Damaged, 1, 1));
         let (b, _) = rig.accept();
-        // It has not got so far yet; the third has.
+        // B does not have the blocks yet; C does.
         let (to, fetch) = rig.take_fetch();
         assert_eq!((to, fetch.mode), (b, ReadMode::AnyReplica.code()));
         rig.reply(
@@ -400,7 +400,7 @@ fn what_all_disks_have_lost_is_asked_for_until_one_is_repaired() {
             });
             rig.pass(ms(100));
         }
-        // Not a storm either: three nodes, ten rounds a second, five seconds at most.
+        // Retries are paced: three nodes, ten rounds a second, for at most five seconds.
         assert!((10..200).contains(&count), "asked {count} times");
         let fetched = rig.fetched.pop().expect("it ends");
         assert_eq!(fetched.err(), (!heals).then_some(AskError::Damaged));

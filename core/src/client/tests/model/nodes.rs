@@ -1,7 +1,5 @@
-//! Three servers that keep their promises and nothing more, straight from the words of those: each
-//! has a log, one leads, and what it has not committed may be cut when another takes over.
-//!
-//! Know no client but by its requests, nor when anything happens.
+//! Three model servers that give only the protocol's guarantees. One leads, and its uncommitted entries may
+//! be truncated when another takes over.
 
 use super::*;
 use crate::limits::PRODUCER_WINDOW;
@@ -25,13 +23,12 @@ impl Entry {
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Accept,
-    /// Index of the entry that is this append.
+    /// A retry of the entry at this index.
     Duplicate(usize),
     Refuse(Reason),
 }
 
-/// What the server promises, straight from its words. `forgotten` lies behind the place of whatever it
-/// has forgotten.
+/// The server's deduplication rules. All evicted entries lie below the offset `forgotten`.
 fn judge(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
     let Some(epoch) = log.iter().map(|entry| entry.epoch).max() else {
         return match append.sequence {
@@ -64,7 +61,7 @@ fn judge(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
     }
 }
 
-/// An append that waits for its commit on a node: answered to this request of that connection.
+/// An append that waits for its commit, with the request to answer.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub(super) connection: ConnectionId,
@@ -78,10 +75,10 @@ pub(super) struct Node {
     pub(super) term: u64,
     /// Thinks that it leads in `term`.
     pub(super) leads: bool,
-    /// Whom it thinks to lead.
+    /// The node that it considers the leader.
     pub(super) leader: u64,
     pub(super) held: Vec<Held>,
-    /// Nothing gets out of it.
+    /// The node sends nothing.
     pub(super) frozen: bool,
 }
 
@@ -166,7 +163,7 @@ impl World {
     }
 
     fn refuse(&mut self, connection: ConnectionId, from: NodeId, request: u64, reason: Reason) {
-        // A node that was cut off may have run through terms; only the leader's own are counted.
+        // A partitioned node may report an inflated term.
         let inflated = reason == Reason::NotLeader && self.chance(self.faults.refuse / 4);
         let committed = self.committed;
         let node = self.node(from);
@@ -230,7 +227,7 @@ impl World {
     pub(super) fn commit(&mut self) {
         let leader = self.leader();
         let log = self.node(leader).log.clone();
-        // Only by an entry of its own term (thesis 5.4.2).
+        // A leader commits only through an entry of its own term (Raft paper, section 5.4.2).
         let term = self.node(leader).term;
         let open = log.len() - self.committed;
         if open > 0 {
@@ -279,7 +276,7 @@ impl World {
         }
     }
 
-    /// A node that was deposed learns of it: what it holds ends unknown.
+    /// A deposed leader steps down, and its waiting appends end as unknown.
     pub(super) fn notice(&mut self, node: NodeId) {
         let newest = self.leader();
         let (term, leader) = (self.node(newest).term, newest.0);
@@ -317,8 +314,8 @@ impl World {
                 }
             }
             5 => {
-                // Many others write behind what is there, and whoever is forgotten was forgotten when all
-                // that stands now was judged: so nothing stands that is not committed.
+                // Evict the producer, as appends from many others would. This happens only once all its
+                // entries are committed.
                 let leader = self.leader();
                 if self.node(leader).log.len() == self.committed {
                     self.forgotten = self.committed;
@@ -336,7 +333,7 @@ impl World {
 
     fn break_link(&mut self, connection: ConnectionId) {
         self.unlink(connection);
-        // The client hears of it later than of what came before.
+        // The client sees the break after a delay.
         self.soon(1_000, Event::Break(connection));
     }
 }
