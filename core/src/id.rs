@@ -46,7 +46,7 @@ number! {
     Index(u64)
 }
 number! {
-    /// Position of a record in its log, dense from 0.
+    /// Position of a record in its log, consecutive from 0.
     Offset(u64)
 }
 number! {

@@ -1,5 +1,5 @@
-//! The main size and count limits, with their reasons and the relations between them. A limit that only one
-//! module needs is defined in that module.
+//! The main size and count limits, with their reasons and the relations between them. Many local limits
+//! are defined in the modules that use them.
 //!
 //! A full queue or table applies backpressure; it never grows without bound.
 
@@ -132,7 +132,7 @@ pub fn producer_count_max(group_count: usize) -> usize {
     PRODUCER_COUNT_MAX.min(PRODUCER_SHARD_COUNT_MAX / group_count.max(1))
 }
 
-/// Appends of one producer that are recognised when retried, and so may be in flight at once.
+/// The deduplication window: appends per producer that can be retried safely, and so be in flight.
 pub const PRODUCER_WINDOW: usize = 8;
 
 /// Retries per group that wait for the original append to commit: one for each deduplicated append.
@@ -255,13 +255,13 @@ pub(crate) const SURVEY_COUNT_MAX: usize = 1024;
 /// Name of a cluster, node or log, in bytes.
 pub const NAME_SIZE_MAX: usize = 64;
 
-// A run must hold one largest block, its flush header, a vote sector and padding.
+// A write batch must hold one largest block, its flush header, a vote sector and padding.
 const _: () = assert!(RUN_SIZE_MAX >= BLOCK_SIZE_MAX + 3 * SECTOR_SIZE);
 // A block must hold one largest append.
 const _: () = assert!(BLOCK_SIZE_MAX >= APPEND_PAYLOAD_SIZE_MAX + 64 + 32);
-// Cutting runs from an arena must not waste most of it.
+// Slicing write batches from an arena must not waste most of it.
 const _: () = assert!(ARENA_SIZE >= 4 * RUN_SIZE_MAX);
-// A journal file must hold many runs, or skipping its end would waste it.
+// A journal file must hold many write batches, so that its unused end is a small part of it.
 const _: () = assert!(JOURNAL_FILE_SIZE >= 16 * RUN_SIZE_MAX as u64);
 // A frame must carry one largest block.
 const _: () = assert!(FRAME_PAYLOAD_SIZE_MAX >= BLOCK_SIZE_MAX);

@@ -38,11 +38,11 @@ pub struct Options {
 
 #[derive(Debug, Default)]
 pub(super) struct Direct {
-    /// The first is unresolved.
+    /// Requests in order; the first is unresolved.
     list: VecDeque<Sealed>,
     /// The highest committed end that any node has reported.
     pub(super) end: u64,
-    /// A leader of an earlier term may lack acknowledged appends.
+    /// The highest term that acknowledged a request. A leader of an earlier term may lack that append.
     committed_term: Term,
     pub(super) resend_at: Nanos,
     /// Reported for requests that time out.

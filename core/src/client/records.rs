@@ -102,7 +102,7 @@ pub struct RecordsBuilder {
 }
 
 impl RecordsBuilder {
-    /// A builder of no records yet.
+    /// Creates an empty builder.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -73,7 +73,7 @@ impl ClusterTag {
         if cluster == ClusterId(0) {
             return Self::UNKNOWN;
         }
-        // One cluster in four billion would get the reserved zero; it gets a one.
+        // Zero is reserved for `UNKNOWN`, so a checksum of zero maps to 1.
         Self(crc32c(&cluster.0.to_le_bytes()).max(1))
     }
 }

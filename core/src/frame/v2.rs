@@ -36,7 +36,7 @@ pub(crate) const VERSION_3: u8 = 3;
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;
 
-/// Follows a peer's `Hello`: whom it is calling, and the configuration that both must share.
+/// Follows a peer's `Hello`. Names the node that it expects, and the configuration that both must share.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expect {
     /// The node that the caller means to reach.

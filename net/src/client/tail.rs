@@ -123,7 +123,7 @@ impl Tail {
         Ok(self.messages_of(&records))
     }
 
-    /// The same records with their attributes. They must be from the last batch.
+    /// Returns `records` with their attributes. They must be from the last batch.
     #[doc(hidden)]
     #[must_use]
     pub fn messages_of(&self, records: &[Record]) -> Vec<StoredMessage> {

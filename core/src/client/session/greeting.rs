@@ -44,7 +44,7 @@ pub enum LinkFault {
 }
 
 impl LinkFault {
-    /// Starts the text of a failed TLS handshake.
+    /// The prefix of the error message for a failed TLS handshake.
     #[doc(hidden)]
     pub const TLS_PREFIX: &str = "TLS: ";
 

@@ -37,7 +37,7 @@ pub struct Call {
 /// One of the replies to a [`Call`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallReply {
-    /// From the call.
+    /// The `request` of the call that this answers.
     pub request: u64,
     /// Opaque to shards.
     pub body: Vec<u8>,

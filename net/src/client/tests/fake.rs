@@ -124,7 +124,7 @@ impl Log {
     }
 }
 
-/// Nodes on ports of the loopback.
+/// Fake nodes that listen on loopback ports.
 pub(super) struct Cluster {
     pub(super) log: Arc<Mutex<Log>>,
     pub(super) manners: Vec<Arc<Mutex<Manner>>>,
