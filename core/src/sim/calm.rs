@@ -1,7 +1,5 @@
-//! A time in which nothing is wrong, and what must not happen in it: nobody is elected, no term grows,
-//! nobody sends much more than he must, and whoever is asked to stop harms nobody by it.
-//!
-//! Knows what was so when it began. Waits for nothing itself.
+//! Checks a fault-free period: no elections or term changes except to balance leaders, no excess traffic, and
+//! no disruption from a graceful stop.
 
 use super::marks::Marks;
 use super::shards;
@@ -11,10 +9,10 @@ use crate::id::{Nanos, Term};
 use crate::raft::Raft;
 use crate::shard::Shard;
 
-/// More than so many times the frames that are needed are a storm.
+/// A node may send at most this multiple of the frames that it needs.
 const STORM_FACTOR: u64 = 4;
 
-/// How everything was when it began.
+/// The cluster's state at the start of a fault-free period.
 pub(super) struct Calm {
     from: Nanos,
     marks: Marks,
@@ -25,7 +23,6 @@ pub(super) struct Calm {
 }
 
 impl Calm {
-    /// It begins now.
     pub(super) fn new(world: &mut World<'_>) -> Self {
         let timeouts = shards(world).map(Shard::timeouts);
         world.shortest_pause = timeouts.map(|timeouts| timeouts.heartbeat).min();
@@ -37,7 +34,7 @@ impl Calm {
         }
     }
 
-    /// It has lasted until now, and nobody was to stop.
+    /// Checks the period up to now. No node may have been stopped in it.
     pub(super) fn judge(&self, world: &World<'_>) {
         let count = world.marks.elections - self.marks.elections;
         let moves = self.balance_move_count(world);
@@ -67,15 +64,14 @@ impl Calm {
         }
     }
 
-    /// Transfers for balance that began in the calm, or were still in progress at its start.
+    /// Counts leadership transfers for balance that overlap the period.
     fn balance_move_count(&self, world: &World<'_>) -> u64 {
         let overlaps = |at: &&Nanos| at.after(PATIENCE_MAX) >= self.from;
         world.balance_moves.iter().filter(overlaps).count() as u64
     }
 
-    /// Frames that a node has to send: a heartbeat and an answer to one for each peer and pause between
-    /// heartbeats; and for each append and each read that asks whether its leader leads still, blocks,
-    /// an answer, and a heartbeat with its answer.
+    /// The frames that a node needs to send. Per peer, these are a heartbeat and a reply per interval, and
+    /// four for each append or linearizable read: blocks, a reply, a heartbeat and its reply.
     fn frame_count(&self, world: &World<'_>) -> u64 {
         let span = world.now.since(self.from);
         let beat_count = world.shortest_pause.map_or(0, |pause| span.0 / pause.0 + 1);
@@ -86,7 +82,7 @@ impl Calm {
         peer_count * (2 * beat_count + 4 * asked)
     }
 
-    /// One node was asked to stop, and has ended after this time.
+    /// Checks a period in which one node stopped gracefully, taking `span`.
     pub(super) fn judge_stop(&self, span: Nanos, world: &World<'_>) {
         let (before, marks) = (&self.marks, &world.marks);
         let count = marks.stops_in_peace - before.stops_in_peace;
@@ -118,7 +114,7 @@ mod tests {
     use super::super::{Phase, run_until, wait_for};
     use super::*;
 
-    /// A cluster that works, and the calm that it is in.
+    /// A healthy cluster, one second into a fault-free period.
     fn calm() -> (World<'static>, Calm) {
         let mut world = World::new(swarm(), Trace::new(None));
         world.begin();

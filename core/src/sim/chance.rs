@@ -1,13 +1,13 @@
-//! All chance of a run comes from one seed: what happens next is drawn here and nowhere else.
+//! The seeded random generator of a run.
 //!
-//! Whole numbers only; a decision never hangs on a rounding. Knows nothing of what it decides.
+//! It uses only integer arithmetic, so that results never depend on floating-point rounding.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::id::Nanos;
 
-/// A seeded source of choices.
+/// A seeded random generator.
 #[derive(Clone, Debug)]
 pub(super) struct Chance(SplitMix64);
 
@@ -28,7 +28,7 @@ impl Chance {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number of `low..=high`.
+    /// A uniform number in `low..=high`.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
@@ -46,13 +46,12 @@ impl Chance {
         list[self.below(list.len() as u64) as usize].clone()
     }
 
-    /// A span below twice `mean`, so that it is `mean` on average.
+    /// A uniform duration in `0..=2 * mean`.
     pub(super) fn about(&mut self, mean: Nanos) -> Nanos {
         Nanos(self.below(2 * mean.0 + 1))
     }
 
-    /// A span that is `mean` on average and now and then many times that: exponential, but for a
-    /// straight line between the powers of two.
+    /// A roughly exponential duration with the given mean, interpolated linearly between powers of two.
     pub(super) fn tail(&mut self, mean: Nanos) -> Nanos {
         let halvings = u64::from(self.next().leading_zeros());
         let part = self.below(1024);
@@ -60,7 +59,7 @@ impl Chance {
         Nanos(mean.0 * (halvings * 1024 + part) / 1477)
     }
 
-    /// A span of `low..=low + spread`.
+    /// A uniform duration in `low..=low + spread`.
     pub(super) fn spread(&mut self, low: Nanos, spread: Nanos) -> Nanos {
         low.after(Nanos(self.below(spread.0 + 1)))
     }

@@ -1,16 +1,16 @@
-//! A node's clock: it begins anywhere and runs a little fast or slow.
+//! A node's monotonic clock, with an arbitrary origin and drift.
 
 use crate::id::Nanos;
 
-/// True time runs at this rate.
+/// The rate of a clock without drift.
 pub(super) const RATE: u64 = 1024;
 
-/// One node's clock, in one life of its process.
+/// The clock of one process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// True time when it began to count.
+    /// True time at the start or the last jump.
     since: Nanos,
-    /// What it showed then.
+    /// Local time at `since`.
     first: Nanos,
     rate: u64,
 }
@@ -25,21 +25,21 @@ impl Clock {
         Self { since, first, rate }
     }
 
-    /// Goes on from a later time than it showed.
+    /// Jumps forward by `by`.
     pub(super) fn jump(&mut self, now: Nanos, by: Nanos) {
         self.first = self.local(now).after(by);
         self.since = now;
     }
 
-    /// What it shows at a true time.
+    /// Converts true time to local time.
     pub(super) fn local(&self, now: Nanos) -> Nanos {
         self.first
             .after(Nanos(now.since(self.since).0 * self.rate / RATE))
     }
 
-    /// The first true time at which it shows `local`, or a later one.
+    /// The earliest true time at which the clock shows at least `local`.
     pub(super) fn true_time(&self, local: Nanos) -> Nanos {
-        // Nobody plans a day ahead; the bound keeps the product small.
+        // Cap at one day to avoid overflow. No timer is that long.
         let span = local.since(self.first).0.min(86_400_000_000_000);
         self.since.after(Nanos((span * RATE).div_ceil(self.rate)))
     }

@@ -1,11 +1,11 @@
-//! Clients of a run: what they want done is done, and they are woken when they asked to be.
+//! Performs the simulated clients' effects and fires their timers.
 
 use super::client::{Client, ClientEffect, ClientInput, Context, Role};
 use super::network::{End, Party, StreamId, Way};
 use super::trace::Lane;
 use super::world::World;
 
-/// A client and what the world knows of it.
+/// A client and its current connection.
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) client: Client,
@@ -13,7 +13,7 @@ pub(super) struct Desk {
 }
 
 impl World<'_> {
-    /// Gives all clients work, or only a little now and then, from this moment on.
+    /// Resumes all clients, at full load or with only occasional requests.
     pub(super) fn load(&mut self, is_loaded: bool) {
         self.is_loaded = is_loaded;
         for client in 0..self.desks.len() {
@@ -26,7 +26,7 @@ impl World<'_> {
         }
     }
 
-    /// A client more, which begins at `target` or anywhere.
+    /// Adds a client that first connects to `target`, or to a random node.
     pub(super) fn add_client(&mut self, role: Role, target: Option<Party>) {
         let any = self.chance.below(self.swarm.node_count as u64) as usize;
         let client = Client::new(target.unwrap_or(any), role);
@@ -108,7 +108,7 @@ impl World<'_> {
                 }
             }
         }
-        // Nothing stepped the client meanwhile; its memory serves again.
+        // The client was not stepped meanwhile, so reuse the allocation.
         self.desks[client].client.line.effects = effects;
         self.wake(client, wake_at);
     }

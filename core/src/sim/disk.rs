@@ -1,9 +1,8 @@
-//! A node's disk: files, writes under way, and what a crash leaves of both.
+//! A simulated disk: files, writes in flight, and the effect of crashes on both.
 //!
-//! A write counts when it is reported complete. Until then a crash may leave all of it, nothing, or
-//! any of its pieces: tearing is tried at 512 and at 4096 bytes. What a crashed process left is
-//! visible to the next one and yet not safe: a loss of power may still take it, until a sync.
-//! Knows no content.
+//! A write is durable once it is reported complete. Before that, a crash may keep all, none or some of it,
+//! torn at 512 or 4096 bytes. The next process can read such data, but a power loss can still undo it until
+//! it is synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,14 +18,14 @@ use crate::log::ring::Ring;
 use crate::log::segment::link::LinkMap;
 use crate::shard::{JournalLink, Source};
 
-/// What the smallest drives write as one.
+/// The smallest unit that drives write atomically.
 const PIECE: usize = 512;
 
 /// No such file.
 const NOT_FOUND: DiskFault = DiskFault { errno: 2 };
 
-/// A file's bytes. A reader shares them, and whoever writes while one still does writes into a copy:
-/// most reads are over by then, and a restart reads the whole journal.
+/// A file's bytes, shared with readers and copied on write. Copies are rare, as most reads end before the
+/// next write, and sharing makes it cheap for a restart to read the whole journal.
 #[derive(Clone, Debug, Default)]
 struct Content(Arc<Vec<u8>>);
 
@@ -46,13 +45,13 @@ impl AsRef<[u8]> for Content {
     }
 }
 
-/// A file's bytes as a reader sees them, and what of them is not safe.
+/// A file's visible contents, and which parts are not durable.
 #[derive(Debug, Default)]
 struct File {
     content: Content,
-    /// Pieces that a loss of power may turn back, with what they were; by piece number.
+    /// The old contents of sectors that a power loss may revert, by sector number.
     unsafe_pieces: BTreeMap<usize, [u8; PIECE]>,
-    /// Bytes that the file has after a loss of power at least.
+    /// The minimum file size after a power loss.
     safe_size: usize,
 }
 
@@ -106,11 +105,11 @@ impl File {
     }
 }
 
-/// What a write goes to.
+/// The file that a write targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     File(Source),
-    /// The file that is to take a segment's place.
+    /// The temporary file in which a segment is rebuilt.
     Mended {
         group: GroupId,
         number: u32,
@@ -123,13 +122,13 @@ struct Write {
     target: Target,
     position: u64,
     bytes: Vec<Bytes>,
-    /// It syncs its target and puts it in the segment's place, and writes nothing.
+    /// Writes nothing, but syncs the target and renames it over the segment.
     is_replacement: bool,
     link: Option<JournalLink>,
 }
 
 impl Write {
-    /// Whether it changes anything of a stretch of its file.
+    /// Whether the write overlaps `begin..end`.
     fn meets(&self, begin: usize, end: usize) -> bool {
         let at = usize::try_from(self.position).expect("small files");
         let size: usize = self.bytes.iter().map(Bytes::len).sum();
@@ -137,7 +136,7 @@ impl Write {
     }
 }
 
-/// A write that was reported complete and is not there.
+/// A write that was reported complete but not fully stored.
 #[derive(Debug)]
 pub(super) struct Lost {
     target: Target,
@@ -154,9 +153,10 @@ pub(super) struct Disk {
     persist: Option<File>,
     segments: BTreeMap<(u32, u32), File>,
     mended: BTreeMap<(u32, u32), File>,
-    /// Segments that a process knew to be damaged when it ended, and that none has mended since.
+    /// Segments known to be corrupt and not yet rebuilt.
     wounded: BTreeSet<(u32, u32)>,
-    /// Segments deleted in this life: who had them open reads on, and a crash may bring them back.
+    /// Segments deleted by the current process. Open handles can still read them, and a crash may undo the
+    /// deletion.
     removed: BTreeMap<(u32, u32), File>,
     writes: BTreeMap<u64, Write>,
     next_write: u64,
@@ -208,7 +208,7 @@ impl Disk {
         }
     }
 
-    /// Takes a write; its number completes it.
+    /// Submits a write. Returns the number to pass to `complete`.
     pub(super) fn write(
         &mut self,
         target: Target,
@@ -270,7 +270,7 @@ impl Disk {
         write
     }
 
-    /// Takes the wish that what was written beside a segment takes its place.
+    /// Submits the replacement of a segment by its rebuilt file.
     pub(super) fn replace(&mut self, group: GroupId, number: u32) -> u64 {
         self.push(Write {
             target: Target::Mended { group, number },
@@ -281,7 +281,7 @@ impl Disk {
         })
     }
 
-    /// What was written beside a segment is not wanted any more.
+    /// Deletes a segment's partly rebuilt file.
     pub(super) fn discard(&mut self, group: GroupId, number: u32) {
         self.mended.remove(&(group.0, number));
     }
@@ -292,7 +292,7 @@ impl Disk {
         self.next_write
     }
 
-    /// A write is done: it survives everything from here on.
+    /// Completes a write, making it durable.
     pub(super) fn complete(&mut self, number: u64) {
         let write = self.writes.remove(&number).expect("a write completes once");
         let Write {
@@ -314,7 +314,7 @@ impl Disk {
         }
     }
 
-    /// Synced before it gets the name: whoever finds the name finds all bytes.
+    /// Syncs the rebuilt file and then renames it, so that the segment is never incomplete.
     fn put_in_place(&mut self, target: Target) {
         let Target::Mended { group, number } = target else {
             unreachable!("only what was written beside takes a place")
@@ -326,25 +326,26 @@ impl Disk {
         self.wounded.remove(&key);
     }
 
-    /// What a process that ends knows to be damaged: the next one has to find that out.
+    /// Records the segments that an exiting process knew to be corrupt. The next process must rediscover
+    /// them.
     pub(super) fn leave_wounds(&mut self, wounds: impl Iterator<Item = (GroupId, u32)>) {
         self.wounded
             .extend(wounds.map(|(group, number)| (group.0, number)));
     }
 
-    /// Whether there are segments that a process knew to be damaged, and none has mended.
+    /// Whether any segment is known to be corrupt and not yet rebuilt.
     pub(super) fn is_wounded(&self) -> bool {
         !self.wounded.is_empty()
     }
 
-    /// A write was refused: nothing of it counts, and nothing of it was done.
+    /// Drops a refused write without applying any of it.
     pub(super) fn refuse(&mut self, number: u64) {
         self.writes
             .remove(&number)
             .expect("a write is refused once");
     }
 
-    /// A write is reported done, and some of it is not there. Gives what it should have left.
+    /// Completes a write but loses part or all of it. Returns what should have been stored.
     pub(super) fn lose(&mut self, number: u64, chance: &mut Chance) -> Lost {
         let write = self.writes.remove(&number).expect("a write completes once");
         let Write {
@@ -372,13 +373,13 @@ impl Disk {
         }
     }
 
-    /// What was lost is there after all.
+    /// Undoes the loss of a write.
     pub(super) fn put_back(&mut self, lost: &Lost) {
         self.file_mut(lost.target)
             .put(lost.position, &lost.bytes, true);
     }
 
-    /// Puts something else where promised bytes are, and says what.
+    /// Corrupts durable bytes within the given range. Returns a description for the trace.
     pub(super) fn damage(
         &mut self,
         source: Source,
@@ -410,8 +411,8 @@ impl Disk {
                 "a piece is another's",
             ),
             _ => {
-                // The write went elsewhere: what was here before stays, what was there is lost. Only
-                // what lies before can be hit: what lies behind may be all that bears witness.
+                // A misdirected write. It may only hit an earlier position, because later data may be the
+                // only evidence of the loss.
                 if at >= unit {
                     file.put(elsewhere % at / unit * unit, &was, true);
                 }
@@ -422,24 +423,24 @@ impl Disk {
         how
     }
 
-    /// Whether no write is under way.
+    /// Whether no write is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.writes.is_empty()
     }
 
-    /// Everything in the files of two sectors is safe from here on.
+    /// Syncs the two-sector files: the peer identities and the durable-LSN marker.
     pub(super) fn sync_pairs(&mut self) {
         let pairs = self.pins.iter_mut().chain(&mut self.persist);
         pairs.for_each(File::sync);
     }
 
-    /// Everything in the journal is safe from here on.
+    /// Syncs all journal files.
     pub(super) fn sync_journal(&mut self) {
         self.journal.iter_mut().for_each(File::sync);
     }
 
-    /// Reads what is visible, up to the file's end. Where a write is under way, old and new bytes
-    /// may come mixed.
+    /// Reads up to the end of the file. A range with a write in flight may return a mix of old and new
+    /// sectors.
     pub(super) fn read(
         &self,
         source: Source,
@@ -451,7 +452,7 @@ impl Disk {
             Some(file) => file,
             None => {
                 let removed = self.removed_file(source).ok_or(NOT_FOUND)?;
-                // It was opened before it was deleted, or nobody finds it any more.
+                // The read succeeds only if the file was opened before its deletion.
                 if chance.one_in(2) {
                     return Ok(Bytes::new());
                 }
@@ -485,8 +486,8 @@ impl Disk {
         Ok(bytes.freeze())
     }
 
-    /// The process is gone, and with it what it had not heard of: of each write under way some part
-    /// is done. `power`: so is what was never synced.
+    /// Applies a process crash, which tears each write in flight. With `power`, unsynced data may also be
+    /// lost.
     pub(super) fn crash(&mut self, power: bool, chance: &mut Chance) {
         for (_, write) in std::mem::take(&mut self.writes) {
             let write = self.resolve(write);
@@ -533,7 +534,7 @@ impl Disk {
         }
     }
 
-    /// Segment files that hold anything, and their sizes.
+    /// The non-empty segment files and their sizes.
     pub(super) fn segments(&self) -> Vec<(Source, usize)> {
         let source = |&(group, number): &(u32, u32)| Source::Segment {
             group: GroupId(group),
@@ -546,7 +547,7 @@ impl Disk {
             .collect()
     }
 
-    /// Deletes a group's segments below a number, at once, and says how many there were.
+    /// Immediately deletes a group's segments numbered below `below`. Returns their count.
     pub(super) fn remove_segments(&mut self, group: GroupId, below: u32) -> usize {
         let is_gone = |key: &(u32, u32)| key.0 == group.0 && key.1 < below;
         for write in self.writes.values() {
@@ -571,8 +572,7 @@ impl Disk {
         }
     }
 
-    /// The process is gone: any of its deletions may not have been done, or not for good. Says how
-    /// many files are there again.
+    /// Undoes a random subset of a crashed process's deletions. Returns the number of files restored.
     pub(super) fn bring_back_removed(&mut self, chance: &mut Chance) -> u64 {
         let mut count = 0;
         for (key, file) in std::mem::take(&mut self.removed) {

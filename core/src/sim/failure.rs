@@ -1,8 +1,7 @@
-//! A run that broke something, as a value.
+//! Turns a failed assertion into a [`Failure`].
 //!
-//! What must hold is asserted wherever it is known, in the oracle as in the product itself; here,
-//! and only here, a broken assertion is caught and given a time. Where a program is built so that
-//! it aborts on a panic nothing can be caught: it ends with the assertion's words.
+//! Both the checkers and the product assert invariants. This is the only place that catches their panics.
+//! With `panic = "abort"`, the program instead exits with the assertion's message.
 
 use std::any::Any;
 use std::fmt;
@@ -11,27 +10,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::marks::Marks;
 use crate::id::Nanos;
 
-/// What a run broke, and when.
+/// The invariant that a run violated, and when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
-    /// What does not hold, in one sentence.
+    /// The violated invariant: the first line of the assertion's message.
     pub invariant: String,
-    /// Whatever else the assertion said, if anything.
+    /// The rest of the assertion's message, if any.
     pub detail: String,
-    /// True time.
+    /// Virtual time of the failure.
     pub at: Nanos,
-    /// The event it broke in, counted from 1.
+    /// The number of the failing event, counted from 1.
     pub event: u64,
-    /// Of the run up to there.
+    /// Digest of the trace up to the failure.
     pub trace_sum: u128,
-    /// What had happened up to there.
+    /// Coverage counters at the failure.
     pub marks: Marks,
 }
 
 impl Failure {
-    /// The invariant without the numbers of this one run.
+    /// The invariant up to its first colon, with each number replaced by `#`.
     #[must_use]
     pub fn kind(&self) -> String {
         let sentence = self.invariant.split(": ").next().unwrap_or_default();
@@ -45,7 +44,7 @@ impl Failure {
         kind
     }
 
-    /// Whether another run broke the same.
+    /// Whether both failures are of the same kind.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         self.kind() == other.kind()
@@ -76,15 +75,15 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Words of an assertion: what does not hold, and the rest.
+/// An assertion's message, split into its first line and the rest.
 pub(super) struct Broken {
     pub(super) invariant: String,
     pub(super) detail: String,
 }
 
-/// Does something that asserts, and catches what it breaks.
+/// Runs `act` and catches a failed assertion.
 pub(super) fn caught<T>(act: impl FnOnce() -> T) -> Result<T, Broken> {
-    // What was under way is not looked at again but for its clock and its counts.
+    // After a panic, only the world's time, trace and counters are used.
     catch_unwind(AssertUnwindSafe(act)).map_err(|cause| Broken::of(&*cause))
 }
 
@@ -93,7 +92,7 @@ impl Broken {
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| cause.downcast_ref::<&str>().copied());
         let text = text.unwrap_or("a panic without words");
-        // The standard comparisons put their own words first and the values last.
+        // `assert_eq!` puts a prefix before the message, and the values after it.
         let (text, values) = match text.strip_prefix("assertion `") {
             Some(rest) => match rest.split_once("failed: ") {
                 Some((_, rest)) => rest.split_once('\n').unwrap_or((rest, "")),

@@ -1,8 +1,8 @@
-//! What a node's disk must bring back: the oracle's own account, kept run by run.
+//! The oracle's independent record of what a node's disk must recover.
 //!
-//! A run counts once its write and all before it are reported complete. After a crash the shard must
-//! recover exactly that, or that and some of the runs behind it, in order: nothing less, nothing
-//! else. What a shard claims to have durably is judged by this, never by its own word.
+//! A run (one write batch in the journal) is durable once its write and all earlier ones have completed.
+//! After a crash, the shard must recover exactly the durable runs plus some prefix of those in flight. The
+//! shard's claims of durability are checked against this record.
 
 mod held;
 
@@ -23,7 +23,7 @@ struct Issued {
     is_done: bool,
 }
 
-/// A run's place.
+/// The position and size of a run in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) lsn: Lsn,
@@ -31,44 +31,43 @@ pub(super) struct Extent {
     has_blocks: bool,
 }
 
-/// What became of a disk that lost something.
+/// The progress of recovery from disk corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
     None,
-    /// Nobody has recovered it since.
+    /// The disk is corrupt, and no process has recovered from it yet.
     Done,
-    /// Somebody has, and may be in doubt.
+    /// A process has recovered from it, and its replicas may be unsure.
     Found,
-    /// And is in none any more.
+    /// No replica is unsure any more.
     Mended,
 }
 
-/// One node's account.
+/// The expected contents of one node's disk.
 #[derive(Debug)]
 pub(super) struct Ledger {
     groups: Vec<GroupId>,
     durable: Vec<Held>,
     /// Runs sent to the disk and not durable, in order.
     issued: VecDeque<Issued>,
-    /// Where the first write of a life goes, runs of earlier ones may lie that were torn: until that
-    /// write is complete, what a crash leaves of it may be just what one of them lacked.
+    /// Torn runs of earlier journal generations, which the current generation's first write overwrites. If
+    /// that write tears too, it may supply exactly the sectors that one of them lacked.
     written_over: Vec<VecDeque<Issued>>,
-    /// Durable runs that still lie in the ring, by place.
+    /// Durable runs not yet overwritten in the ring, in LSN order.
     kept: VecDeque<Extent>,
-    /// All below was durable, as some durable run says, or the persist record.
+    /// The highest durable LSN recorded on disk, by a durable run or the durable-LSN marker.
     witnessed: Lsn,
     ring: Ring,
     /// Counts writes that begin or end.
     write_count: u64,
     damage: Damage,
-    /// What the disk had each time before a restart found a loss, until nothing is doubted any more.
+    /// The disk's contents before each restart that found a loss. Kept until no replica is unsure.
     had: Vec<Vec<Held>>,
-    /// What was promised before the latest life, until that has opened: it promises nothing before, and what
-    /// it found behind bytes that could not be read the next one may take for never promised.
+    /// The durable state before the current journal generation, until its first write completes. Until then
+    /// the process acknowledges nothing, so its successor may discard what it found beyond unreadable bytes.
     promised: Option<Vec<Held>>,
-    /// What the last restart found, and how many of its runs were not durable; it counts once the
-    /// new life's first write has begun, for that
-    /// is when the journal is synced.
+    /// The state that the last restart recovered, and how many of its runs were not durable. It becomes
+    /// durable when the new generation's first write begins, which syncs the journal.
     found: Option<(Vec<Held>, usize)>,
 }
 
@@ -90,12 +89,12 @@ impl Ledger {
         }
     }
 
-    /// Writes that have begun and writes that have ended: without another, nothing here changes.
+    /// Counts write submissions and completions, so that callers can detect changes.
     pub(super) fn write_count(&self) -> u64 {
         self.write_count
     }
 
-    /// A write of runs begins.
+    /// Records the submission of a journal write.
     pub(super) fn on_store(&mut self, write: WriteId, opens_life: bool, runs: Vec<Run>) {
         self.write_count += 1;
         if let Some((found, beyond)) = self.found.take() {
@@ -105,7 +104,7 @@ impl Ledger {
             );
             let durable = std::mem::replace(&mut self.durable, found);
             self.promised.get_or_insert(durable);
-            // What was found counts now, and what lies behind it is written over.
+            // The recovered runs are now durable, and later ones will be overwritten.
             let is_found = |issued: &Issued| issued.run.lsn < runs[0].lsn;
             let count = self.issued.partition_point(is_found);
             let behind = self.issued.split_off(count);
@@ -151,7 +150,7 @@ impl Ledger {
         }
     }
 
-    /// A run is durable.
+    /// Records a durable run, and forgets those that the ring has overwritten.
     fn keep(&mut self, run: &Run) {
         let Run {
             lsn,
@@ -176,7 +175,7 @@ impl Ledger {
         });
     }
 
-    /// The persist record is about to say that all below was durable.
+    /// Asserts that a durable-LSN marker about to be written covers only durable runs.
     pub(super) fn on_record(&self, through: Lsn) {
         assert!(
             through <= self.end(),
@@ -184,24 +183,24 @@ impl Ledger {
         );
     }
 
-    /// It says so, durably.
+    /// Records that the durable-LSN marker was written.
     pub(super) fn on_recorded(&mut self, through: Lsn) {
         self.witnessed = self.witnessed.max(through);
     }
 
-    /// Durable runs of which a later one, or the persist record, says so: their loss can be seen.
+    /// Runs that a later run or the durable-LSN marker records as durable. Recovery can detect their loss.
     pub(super) fn witnessed(&self) -> Vec<Extent> {
         let is_below = |extent: &&Extent| extent.lsn.0 + extent.size as u64 <= self.witnessed.0;
         self.kept.iter().filter(is_below).copied().collect()
     }
 
-    /// The first of these with blocks, from a place on.
+    /// The first such run at or after `place` that contains blocks.
     pub(super) fn witnessed_from(&self, place: Lsn) -> Option<Extent> {
         let mut witnessed = self.witnessed().into_iter();
         witnessed.find(|extent| extent.has_blocks && extent.lsn >= place)
     }
 
-    /// Durable runs that still lie in the ring.
+    /// Durable runs not yet overwritten in the ring.
     pub(super) fn stored(&self) -> Vec<Extent> {
         self.kept.iter().copied().collect()
     }
@@ -212,18 +211,18 @@ impl Ledger {
         self.kept.back().map_or(Lsn(0), end)
     }
 
-    /// Durable runs of which no later one says so.
+    /// Durable runs whose durability is not recorded on disk.
     pub(super) fn unwitnessed(&self) -> Vec<Extent> {
         let is_beyond = |extent: &&Extent| extent.lsn.0 + extent.size as u64 > self.witnessed.0;
         self.kept.iter().filter(is_beyond).copied().collect()
     }
 
-    /// Whether some later run says that all below was durable.
+    /// Whether the disk records that everything below `end` was durable.
     pub(super) fn is_witnessed(&self, end: Lsn) -> bool {
         end <= self.witnessed
     }
 
-    /// Where the runs of a write that is under way end.
+    /// The end LSN of a write in flight.
     pub(super) fn end_of(&self, write: WriteId) -> Lsn {
         let mut issued = self.issued.iter().rev();
         let last = issued.find(|issued| issued.write == write);
@@ -231,7 +230,7 @@ impl Ledger {
         Lsn(run.lsn.0 + run.size as u64)
     }
 
-    /// A write of runs is complete.
+    /// Records the completion of a journal write.
     pub(super) fn on_stored(&mut self, write: WriteId) {
         self.write_count += 1;
         for issued in self
@@ -250,15 +249,15 @@ impl Ledger {
         }
     }
 
-    /// The process is gone: writes of its that are not complete never will be.
+    /// Records a crash. Writes in flight will never complete.
     pub(super) fn on_crash(&mut self) {
         for issued in &mut self.issued {
-            // Numbers of writes begin anew with the next process.
+            // The next process reuses write ids.
             issued.write = WriteId(0);
         }
     }
 
-    /// Judges what a restart found.
+    /// Checks the state that a restart recovered.
     pub(super) fn on_recovered<'r>(
         &mut self,
         rafts: impl Iterator<Item = &'r Raft> + Clone,
@@ -325,7 +324,8 @@ impl Ledger {
         self.found = Some((held, beyond));
     }
 
-    /// What was found, if it is what was durable and some of these runs: that, and how many of them.
+    /// Finds a prefix of `runs` that, applied to the durable state, gives the recovered state. Returns that
+    /// state and the prefix's length.
     fn find<'r>(
         &self,
         runs: &VecDeque<Issued>,
@@ -347,13 +347,14 @@ impl Ledger {
             if is_found {
                 return Some((held, beyond));
             }
-            // Runs of an earlier life may not go with what a later one has found: then it is not they.
+            // Runs of an earlier generation may conflict with the current state, which rules them out.
             try_apply(&self.groups, &mut held, &runs.next()?.run).ok()?;
             beyond += 1;
         }
     }
 
-    /// What a damaged disk brought back: whatever is missing must be doubted.
+    /// Asserts that replicas recovered from a corrupt disk are unsure about whatever they lost. Returns their
+    /// state.
     fn on_loss<'r>(
         &mut self,
         rafts: impl Iterator<Item = &'r Raft> + Clone,
@@ -376,7 +377,7 @@ impl Ledger {
                 has_blocks || doubt.lacks_blocks(),
                 "lost blocks are not missed"
             );
-            // What was on its way may have come there: a vote in the same term, or a later term.
+            // A write in flight may have added a vote in the same term, or a later term.
             let is_later = is.hard.term == was.hard.term && was.hard.vote.is_none();
             let has_vote = is.hard.term > was.hard.term || is_later || is.hard == was.hard;
             assert!(
@@ -392,8 +393,8 @@ impl Ledger {
         found
     }
 
-    /// Of checkpoints that were on their way, those count that the log was found to begin at: they change
-    /// nothing else.
+    /// Applies `first_segment` from in-flight checkpoints at or below the recovered base. Such checkpoints
+    /// have no other visible effect.
     fn find_given_up<'r>(&self, rafts: impl Iterator<Item = &'r Raft> + Clone, held: &mut [Held]) {
         let rows = || std::iter::once(&self.issued).chain(&self.written_over);
         for ((wanted, raft), held) in self
@@ -417,8 +418,8 @@ impl Ledger {
         }
     }
 
-    /// The node deletes a log's segments below a number: a durable checkpoint has given them up, or a crash
-    /// would look for them.
+    /// Asserts that a durable checkpoint has released the segments being deleted. Otherwise recovery would
+    /// need them.
     pub(super) fn on_removed(&self, group: GroupId, below: u32) {
         let position = self.groups.iter().position(|known| *known == group);
         let kept = self.durable[position.expect("a group of this cluster")].first_segment;
@@ -428,17 +429,17 @@ impl Ledger {
         );
     }
 
-    /// Promised bytes of this disk are not what they were.
+    /// Records that durable data was corrupted.
     pub(super) fn damage(&mut self) {
         self.damage = Damage::Done;
     }
 
-    /// They are, after all.
+    /// Records that the corruption was undone.
     pub(super) fn spare(&mut self) {
         self.damage = Damage::None;
     }
 
-    /// Whether whoever reads this disk has recovered from its damage since this was last asked.
+    /// Whether the node has recovered from corruption since the last call.
     pub(super) fn take_mended(&mut self) -> bool {
         let is_mended = self.damage == Damage::Mended;
         if is_mended {
@@ -448,8 +449,9 @@ impl Ledger {
         is_mended
     }
 
-    /// After a step of whoever reads it. Blocks that were brought back stand in copies, of which
-    /// this account knows nothing: they are believed, for nobody counts them before.
+    /// Tracks recovery from corruption after a step. Refetched blocks are stored as copies, which the ledger
+    /// does not model. It trusts the replica about them, because they count towards no quorum before they are
+    /// durable.
     pub(super) fn mend<'r>(&mut self, rafts: impl Iterator<Item = &'r Raft> + Clone) {
         if self.damage != Damage::Found || self.found.is_some() {
             return;
@@ -467,7 +469,7 @@ impl Ledger {
                 };
             }
         }
-        // A process that ends before that is written finds its doubts again.
+        // Until the cleared unsure flag is durable, a restart would be unsure again.
         let is_said = !by_group(&self.groups, rafts.clone())
             .zip(&self.durable)
             .any(|(raft, held)| raft.is_some() && held.is_doubted);
@@ -476,14 +478,14 @@ impl Ledger {
         }
     }
 
-    /// Whether this disk has the block with this index and sum, whatever happens.
+    /// Whether the block with this index and checksum is durable on this disk.
     pub(super) fn has(&self, group: usize, index: Index, sum: u32) -> bool {
         let at = index.0.checked_sub(1).map(|at| at as usize);
         at.is_none_or(|at| self.durable[group].sums.get(at) == Some(&sum))
     }
 
-    /// Whether a leader may count this disk: it has the block, or had it when it said so, and its node
-    /// doubts its log since.
+    /// Whether a leader may count this disk for a block: it has the block, or had it before corruption or the
+    /// replica's deletion.
     pub(super) fn counts(&self, group: usize, index: Index, sum: u32) -> bool {
         let at = index.0 as usize - 1;
         let had = |had: &Vec<Held>| had[group].sums.get(at) == Some(&sum);
@@ -503,13 +505,13 @@ impl Ledger {
         self.durable[group].tombstone.1
     }
 
-    /// Index through which this disk has the group, whatever happens.
+    /// The group's last durable index on this disk.
     pub(super) fn index(&self, group: usize) -> Index {
         Index(self.durable[group].sums.len() as u64)
     }
 
-    /// Whether this disk ever had a vote for somebody. Its node may have gone on since; or the disk has lost
-    /// it, and its node must know better than to vote again.
+    /// Whether this vote was ever durable on this disk. The node may since have moved to a later term, or
+    /// lost the vote, in which case it must not vote again in that term.
     pub(super) fn has_voted(&self, group: usize, term: Term, candidate: NodeId) -> bool {
         let vote = HardState {
             term,
@@ -518,7 +520,7 @@ impl Ledger {
         self.durable[group].votes.contains(&vote)
     }
 
-    /// Term and vote that this disk has, whatever happens.
+    /// The group's durable term and vote on this disk.
     pub(super) fn hard(&self, group: usize) -> HardState {
         self.durable[group].hard
     }

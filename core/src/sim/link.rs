@@ -1,5 +1,5 @@
-//! A node's links to its peers as a real node has them: one connection per lane, dialled by whoever
-//! sends on it, redialled with a growing pause. A refused redial means that the process is gone.
+//! A node's links to its peers. As on a real node, each lane has one connection, which the sender dials and
+//! redials with exponential backoff. A refused dial means that the peer's process is down.
 
 use bytes::Bytes;
 
@@ -10,14 +10,14 @@ use crate::frame::link::LinkReplies;
 use crate::id::{Nanos, NodeId};
 use crate::shard::Outgoing;
 
-/// The lanes between nodes, by their numbers here.
+/// The lanes between nodes.
 pub(super) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 
-/// The first pause of a link that is redialled is this part of the longest, and each is twice the one
-/// before: 5 ms as on a real node, or as much more as all else is slower.
+/// The ratio of the longest redial pause to the first. The first is 5 ms as on a real node, scaled up on
+/// slower networks, and each failure doubles it.
 const PAUSE_MIN_PART: u64 = 40;
 
-/// What a link is at the moment.
+/// The connection state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkState {
     Waiting { until: Nanos },
@@ -37,7 +37,7 @@ pub(super) struct Link {
     pause: Nanos,
     pause_max: Nanos,
     pub(super) replies: LinkReplies,
-    /// What was sent on lane bulk and waits for a connection.
+    /// Bulk frames that wait for a connection.
     pub(super) kept: Vec<Bytes>,
     /// The frames of this turn, if they leave in batches.
     pub(super) unsent: Vec<Outgoing>,
@@ -77,7 +77,7 @@ impl Link {
         }
     }
 
-    /// Whether the connection, or the try to make one, is this link's.
+    /// Whether `stream` is this link's connection or connection attempt.
     pub(super) fn is_of(&self, stream: StreamId) -> bool {
         self.state == LinkState::Dialling(stream) || self.state == LinkState::Up(stream)
     }
@@ -93,9 +93,8 @@ impl Link {
         self.replies = LinkReplies::new(self.id, Some(now));
     }
 
-    /// The connection, or the try to make one, is over. What stood for a while is redialled at once;
-    /// what ended as soon as it stood was refused by whoever listens there, and is dialled after a
-    /// pause, as is what did not stand.
+    /// Schedules a redial: immediately after a long-lived connection, and with backoff after a failed or
+    /// short-lived one, which the peer probably refused.
     pub(super) fn on_lost(&mut self, now: Nanos) {
         self.kept.clear();
         let was_up = match self.state {

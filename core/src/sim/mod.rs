@@ -1,29 +1,29 @@
-//! Whole clusters on one virtual clock: what ships is what is simulated, but for bytes on a real
-//! disk and a real wire.
+//! Deterministic simulation of whole clusters on one virtual clock.
 //!
-//! Every node is a shard with a disk and a clock of its own, driven as a real loop drives it. A run
-//! has bursts of faults, and after each the cluster must heal within a bounded time. After
-//! every step of any node the oracle checks what must never be violated; a run that violates it is a
-//! [`Failure`]. All chance comes from one seed: a seed that fails does so again.
+//! Each node runs the real shard, journal, recovery and Raft code. Disks, networks, clocks, clients and the
+//! event loop are models; `docs/TESTING.md` lists what is not simulated. A run has bursts of faults, and
+//! after each the cluster must recover within a bounded time. The oracle checks invariants after every step
+//! of any node, and a violation ends the run with a [`Failure`]. All randomness comes from one seed, so
+//! failures replay exactly.
 //!
-//! | file | noun |
+//! | files | purpose |
 //! | --- | --- |
-//! | `swarm`, `shown`, `schedule` | what a seed is made of, and for people; which faults it has, and when |
-//! | `faults`, `cuts`, `damage`, `relay` | what goes wrong with processes and clocks, networks, disks; with a disk between two cuts |
-//! | `full_disk` | one disk that stays full |
-//! | `world`, `turn`, `wire`, `desks` | the heap of events; what loops, connections and clients do |
+//! | `swarm`, `shown`, `schedule` | a seed's options, their display, and its fault schedule |
+//! | `faults`, `cuts`, `damage` | process and clock faults, network faults, disk corruption |
+//! | `relay`, `full_disk` | disk corruption between two partitions; a disk that stays full |
+//! | `world`, `turn`, `wire`, `desks` | the event queue; effects of nodes, connections and clients |
 //! | `operator` | changes of logs and members, through the catalog |
 //! | `requests` | the catalog's request path, in a cluster of its own |
 //! | `misroute`, `sharded` | wrong addresses; several shards per node |
-//! | `node`, `link`, `clock`, `disk`, `network` | the machines, and what is between them |
-//! | `client`, `producer`, `reader`, `caller` | who uses the cluster |
-//! | `oracle`, `ledger`, `runs`, `trims` | what must be true of logs and disks, and of where they begin |
-//! | `history`, `linear` | what must be true of answers |
-//! | `calm`, `patience` | what must not happen while nothing is wrong; how soon all must be well again |
-//! | `scenario`, `graphs` | stories told by scripts; every way of linking a few nodes |
+//! | `node`, `link`, `clock`, `disk`, `network` | models of the machines and the network |
+//! | `client`, `producer`, `reader`, `caller` | model clients |
+//! | `oracle`, `ledger`, `runs`, `trims` | invariants of logs, disks and trimming |
+//! | `history`, `linear` | checks of client replies, including linearizability |
+//! | `calm`, `patience` | checks of fault-free periods; recovery deadlines |
+//! | `scenario`, `graphs` | scripted scenarios; all connectivity graphs of small clusters |
 //! | `tap` | messages and blocks, for the interactive simulator |
-//! | `chance`, `marks`, `trace` | the seed; what happened; the proof that it replays |
-//! | `failure`, `shrink` | a run that broke something; the least of it that still does |
+//! | `chance`, `marks`, `trace` | random generator; coverage counters; event trace and digest |
+//! | `failure`, `shrink` | a failed run, and its minimisation |
 
 mod caller;
 mod calm;
@@ -95,56 +95,55 @@ use crate::raft::Raft;
 use crate::shard::Shard;
 use crate::topology::CATALOG;
 
-/// Once nothing is wrong every producer must be acknowledged within so many election timeouts.
+/// After the faults end, every producer must get an acknowledgement within this many election timeouts.
 const ACK_TIMEOUT_COUNT: u64 = 12;
-/// And from then on every replica must have everything within so many.
+/// All replicas must converge within this many election timeouts after the clients stop.
 const WHOLE_TIMEOUT_COUNT: u64 = 20;
-/// However long timeouts have become, it is over by then.
+/// Absolute limit on the wait for acknowledgements, however long the election timeouts have grown.
 const ACK_SPAN: Nanos = Nanos::from_millis(36_000);
-/// The same where ten round trips are more than the longest timeout that there is: then votes of three or
-/// four nodes cross in every second election, and eight of those in a row are seen once in some thousand
-/// runs.
+/// Replaces [`ACK_SPAN`] when ten round trips exceed the maximum election timeout. With three or four nodes,
+/// every second election then splits the vote, and eight splits in a row occur once in a few thousand runs.
 const FAR_ACK_SPAN: Nanos = Nanos::from_millis(144_000);
-/// And every replica has everything by then. Where acknowledgements were slower than [`ACK_SPAN`], what is
-/// left of it then is counted from there.
+/// Absolute limit on the waits for acknowledgements and convergence together. The first counts for at most
+/// [`ACK_SPAN`].
 const HEAL_SPAN: Nanos = Nanos::from_millis(60_000);
 /// Every operation ends within this time after the faults, under load, on a fast network.
 const CHANGES_SPAN: Nanos = Nanos::from_millis(30_000);
 
-/// Some hundred appends take no longer than this.
+/// Time limit for a burst's quota of a few hundred appends.
 const QUOTA_SPAN: Nanos = Nanos::from_millis(120_000);
-/// A whole log is read, and what of it is damaged is mended, within so many of the times that nodes wait
-/// for a leader on such a network; and this.
+/// The final audit, including rebuilds of corrupt data, may take this many expected election timeouts plus
+/// [`AUDIT_SPAN`].
 const AUDIT_PATIENCE_COUNT: u64 = 1_200;
 const AUDIT_SPAN: Nanos = Nanos::from_millis(60_000);
-/// Measurements of a burst are forgotten by then: two windows.
+/// Time for latency samples from a burst to expire: two measurement windows.
 const SETTLE_SPAN: Nanos = Nanos::from_millis(25_000);
-/// A calm is watched for so long, where a run has none of its own.
+/// Length of the fault-free period that is added to runs with `is_watched`.
 const WATCH_SPAN: Nanos = Nanos::from_millis(5_000);
-/// No run of ten minutes has that many events: one that does is a storm.
+/// Event limit for a ten-minute run. Reaching it indicates a livelock or a message storm.
 const EVENT_COUNT_MAX: u64 = 10_000_000;
-/// As long as a seed's own run is at most.
+/// Maximum duration of a run whose options come from its seed.
 const USUAL_SPAN: Nanos = Nanos::from_millis(600_000);
-/// A longer run may have so many more for each election timeout beyond that.
+/// Extra events allowed per election timeout beyond [`USUAL_SPAN`].
 const TIMEOUT_EVENT_COUNT_MAX: u64 = 5_000;
 
-/// What a run came to.
+/// The result of a successful run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Equal for two runs of a seed.
+    /// Digest of the trace. Two runs of a seed have the same digest.
     pub trace_sum: u128,
-    /// What happened.
+    /// Coverage counters.
     pub marks: Marks,
-    /// Events carried out.
+    /// Number of events processed.
     pub event_count: u64,
-    /// From the end of faults until everything was whole again.
+    /// The longest recovery time after any burst of faults.
     pub heal_span: Nanos,
 }
 
-/// Plays one run to its end.
+/// Runs one simulation to completion.
 ///
 /// # Errors
-/// What broke, if anything that must hold does not.
+/// Returns the first invariant violation.
 pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>> {
     let mut world = World::new(swarm.clone(), Trace::new(sink));
     caught(|| play(&mut world)).map_err(|broken| {
@@ -164,7 +163,7 @@ pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>
     })
 }
 
-/// Bursts of faults; after each the cluster heals, and is quiet until the next.
+/// Runs each burst of faults, followed by recovery and a fault-free period. Ends with an audit of all logs.
 fn play(world: &mut World<'_>) -> Report {
     let bursts = schedule::bursts(&world.swarm);
     let fault_span = world.swarm.fault_span;
@@ -204,7 +203,7 @@ fn play(world: &mut World<'_>) -> Report {
     }
 }
 
-/// As many events as a run may have.
+/// The event limit for this run.
 fn event_count_max(world: &World<'_>) -> u64 {
     let longer = world.wild.fault_span.since(USUAL_SPAN);
     let timeout_count = longer.0 / world.wild.patience().0;
@@ -223,9 +222,9 @@ fn run_until(world: &mut World<'_>, moment: Nanos) {
     }
 }
 
-/// Faults end; within a bounded time everything works again and every replica has everything. Says
-/// how long that took, without the time in which there was only more work to do: `acked` appends
-/// were acknowledged before the burst.
+/// Ends the faults and asserts that the cluster recovers and converges in time. Returns the recovery time,
+/// excluding the waits for the append quota and for operations. `acked` is the acknowledgement count before
+/// the burst.
 fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     world.heal();
     let cut_off = world.cut_off_minority();
@@ -235,7 +234,7 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     let begun = Patience::new(world);
     let mut span = wait_for(world, ack_span, Phase::Acks);
     begun.judge(ACK_TIMEOUT_COUNT, world);
-    // In every other burst the majority does without the minority for longer than that.
+    // In every other burst, the minority stays cut off until the quota is reached.
     let is_long = world.era.is_multiple_of(4);
     if !is_long {
         world.take_down(&cut_off);
@@ -260,7 +259,7 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
         Phase::Changes,
     );
     if quota > 0 {
-        // What is still appended before the next burst is only there to be in the way.
+        // Slow the producers down: further appends only need to overlap with the next faults.
         let every = &mut world.swarm.append_every;
         *every = Nanos(8 * every.0);
     }
@@ -277,7 +276,7 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     span
 }
 
-/// Every producer must get an acknowledgement from now on.
+/// Requires a new acknowledgement for every producer.
 fn expect_acks(world: &mut World<'_>) {
     for desk in &mut world.desks {
         if let Role::Producer(producer) = &mut desk.client.role {
@@ -286,7 +285,7 @@ fn expect_acks(world: &mut World<'_>) {
     }
 }
 
-/// Clients have no work.
+/// Stops producers and readers from starting new requests.
 fn rest(world: &mut World<'_>) {
     for desk in &mut world.desks {
         match &mut desk.client.role {
@@ -297,17 +296,17 @@ fn rest(world: &mut World<'_>) {
     }
 }
 
-/// Under load and with nothing wrong, a node is asked to stop, most often one that leads: it owes
-/// nobody anything in time, no append ends in doubt for it, and who was handed over to leads on.
+/// Stops one node gracefully, usually a leader, under load and without faults. It must drain in time, leave
+/// no append with an unknown outcome, and hand over to a leader that stays.
 fn stop_in_peace(world: &mut World<'_>) {
     let node_count = world.swarm.node_count;
     let is_in = |machine: &node::Node| !machine.is_out && !machine.is_damaged;
-    // Where the others are no majority, nobody can lead instead.
+    // Skip if the remaining nodes might not form a majority.
     if node_count == 2 || !world.nodes.iter().all(is_in) {
         return;
     }
     world.load(true);
-    // Whoever is handed over to must reach the others: what a partition cut is dialled with pauses.
+    // The successor must reach its peers, and links broken by a partition reconnect with backoff.
     wait_for(world, HEAL_SPAN, Phase::Links);
     let patience = world.swarm.patience();
     run_until(world, world.now.after(Nanos(4 * patience.0)));
@@ -322,7 +321,7 @@ fn stop_in_peace(world: &mut World<'_>) {
     }
     let span = world.now.since(from);
     run_until(world, world.now.after(Nanos(10 * patience.0)));
-    // With so long ways its time may well be too short.
+    // On a high-latency network, the stop deadline can legitimately expire.
     if patience < STOP_PATIENCE {
         calm.judge_stop(span, world);
     }
@@ -331,8 +330,8 @@ fn stop_in_peace(world: &mut World<'_>) {
     wait_for(world, HEAL_SPAN, Phase::Convergence);
 }
 
-/// Nothing is wrong: nobody is to be elected in such a time, and no term may grow (once whoever had
-/// become impatient or slow in the burst has measured anew).
+/// Runs without faults until `until`. Once the burst's latency samples have expired, asserts that there are
+/// no spurious elections or term changes.
 fn be_quiet(world: &mut World<'_>, until: Nanos) {
     if world.now.after(SETTLE_SPAN) >= until {
         return;
@@ -345,8 +344,7 @@ fn be_quiet(world: &mut World<'_>, until: Nanos) {
     world.marks.calms_watched += 1;
 }
 
-/// Every disk is damaged; each node must doubt what it lost, or have lost nothing. One alone refuses
-/// to start.
+/// Corrupts every disk. Each node must detect its loss or have lost nothing. A single node refuses to start.
 fn ruin(world: &mut World<'_>) {
     world.ruin();
     let is_judged = |node: &node::Node| node.is_out || node.process.is_some();
@@ -355,8 +353,7 @@ fn ruin(world: &mut World<'_>) {
     }
 }
 
-/// Every replica's log is read from its beginning to its end: nothing acknowledged is lost, and all
-/// hold the same.
+/// Reads every replica's whole log, and checks that the replicas agree and no acknowledged record is lost.
 fn audit(world: &mut World<'_>) {
     rest(world);
     wait_for(world, HEAL_SPAN, Phase::Answers);
@@ -407,7 +404,7 @@ fn finish_audit(world: &World<'_>) {
     }
 }
 
-/// Runs until something is so, for a bounded time.
+/// Runs until `phase` is complete, and returns the elapsed time. Panics after `span_max`.
 fn wait_for(world: &mut World<'_>, span_max: Nanos, phase: Phase) -> Nanos {
     let from = world.now;
     let deadline = from.after(span_max);
@@ -422,18 +419,18 @@ fn wait_for(world: &mut World<'_>, span_max: Nanos, phase: Phase) -> Nanos {
     world.now.since(from)
 }
 
-/// What is waited for once nothing is wrong any more.
+/// A condition to wait for after the faults end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Every operation has ended.
     Changes,
-    /// Every producer has an append acknowledged that it made since.
+    /// Every producer has an acknowledgement for an append made after the faults ended.
     Acks,
-    /// That many appends are acknowledged in all.
+    /// The total number of acknowledged appends has reached this count.
     Quota(u64),
-    /// Every producer has an answer to all it made.
+    /// No producer has an outstanding append.
     Answers,
-    /// Every replica has everything.
+    /// Every replica has committed and stored the whole log.
     Convergence,
     /// Every node is connected to every other.
     Links,
@@ -491,7 +488,7 @@ fn shards<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Shard> {
         .filter_map(|node| node.process.as_ref().map(|process| &process.shard))
 }
 
-/// What is not well, in words.
+/// Describes every replica and link, for the message of a missed deadline.
 fn ailing(world: &World<'_>, phase: Phase) -> String {
     let mut text = format!("waiting for {phase:?}");
     for (node, machine) in world.nodes.iter().enumerate() {

@@ -1,8 +1,7 @@
-//! Connections between parties: bytes under way, in order unless a fault says otherwise.
+//! The simulated network: connections that deliver opaque bytes in order, unless a fault interferes.
 //!
-//! A frame travels as one packet or in two pieces. What happens to it is drawn when it is sent;
-//! when it is due it may still meet a wall, or a receiver that is held up. Knows nothing of what
-//! the bytes say.
+//! A frame travels as one packet or two. Its delay and faults are drawn when it is sent. At delivery, a
+//! blocked link or a stalled receiver can still delay or drop it.
 
 use std::collections::VecDeque;
 
@@ -13,19 +12,19 @@ use super::marks::Marks;
 use super::swarm::Swarm;
 use crate::id::{ConnectionId, Nanos};
 
-/// A node, or a client: nodes come first.
+/// The index of a node or client. Nodes come first.
 pub(super) type Party = usize;
 
-/// Names a connection, for the whole run.
+/// Identifies a connection. Never reused within a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId(pub(super) u64);
 
-/// Which way on a connection.
+/// A direction on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// From who dialled.
+    /// From the dialler.
     Forth = 0,
-    /// To who dialled.
+    /// To the dialler.
     Back = 1,
 }
 
@@ -33,16 +32,16 @@ pub(super) enum Way {
 #[derive(Clone, Debug)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// Not as they were sent: whoever gets them must notice.
+    /// The bytes were corrupted in transit, which the receiver must detect.
     pub(super) is_damaged: bool,
 }
 
-/// Something under way.
+/// A packet in flight.
 #[derive(Debug)]
 pub(super) enum Packet {
     /// Part of the stream.
     Bytes(Chunk),
-    /// Its end.
+    /// The end of the stream.
     End,
 }
 
@@ -51,9 +50,9 @@ struct Queued {
     sent_at: Nanos,
     due: Nanos,
     packet: Packet,
-    /// A whole frame and not the first: faults may touch it.
+    /// Whether the packet may be dropped or reordered. Only whole frames after the first may.
     is_loose: bool,
-    /// It met a wall: whoever sent it holds it, and will send it again.
+    /// The packet hit a blocked link and awaits retransmission by its sender.
     is_held: bool,
 }
 
@@ -61,7 +60,7 @@ struct Queued {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct End {
     pub(super) party: Party,
-    /// The life of its process that the end belongs to; 0 for clients.
+    /// The `Node::life` of the owning process; 0 for clients.
     pub(super) life: u32,
     pub(super) is_open: bool,
 }
@@ -71,37 +70,37 @@ pub(super) struct End {
 pub(super) struct Stream {
     pub(super) dialler: End,
     pub(super) acceptor: End,
-    /// What the acceptor knows it by.
+    /// The acceptor's id for this connection.
     pub(super) connection: ConnectionId,
     queues: [VecDeque<Queued>; 2],
     /// Bytes in each queue.
     sizes: [usize; 2],
-    /// When the head of a queue is looked at; a later event is stale.
+    /// When each queue's next delivery event is scheduled. Later events are stale.
     pub(super) looked_at: [Nanos; 2],
     has_sent: [bool; 2],
-    /// The machine that sends this way has lost its power: nothing is sent again.
+    /// By direction: the sender lost power, so nothing is retransmitted.
     is_powerless: [bool; 2],
-    /// Keeps its order and loses nothing.
+    /// The connection never drops, duplicates or reorders frames.
     is_faithful: bool,
 }
 
-/// What became of a packet that was sent.
+/// The scheduling request that results from a queue change.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sent {
-    /// When the queue's head is to be looked at.
+    /// When to attempt the next delivery, if a new event is needed.
     pub(super) look_at: Option<Nanos>,
 }
 
 /// All connections.
 #[derive(Debug)]
 pub(super) struct Network {
-    /// In the order of their making; those that are over are gone.
+    /// Indexed by `StreamId`; `None` once a connection has ended.
     streams: Vec<Option<Box<Stream>>>,
-    /// Partitions that stand in the way, by sender and receiver.
+    /// The number of partitions that block each link, by sender and receiver.
     walls: Vec<Vec<u32>>,
-    /// Nothing reaches these before their time.
+    /// By party: nothing is delivered before this time.
     clogged_until: Vec<Nanos>,
-    /// What each byte costs these to take; zero if nothing worth a thought.
+    /// By party: the time to receive one byte, or zero for unlimited bandwidth.
     byte_span: Vec<Nanos>,
     /// Writes that need a retransmission, per mille, on the links of each party. A link has the higher
     /// rate of its ends.
@@ -150,7 +149,7 @@ impl Network {
         self.streams[id.0 as usize] = None;
     }
 
-    /// Connections that somebody still holds an end of, in the order of their making.
+    /// The ids of live connections, in creation order.
     pub(super) fn ids(&self) -> Vec<StreamId> {
         self.live().map(|(id, _)| id).collect()
     }
@@ -173,7 +172,7 @@ impl Network {
         self.walls[from][to] > 0
     }
 
-    /// Puts up or takes down one wall.
+    /// Adds (`is_up`) or removes one block on the link from `from` to `to`.
     pub(super) fn wall(&mut self, from: Party, to: Party, is_up: bool) {
         let walls = &mut self.walls[from][to];
         *walls = if is_up {
@@ -183,30 +182,29 @@ impl Network {
         };
     }
 
-    /// Holds up all that is sent to a party.
+    /// Delays all deliveries to a party.
     pub(super) fn clog(&mut self, to: Party, until: Nanos) {
         self.clogged_until[to] = self.clogged_until[to].max(until);
     }
 
-    /// Makes a party take its bytes slowly, or as they come.
+    /// Limits a party's receive rate. Zero removes the limit.
     pub(super) fn slow_down(&mut self, to: Party, byte_span: Nanos) {
         self.byte_span[to] = byte_span;
     }
 
-    /// Nodes, clients, and those who are still to come.
+    /// The number of parties, including clients that are added later.
     pub(super) fn party_count(&self) -> usize {
         self.walls.len()
     }
 
-    /// Every way is open, and nobody is slow.
+    /// Removes all partitions, stalls and rate limits.
     pub(super) fn heal(&mut self) {
         self.walls.iter_mut().flatten().for_each(|walls| *walls = 0);
         self.clogged_until.fill(Nanos(0));
         self.byte_span.fill(Nanos(0));
     }
 
-    /// What is under way arrives by `latest`, whatever held it up. The queues are to be looked at
-    /// then.
+    /// Makes every packet in flight due by `latest`. Returns the delivery events to schedule.
     pub(super) fn hurry(&mut self, latest: Nanos) -> Vec<(StreamId, Way, Sent)> {
         let mut looks = Vec::new();
         for id in self.ids() {
@@ -238,7 +236,7 @@ impl Network {
         let (from, to) = stream.parties(way);
         let loss = self.loss_per_mille[from].max(self.loss_per_mille[to]);
         if !stream.sender(way).is_open {
-            // The end was forgotten under its process.
+            // The connection was closed without the process's knowledge.
             return Sent::default();
         }
         let way = way as usize;
@@ -257,7 +255,7 @@ impl Network {
         let queue = &mut stream.queues[way];
         let last = queue.back().map(|last| (last.sent_at, last.due));
         let last_due = last.map_or(Nanos(0), |(_, due)| due);
-        // What a loop sends in one turn leaves in one write, and travels together.
+        // Frames sent in one turn leave in one write and arrive together.
         let travels_along = last.is_some_and(|(sent_at, _)| sent_at == now);
         let mut due = last_due;
         if !travels_along {
@@ -332,7 +330,7 @@ impl Network {
         stream.look(if way == 0 { Way::Forth } else { Way::Back })
     }
 
-    /// Sends the end of a connection: behind all else, or at once and instead of it.
+    /// Closes one direction after the queued data. `is_abrupt` first discards a random suffix of that data.
     pub(super) fn end(
         &mut self,
         now: Nanos,
@@ -355,7 +353,7 @@ impl Network {
             }) = queue.back_mut()
                 && chance.one_in(2)
             {
-                // In the midst of a frame.
+                // Cut the stream in the middle of a frame.
                 let size = chance.below(chunk.bytes.len() as u64 + 1) as usize;
                 chunk.bytes.truncate(size);
             }
@@ -373,8 +371,8 @@ impl Network {
         stream.look(way)
     }
 
-    /// A machine is without power: what it sent and nobody took yet arrives if it is on its way, but
-    /// what met a wall was to be sent again by that machine's kernel, and all behind it waits for it.
+    /// Applies the sender's power loss. Packets in transit still arrive. A packet that awaits retransmission
+    /// is lost, with everything behind it.
     pub(super) fn lose_power(&mut self, id: StreamId, way: Way) {
         let Some(stream) = self.streams[id.0 as usize].as_deref_mut() else {
             return;
@@ -387,7 +385,7 @@ impl Network {
         }
     }
 
-    /// What is due on a connection, one packet at a time. `Err`: look again then, if ever.
+    /// Takes the next packet that is due. Otherwise returns when to try again, if ever.
     pub(super) fn take_due(
         &mut self,
         now: Nanos,
@@ -446,7 +444,7 @@ impl Queued {
 }
 
 impl Chunk {
-    /// The same with a bit turned over, or a few bytes lost to noise.
+    /// Flips one bit, or replaces up to 16 bytes with noise.
     fn damaged(self, chance: &mut Chance) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
         let at = chance.below(bytes.len() as u64) as usize;
@@ -466,7 +464,7 @@ impl Chunk {
 }
 
 impl Stream {
-    /// Who sends that way, and who receives.
+    /// The sender and receiver in this direction.
     fn parties(&self, way: Way) -> (Party, Party) {
         match way {
             Way::Forth => (self.dialler.party, self.acceptor.party),
@@ -481,7 +479,7 @@ impl Stream {
         }
     }
 
-    /// Plans a look at the head of a queue, unless one is planned that early.
+    /// Requests a delivery event for the head of a queue, unless one is scheduled by then.
     pub(super) fn look(&mut self, way: Way) -> Sent {
         let Some(head) = self.queues[way as usize].front() else {
             return Sent::default();
@@ -496,7 +494,7 @@ impl Stream {
         }
     }
 
-    /// Both ends are gone and nothing is under way.
+    /// Whether both ends are closed and no packet is in flight.
     pub(super) fn is_over(&self) -> bool {
         !self.dialler.is_open
             && !self.acceptor.is_open
@@ -521,7 +519,7 @@ mod tests {
             .ok()
     }
 
-    /// A connection on which a frame meets a wall, and another is still on its way.
+    /// A connection with one frame held at a blocked link and another in flight.
     fn held_up(swarm: &Swarm) -> (Network, StreamId) {
         let mut network = Network::new(2);
         let dialler = End {
@@ -553,7 +551,7 @@ mod tests {
         swarm.calm();
         swarm.retransmit = true;
         let much_later = Nanos::from_millis(60_000);
-        // A process that was killed leaves its kernel, which sends again.
+        // The kernel of a killed process still retransmits.
         let (mut network, id) = held_up(&swarm);
         network.wall(0, 1, false);
         assert!(packet(&mut network, much_later, id, &swarm).is_some());
@@ -561,7 +559,7 @@ mod tests {
         network.lose_power(id, Way::Forth);
         network.wall(0, 1, false);
         assert!(packet(&mut network, much_later, id, &swarm).is_none());
-        // Nor does what was on its way survive a wall.
+        // After a power loss, a packet in flight that hits a blocked link is also lost.
         let mut network = Network::new(2);
         let dialler = End {
             party: 0,

@@ -1,7 +1,7 @@
-//! A node: a machine with a disk, and on it, most of the time, a process with a shard.
+//! A simulated node: a machine with a disk and, while it is up, a process that runs a shard.
 //!
-//! The process does what a real one does around a shard: it collects what arrived, steps each, ends
-//! the turn, and has the effects carried out. It decides nothing. Knows no other node.
+//! Like the real event loop, the process collects inputs, steps the shard with each, ends the turn and
+//! performs the effects. It makes no protocol decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use crate::router::{Envelope, Router};
 use crate::shard::{Config, Effect, Effects, LoadId, LogName, SegmentWriteId, Shard, Voter};
 use crate::topology::Topology;
 
-/// The one cluster.
+/// The id of every simulated cluster.
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5249_4e47_574f_4f44);
 
-/// Something that reached a process and waits for its next turn.
+/// An input queued for a process's next turn.
 #[derive(Debug)]
 pub(super) enum Arrival {
     /// The node has stored a later topology.
@@ -40,11 +40,11 @@ pub(super) enum Arrival {
     Ended(ConnectionId),
     /// A dial succeeded.
     Connected(StreamId),
-    /// A dialled connection ended, or was not made; `refused`: the peer's process is gone.
+    /// An outgoing connection closed or failed. `refused` means that the peer's process is down.
     Lost { stream: StreamId, refused: bool },
-    /// Bytes came back on a dialled connection: why the peer does not take what is sent there.
+    /// The peer's reply on an outgoing connection, such as its reason for refusing the link.
     Answered(StreamId, Bytes),
-    /// An accepted connection is not wanted any more: it took too long, or there are too many.
+    /// An accepted connection is evicted because of a timeout or the connection limit.
     Unwanted(ConnectionId, RefusedReason),
     /// A message from a router of the same node.
     Envelope(Box<Envelope>),
@@ -56,11 +56,11 @@ pub(super) enum Arrival {
     Stop,
     /// A journal write is done.
     Stored(WriteId),
-    /// What is known of starts is on disk.
+    /// The recorded peer identities are durable.
     PinsStored,
-    /// How far the journal is durable is on disk.
+    /// The durable-LSN marker is durable.
     PersistStored,
-    /// A segment write is done, or found no space.
+    /// A segment write completed (true) or was refused for lack of resources (false).
     SegmentStored(SegmentWriteId, bool),
     /// A read is done.
     Loaded(LoadId, Bytes),
@@ -70,15 +70,15 @@ pub(super) enum Arrival {
 #[derive(Debug)]
 pub(super) struct Accepted {
     pub(super) stream: StreamId,
-    /// Elsewhere while its frames are stepped.
+    /// Taken out while its frames are processed.
     pub(super) assembler: Option<Box<Assembler<Bytes>>>,
-    /// Bytes came that were damaged on their way.
+    /// Whether the connection has received corrupted bytes.
     pub(super) is_suspect: bool,
-    /// No more is received; it ends with the turn.
+    /// The connection ignores further input and closes at the end of the turn.
     pub(super) is_closing: bool,
 }
 
-/// One life of a node's process.
+/// A node's process, from start to exit.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) reports: Reports,
@@ -89,19 +89,19 @@ pub(super) struct Process {
     pub(super) links: Vec<Link>,
     pub(super) connections: BTreeMap<ConnectionId, Accepted>,
     next_connection: u64,
-    /// Those that end with the turn.
+    /// Connections to close at the end of the turn.
     pub(super) closing: Vec<ConnectionId>,
-    /// No turn before this: the loop is busy, or stands still.
+    /// The event loop is busy or frozen until this time.
     pub(super) busy_until: Nanos,
     sleep_span: Nanos,
     pub(super) clock: Clock,
-    /// When it looks at the wall clock again.
+    /// When the process next reads the wall clock.
     pub(super) date_at: Nanos,
-    /// Crash after so many more steps and effects.
+    /// Crash after this many more steps and effects.
     pub(super) fuse: Option<u64>,
-    /// It is on its way out, and leaves by then, whomever it owes what.
+    /// During a graceful stop, the deadline for exiting even with work outstanding.
     pub(super) stop_by: Option<Nanos>,
-    /// It has left, but for the writes that are under way.
+    /// The process has stopped and only waits for writes in flight.
     pub(super) is_leaving: bool,
 }
 
@@ -126,7 +126,7 @@ impl Process {
             busy_until: now,
             sleep_span: swarm.sleep_span,
             clock,
-            // Without a bound on age nobody asks how old anything is.
+            // Only age-based retention needs the wall clock.
             date_at: match swarm.retained_age_s {
                 0 => Nanos(u64::MAX),
                 _ => now,
@@ -155,14 +155,14 @@ impl Process {
         id
     }
 
-    /// Logs that are about to begin anew: their checkpoint is on its way to the disk.
+    /// Counts replicas that are installing a snapshot whose checkpoint is not durable yet.
     pub(super) fn restores_under_way(&self) -> u64 {
         let rafts = self.shard.rafts();
         let is_cut = |raft: &&Raft| raft.durable() < raft.tail().base().index;
         rafts.filter(is_cut).count() as u64
     }
 
-    /// Whether the fuse burns down with this step or effect.
+    /// Counts one step or effect against `fuse`. Returns true if the process must crash now.
     pub(super) fn burn(&mut self) -> bool {
         match &mut self.fuse {
             Some(0) => true,
@@ -174,7 +174,7 @@ impl Process {
         }
     }
 
-    /// Whether it was asked to stop, and owes nobody anything any more or has had its time.
+    /// Whether a graceful stop has finished or reached its deadline.
     pub(super) fn is_over(&self, now: Nanos) -> bool {
         self.stop_by
             .is_some_and(|by| self.shard.is_gone() || by <= now)
@@ -189,19 +189,19 @@ impl Process {
         if let Some(stop_by) = self.stop_by {
             deadline = deadline.min(stop_by);
         }
-        // A bound on how late a lost wake-up could make anything, as in a real loop.
+        // Like the real loop, cap the sleep to bound the delay from a lost wake-up.
         deadline.min(self.busy_until.after(self.sleep_span))
     }
 }
 
-/// Waits for one of the next reads and writes of a node to be done; that many are let pass.
+/// A fault that triggers at a disk completion, after letting the given number pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Trap {
-    /// It fails. For a write the process ends: what a disk has failed at is not tried again.
+    /// The operation fails. A failed write is never retried, so it ends the process.
     Error(u64),
-    /// The process ends before it hears of it.
+    /// The process crashes before it sees the completion.
     Crash(u64),
-    /// It is reported done, and is not there: for the next write of the journal.
+    /// A journal write is reported complete but is not stored.
     Lose(u64),
 }
 
@@ -214,33 +214,33 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     /// Two nodes whose addresses it confuses.
     pub(super) swapped: Option<[Party; 2]>,
-    /// Counts processes.
+    /// Number of process starts. Identifies the current process.
     pub(super) life: u32,
     pub(super) process: Option<Process>,
-    /// The machine itself is up: it refuses dials when its process is gone.
+    /// A powered machine refuses connections while its process is down; an unpowered one is silent.
     pub(super) has_power: bool,
-    /// Segments find no space.
+    /// Segment writes fail for lack of space.
     pub(super) is_full: bool,
     pub(super) trap: Option<Trap>,
-    /// No read or write is done before this.
+    /// The disk completes no read or write before this time.
     pub(super) stuck_until: Nanos,
-    /// Each takes this much longer than on others.
+    /// Extra latency of each disk operation.
     pub(super) store_lag: Nanos,
-    /// How much longer than others the loop takes.
+    /// Multiplier for the duration of a turn.
     pub(super) turn_factor: u64,
-    /// The next process ends after so many steps and effects.
+    /// The next process crashes after this many steps and effects.
     pub(super) next_fuse: Option<u64>,
     /// Frames that its processes sent to peers.
     pub(super) sent_count: u64,
-    /// Promised bytes of its disk were damaged.
+    /// Durable data on its disk was corrupted.
     pub(super) is_damaged: bool,
-    /// They were while its process ran, which does not know.
+    /// The corruption happened under the running process, which has not detected it.
     pub(super) is_rotten: bool,
-    /// None was, but for a while some could not be read.
+    /// The data is intact, but some was temporarily unreadable.
     pub(super) is_misread: bool,
-    /// What a lost write should have left, and where its runs end.
+    /// The contents and end LSN of a lost write.
     pub(super) lost: Option<(Lost, Lsn)>,
-    /// Its process refuses to start, for good.
+    /// The process permanently refuses to start.
     pub(super) is_out: bool,
 }
 
@@ -277,12 +277,12 @@ pub(super) fn home_of(connection: ConnectionId) -> Option<ShardId> {
     (shard > 0).then_some(ShardId(shard))
 }
 
-/// The identity of a node, by its number.
+/// The initial id of the node with this index.
 pub(super) fn node_id(party: Party) -> NodeId {
     NodeId(party as u64 + 1)
 }
 
-/// The number of a node, by its identity.
+/// The index of the node with this id.
 pub(super) fn party_of(node: NodeId) -> Party {
     (node.0 % WIPE_STEP - 1) as usize
 }
@@ -302,7 +302,7 @@ pub(super) fn voter(party: Party) -> Voter {
     }
 }
 
-/// What a node's process is told at its start.
+/// The shard configuration with which a node starts.
 pub(super) fn config(
     me: Party,
     node_count: usize,

@@ -1,8 +1,8 @@
-//! What must hold of the whole cluster, checked after every step of any node.
+//! Cluster-wide safety invariants, checked after every step of any node.
 //!
-//! Keeps the one true sequence of committed blocks per group, set once and never changed, and one
-//! ledger per disk. Each check looks only at what the step changed. A block's sum covers its header,
-//! its appends' sums and the sum of the block before it: equal sums mean equal logs up to there.
+//! The oracle keeps each group's append-only sequence of committed blocks, and a ledger per disk. Each check
+//! examines only what the step changed. A block's checksum covers its header, its appends' checksums and the
+//! previous block's checksum, so equal checksums imply equal log prefixes.
 
 mod frames;
 mod members;
@@ -22,35 +22,35 @@ use crate::log::{Base, Store};
 use crate::raft::{Configuration, Faults, Raft, Role, invariants};
 use crate::shard::Shard;
 
-/// Steps between two whole checks of one replica's state, where not every step has one.
+/// Steps between full checks of a replica's state, unless `check_all` is set.
 const CHECK_EVERY: u64 = 64;
 
-/// A block that is decided.
+/// A committed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Committed {
     pub(super) sum: u32,
     /// Offset after its last record.
     pub(super) end_offset: u64,
-    /// Term of the leader that decided it.
+    /// Term of the leader that committed it.
     term: Term,
 }
 
-/// One group as the cluster must see it.
+/// The oracle's global view of one group.
 #[derive(Debug, Default)]
 struct Truth {
     /// By the index and checksum of their blocks.
     configurations: BTreeMap<(Index, u32), Configuration>,
     committed: Vec<Committed>,
     leaders: BTreeMap<Term, Party>,
-    /// Who stood for election, in the latest term that anybody did, and whether another did too.
+    /// The latest term with a candidate, its first candidate, and whether there was a second.
     candidate: (Term, Party, bool),
-    /// Sums by index and term: two blocks of one index and term are one block.
+    /// Block checksums by index and term, to check log matching.
     sums: Vec<BTreeMap<Term, u32>>,
-    /// Appends of blocks that were written somewhere and are not decided, by index and sum.
+    /// Contents of written but uncommitted blocks, by index and checksum.
     contents: BTreeMap<(Index, u32), Content>,
-    /// Each producer's epoch and next sequence, as decided.
+    /// Each producer's committed epoch and next sequence number.
     producers: BTreeMap<u64, (u32, u64)>,
-    /// Where the log begins, and what is known of what lies before.
+    /// The history of the log's start offset.
     past: Past,
 }
 
@@ -68,7 +68,7 @@ impl Truth {
         }
     }
 
-    /// A block is decided: each producer's appends stand once, in order, none missing between.
+    /// Records a commit, and asserts that each producer's appends occur once, in order and without gaps.
     fn decide(&mut self, index: Index, sum: u32, marks: &mut Marks) {
         let decided = self.contents.remove(&(index, sum));
         self.past.decide(index, decided.as_ref(), marks);
@@ -91,13 +91,13 @@ impl Truth {
             );
             known.1 += u64::from(record_count);
         }
-        // What was written at this index and lost is never decided.
+        // Other blocks written at this index can never commit.
         self.contents = self.contents.split_off(&(index.next(), 0));
     }
 }
 
-/// What tells whether a step did anything to a replica that the oracle judges. The last block's sum
-/// covers all before it.
+/// A summary of a replica, used to skip the checks if a step changed nothing. The last checksum covers the
+/// whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Glance {
     role: Role,
@@ -108,7 +108,7 @@ struct Glance {
     last_sum: u32,
     start: u64,
     is_open: bool,
-    /// Writes of its node's that have begun or ended.
+    /// The node's `Ledger::write_count`.
     writes: u64,
 }
 
@@ -121,15 +121,15 @@ struct Replica {
     start: u64,
     commit: Index,
     term: Term,
-    /// The term it was last seen to lead.
+    /// The last term in which it was leader.
     led: Term,
     seen: Option<invariants::Seen>,
-    /// Steps until the next whole check.
+    /// Steps until the next full check.
     steps_left: u64,
     glance: Option<Glance>,
 }
 
-/// Judges a run.
+/// Checks the safety invariants of a run.
 #[derive(Debug)]
 pub(super) struct Oracle {
     groups: Vec<GroupId>,
@@ -137,7 +137,7 @@ pub(super) struct Oracle {
     wiped: Vec<(NodeId, Ledger)>,
     check_every: u64,
     truths: Vec<Truth>,
-    /// By group: who leads, as the last one to do so believes.
+    /// By group: the most recently elected node, while it still considers itself leader.
     leading: Vec<Option<Party>>,
     /// By node, then by group.
     replicas: Vec<Vec<Replica>>,
@@ -168,7 +168,7 @@ impl Oracle {
         &self.truths[group].committed
     }
 
-    /// Where a group begins, as its decided trims say.
+    /// The history of a group's start offset, from its committed trims.
     pub(super) fn past(&self, group: usize) -> &Past {
         &self.truths[group].past
     }
@@ -190,8 +190,7 @@ impl Oracle {
             .map_or(0, |last| last.end_offset)
     }
 
-    /// A node writes sealed runs: what they hold is remembered as what that disk may have, and what
-    /// may be decided.
+    /// Records a journal write: its batches in the node's ledger, and its blocks as candidates for commit.
     pub(super) fn on_store(&mut self, node: Party, store: &Store) {
         let read = store.runs.iter().map(|bytes| runs::read(bytes)).collect();
         self.ledgers[node].on_store(store.write, store.opens_life, read);
@@ -207,7 +206,7 @@ impl Oracle {
         }
     }
 
-    /// A process is gone.
+    /// Records the end of a node's process.
     pub(super) fn on_crash(&mut self, node: Party) {
         self.ledgers[node].on_crash();
         for leading in &mut self.leading {
@@ -215,7 +214,7 @@ impl Oracle {
         }
     }
 
-    /// A process begins: what it recovered is judged, what it had in memory is forgotten.
+    /// Checks what a new process recovered, and forgets its predecessor's volatile state.
     pub(super) fn on_opened(&mut self, node: Party, shard: &Shard, marks: &mut Marks) {
         self.ledgers[node].on_recovered(shard.stored_rafts(), marks);
         self.replicas[node].fill_with(Replica::default);
@@ -225,7 +224,7 @@ impl Oracle {
         self.check(node, shard, marks);
     }
 
-    /// A replica begins with what its segments hold.
+    /// Starts tracking a replica from its base, which must be committed.
     fn begin(&mut self, node: Party, group: usize, raft: &Raft) {
         let base = raft.tail().base();
         if base.index > Index(0) {
@@ -241,13 +240,13 @@ impl Oracle {
         };
     }
 
-    /// Whether the block that a log goes on behind is decided.
+    /// Whether a log's base block is committed.
     fn is_decided(&self, group: usize, base: &Base) -> bool {
         let truth = self.truths[group].committed.get(base.index.0 as usize - 1);
         truth.is_some_and(|truth| truth.sum == base.sum)
     }
 
-    /// After a step of a node.
+    /// Checks a node's replicas after a step.
     pub(super) fn check(&mut self, node: Party, shard: &Shard, marks: &mut Marks) {
         if shard.is_open() {
             self.ledgers[node].mend(shard.rafts());
@@ -291,7 +290,7 @@ impl Oracle {
         }
     }
 
-    /// What a replica says of its log, who leads and what is decided.
+    /// Checks a replica's base, log, leadership and commit index.
     fn check_replica(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         self.check_base(node, group, raft, marks);
         self.check_blocks(node, group, raft, marks);
@@ -299,16 +298,16 @@ impl Oracle {
         self.check_commit(node, group, raft, marks);
     }
 
-    /// What a replica claims to have durably is on its disk.
+    /// Asserts that the disk has everything that the replica reports as durable.
     fn check_durable(&self, node: Party, group: usize, raft: &Raft) {
         let disk = &self.ledgers[node];
-        // Where the disk has all, whatever is claimed is there.
+        // If the disk has the last block, it has all earlier ones.
         if disk.has(group, raft.last(), raft.tail().last_sum()) {
             return;
         }
         let durable = raft.durable();
         let is_there = if durable < raft.tail().base().index {
-            // It is about to begin anew; what it has until then is known by number.
+            // A snapshot is being installed. The old log's checksums are gone, so compare only the index.
             disk.index(group) >= durable
         } else {
             disk.has(group, durable, sum_at(raft, durable))
@@ -319,7 +318,7 @@ impl Oracle {
         );
     }
 
-    /// Who begins anew does so behind what is decided, and behind all he knew to be.
+    /// Asserts that an installed snapshot ends at a committed block beyond the replica's commit index.
     fn check_base(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         let base = raft.tail().base();
         let replica = &self.replicas[node][group];
@@ -335,8 +334,8 @@ impl Oracle {
         self.replicas[node][group].base = base.index;
     }
 
-    /// A replica's log begins where it was decided, no earlier than it knows, and never earlier than
-    /// before.
+    /// Asserts that a replica's start offset was committed, reflects the trims up to its commit index, and
+    /// never decreases.
     fn check_start(&mut self, node: Party, group: usize, start: u64) {
         let replica = &mut self.replicas[node][group];
         assert!(start >= replica.start, "a log's start goes back");
@@ -350,7 +349,7 @@ impl Oracle {
         assert!(past.is_start(start), "nobody decided to begin at {start}");
     }
 
-    /// Log matching (thesis 3.5): a block of one index and term is one block, everywhere.
+    /// Log matching (thesis 3.5): blocks with the same index and term are identical on all replicas.
     fn check_blocks(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         let replica = &mut self.replicas[node][group];
         let tail = raft.tail();
@@ -430,7 +429,8 @@ impl Oracle {
         }) {
             panic!("elected in term {term}, and {count} disks have a vote for it");
         }
-        // A leader may hear of its votes so late that another was elected and has decided more.
+        // Votes can arrive after a later leader has committed more, so only earlier terms' commits are
+        // required.
         let before = truth.committed.partition_point(|block| block.term < term);
         let Some(last) = before.checked_sub(1).map(|at| truth.committed[at]) else {
             return;
@@ -445,7 +445,7 @@ impl Oracle {
         }
     }
 
-    /// Commit agreement, and that a commit rests on a majority of disks.
+    /// Asserts that replicas agree on committed blocks, and that each is on a quorum of disks.
     fn check_commit(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         let key = self.configuration_key(group, raft);
         let disks = Disks {
@@ -498,8 +498,8 @@ impl Oracle {
         replica.commit = raft.commit();
     }
 
-    /// Raft's own invariants; the whole state at times only, for it takes a walk over the tail. True
-    /// if this was such a time.
+    /// Checks Raft's internal invariants every `check_every` steps, because that scans the log tail. Returns
+    /// whether it did.
     fn check_state(&mut self, node: Party, group: usize, raft: &Raft) -> bool {
         let replica = &mut self.replicas[node][group];
         if replica.steps_left > 0 {
@@ -521,7 +521,7 @@ impl Oracle {
             .expect("a group of this cluster")
     }
 
-    /// What nobody may ever have seen: something that Raft rules out.
+    /// Asserts that no node detected diverged replicas or a protocol violation.
     pub(super) fn check_faults<'s>(&self, shards: impl Iterator<Item = &'s Shard>) {
         let shards = shards.inspect(|shard| {
             assert!(shard.are_alike(), "replicas are said to differ");
@@ -530,7 +530,8 @@ impl Oracle {
         rafts.map(Raft::faults).for_each(assert_faultless);
     }
 
-    /// Whether every replica of so many shards has everything, and knows it.
+    /// Whether there are `expected` shards and each replica has committed and stored exactly the committed
+    /// log.
     pub(super) fn has_converged<'s>(
         &self,
         shards: impl Iterator<Item = &'s Shard>,
@@ -557,7 +558,7 @@ fn assert_faultless(faults: &Faults) {
     assert!(faults.unknown_sender_count == 0, "a stranger was heard");
 }
 
-/// What is known of the blocks up to a base: the sum of the last.
+/// Checksums of the blocks up to `base`. Only the last is known; the others are 0.
 fn sums_below(base: &Base) -> Vec<u32> {
     let mut sums = vec![0; base.index.0 as usize];
     if let Some(last) = sums.last_mut() {
@@ -566,7 +567,7 @@ fn sums_below(base: &Base) -> Vec<u32> {
     sums
 }
 
-/// Sum of a replica's block, which is in its tail or its base; 0 for what lies below.
+/// The checksum of a block in a replica's tail or at its base; otherwise 0.
 fn sum_at(raft: &Raft, index: Index) -> u32 {
     let tail = raft.tail();
     if index == tail.base().index {

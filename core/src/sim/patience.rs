@@ -1,10 +1,8 @@
-//! How long a cluster may take until it works again: so many election timeouts, as its own nodes
-//! measure them, and the pauses with which somebody who was in vain asks or dials again.
+//! Checks the deadline for recovery: a number of election timeouts, as the nodes measure them, plus the
+//! pauses for client retries and redials.
 //!
-//! Where a chunk of the past is a single block, whoever is behind gets one for each round trip and each
-//! pause in which others read: there it takes as long as that takes, and only [`SLOW_FACTOR`] binds.
-//!
-//! Waits for nothing itself.
+//! If catch-up chunks hold a single block, a lagging replica gets only one per round trip and pause. The
+//! deadline is then multiplied by [`SLOW_FACTOR`].
 
 use super::shards;
 use super::world::World;
@@ -12,21 +10,20 @@ use crate::id::Nanos;
 use crate::raft::Raft;
 use crate::shard::Shard;
 
-/// Who was asked for blocks and gives none is given up after this, and somebody else is asked.
+/// Time after which a replica abandons an unresponsive catch-up source and tries another.
 const ASK_SPAN: Nanos = Nanos::from_millis(2_000);
 
-/// What one block at a time may take, by what others do.
+/// Deadline multiplier for catch-up with one block per chunk.
 const SLOW_FACTOR: u64 = 10;
 
-/// A wait that has begun.
+/// The start of a timed wait.
 pub(super) struct Patience {
     from: Nanos,
-    /// The longest timeout of any node then.
+    /// The longest election timeout of any node at the start.
     timeout: Nanos,
 }
 
 impl Patience {
-    /// Begins now.
     pub(super) fn new(world: &World<'_>) -> Self {
         Self {
             from: world.now,
@@ -34,7 +31,7 @@ impl Patience {
         }
     }
 
-    /// What was waited for is there, and no later than after so many timeouts.
+    /// Asserts that the wait took at most `timeout_count` election timeouts, plus retry pauses.
     pub(super) fn judge(&self, timeout_count: u64, world: &World<'_>) {
         let span = world.now.since(self.from);
         let timeout = self.timeout.max(longest_timeout(world));
@@ -55,7 +52,7 @@ impl Patience {
     }
 }
 
-/// With the random part.
+/// The longest election timeout of any replica, including its maximum jitter.
 fn longest_timeout(world: &World<'_>) -> Nanos {
     let timeouts = shards(world).flat_map(Shard::rafts).map(Raft::timeouts);
     let longest = timeouts.map(|timeouts| timeouts.election.after(timeouts.spread));

@@ -1,5 +1,5 @@
-//! One turn of a node's loop, as a real loop goes: dial what is due, step what arrived, end the
-//! turn, carry out the effects. The oracle looks after every step; a crash may come between any two.
+//! One turn of a node's event loop, in the real order: dial, process inputs, end the turn, perform effects.
+//! The oracle checks every step, and a crash can occur after any step or effect.
 
 use bytes::{Bytes, BytesMut};
 
@@ -20,7 +20,7 @@ use crate::frame::{Kind, Lane, OwnedFrame};
 use crate::id::{ConnectionId, Nanos, NodeId};
 use crate::shard::{Effect, Input, Outgoing, SegmentWriteId, Shortage, Source};
 
-/// The process is gone: the rest of its turn does not happen.
+/// The process crashed, which aborts its turn.
 struct Crashed;
 
 impl World<'_> {
@@ -56,7 +56,7 @@ impl World<'_> {
     }
 
     fn dial_due(&mut self, node: Party, life: u32) {
-        // What a start has not made durable nobody is told.
+        // Contact no peer until the state of this start is durable.
         if !self.process(node).shard.is_open() {
             return;
         }
@@ -96,13 +96,13 @@ impl World<'_> {
         for arrival in inbox.drain(..) {
             self.on_arrival(node, arrival)?;
         }
-        // Nothing arrived meanwhile; its memory serves again.
+        // Nothing arrived meanwhile, so reuse the allocation.
         self.process(node).inbox = inbox;
         self.step(node, Input::TurnEnd)?;
         self.perform(node)
     }
 
-    /// A kernel reports what a disk has done in any order.
+    /// Shuffles disk completions, which a kernel may report in any order.
     fn shuffle_completions(&mut self, inbox: &mut [Arrival]) {
         let is_completion = |arrival: &Arrival| {
             matches!(
@@ -227,7 +227,7 @@ impl World<'_> {
                 for frame in std::iter::once(hello).chain(kept) {
                     self.send(stream, Way::Forth, frame);
                 }
-                // Bulk is asked for again: its coming and going says nothing of what is in flight.
+                // Bulk data is requested again if lost, so the shard need not know about bulk connections.
                 if lane == Lane::Bulk {
                     return Ok(());
                 }
@@ -241,7 +241,7 @@ impl World<'_> {
                 link.on_lost(now);
                 let (peer, lane) = (link.id, link.lane);
                 self.close(stream, Way::Forth);
-                // Whether a peer is there is what heartbeats say, which travel on the control lane.
+                // Only the control lane, which carries heartbeats, indicates whether a peer is alive.
                 if lane != Lane::Control {
                     return Ok(());
                 }
@@ -335,7 +335,7 @@ impl World<'_> {
         }
     }
 
-    /// Nobody writes to bulk for long, so nobody hears that it ended with the peer's process.
+    /// Reconnects the bulk lane. It is mostly idle, so it would not notice that the peer's process has ended.
     fn redial_bulk(&mut self, node: Party, peer: NodeId) {
         let now = self.now;
         let mut links = self.process(node).links.iter_mut();
@@ -369,7 +369,7 @@ impl World<'_> {
         }
         accepted.is_suspect |= chunk.is_damaged;
         let is_suspect = accepted.is_suspect;
-        // Out of its place while its frames are stepped, which need all else.
+        // Take the assembler out, because processing its frames borrows all of `self`.
         let mut assembler = accepted.assembler.take().expect("one chunk at a time");
         assembler.push(chunk.bytes);
         let refused: Option<Refusal> = loop {
@@ -655,7 +655,7 @@ impl World<'_> {
         }
     }
 
-    /// A write of a segment, or of what shall replace one, is done some time.
+    /// Schedules the completion of a segment write, rebuild write or replacement.
     fn plan_segment_done(&mut self, node: Party, number: u64, write: SegmentWriteId) {
         let life = self.nodes[node].life;
         let at = self.write_done_at(node);
@@ -683,7 +683,7 @@ impl World<'_> {
     }
 }
 
-/// A frame as it goes over the wire.
+/// Concatenates a frame's head and payload.
 fn joined(frame: Outgoing) -> Bytes {
     if frame.payload.is_empty() {
         return frame.head;

@@ -1,8 +1,8 @@
-//! The whole of a run: nodes, clients, the network between them, and the heap of what comes next.
+//! The state of a run: nodes, clients, the network and the event queue.
 //!
-//! One event at a time, in the order of due time and then of making: nothing here depends on an
-//! address, a hash or a clock of the machine. What a real node does around its shard is in `turn`,
-//! what connections do in `wire`, what clients do in `desks`, what goes wrong in `faults`.
+//! Events run one at a time, ordered by due time and then by creation. Nothing depends on the host's
+//! addresses, hashes or clocks. `turn` models a node's event loop, `wire` connections, `desks` clients and
+//! `faults` failures.
 
 mod lifecycle;
 
@@ -33,18 +33,18 @@ use crate::placement::Placement;
 use crate::shard::{LoadId, SegmentWriteId, Source};
 use crate::topology::CATALOG;
 
-/// What comes due.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The operator and the catalog take a step.
     Operate,
-    /// A dial reaches the machine it is for.
+    /// A connection attempt reaches its target machine.
     Dial { stream: StreamId },
-    /// The answer to a dial is back: accepted, or refused.
+    /// The dialler learns whether its connection was accepted.
     Dialled { stream: StreamId, accepted: bool },
-    /// A dial has had no answer for too long.
+    /// A connection attempt times out.
     DialSilent { stream: StreamId },
-    /// Something may have arrived on a connection.
+    /// A connection may have packets to deliver.
     Look { stream: StreamId, way: Way },
     /// A journal write is done.
     Stored {
@@ -53,9 +53,9 @@ pub(super) enum Event {
         number: u64,
         write: WriteId,
     },
-    /// What is known of starts is on disk.
+    /// A write of the recorded peer identities completes.
     PinsStored { node: Party, life: u32, number: u64 },
-    /// The persist record is on disk, and says this.
+    /// A write of the durable-LSN marker completes, with the value `through`.
     PersistStored {
         node: Party,
         life: u32,
@@ -77,9 +77,9 @@ pub(super) enum Event {
     },
     /// A machine starts its process.
     Start { node: Party },
-    /// Something goes wrong.
+    /// A fault begins.
     Fault(Planned),
-    /// Something that went wrong ends; of which burst it is.
+    /// A fault ends. The number is the `era` of its burst.
     Undo(Box<(u32, Undo)>),
 }
 
@@ -87,7 +87,7 @@ pub(super) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Moment {
     at: Nanos,
-    /// In the order of planning, for what is due at once.
+    /// Scheduling order, which breaks ties.
     number: u64,
 }
 
@@ -116,7 +116,7 @@ struct Due {
 
 impl Ord for Due {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The heap gives the greatest; the earliest is wanted.
+        // Reversed, because `BinaryHeap` is a max-heap.
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
@@ -135,29 +135,28 @@ impl PartialEq for Due {
 
 impl Eq for Due {}
 
-/// How a process came to its end.
+/// How a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// It was asked to, and left.
+    /// It stopped gracefully on request.
     Left,
-    /// It was killed, or gave up.
+    /// It was killed, or exited on a fatal error.
     Killed,
     /// Its machine lost power.
     Unpowered,
 }
 
-/// A run under way.
+/// A simulation in progress.
 pub(super) struct World<'s> {
-    /// The options of this moment: between bursts they make no trouble.
+    /// The current options: those of `wild` during a burst, and with faults disabled between bursts.
     pub(super) swarm: Swarm,
     pub(super) wild: Swarm,
     pub(super) chance: Chance,
     pub(super) now: Nanos,
     events: BinaryHeap<Due>,
     next_event: u64,
-    /// When each party's timer is due: a process's next turn, a client's next tick. They are put off
-    /// and brought forward all the time; in the heap each change would leave a stale event. They are
-    /// few, lie side by side, and are looked through before each event.
+    /// One timer per party: a process's next turn or a client's next tick. Timers change often, and each
+    /// change would leave a stale event in the heap. There are few, so they are scanned before each event.
     timers: Vec<Moment>,
     /// Which shard of every node this world runs; see `sharded`.
     pub(super) shard: ShardId,
@@ -168,7 +167,7 @@ pub(super) struct World<'s> {
     /// The groups of this shard.
     pub(super) groups: Vec<GroupId>,
     pub(super) nodes: Vec<Node>,
-    /// The other nodes join later.
+    /// Number of initial members. The other nodes join later.
     pub(super) founder_count: usize,
     pub(super) operator: Option<Operator>,
     pub(super) desks: Vec<Desk>,
@@ -180,15 +179,15 @@ pub(super) struct World<'s> {
     pub(super) tap: Option<Tap>,
     /// The operator's ceiling for the election timeout.
     pub(super) timeout_max: Option<Nanos>,
-    /// Faults go on.
+    /// Whether a burst of faults is in progress.
     pub(super) is_hostile: bool,
-    /// Clients have work.
+    /// Whether clients run at full load.
     pub(super) is_loaded: bool,
-    /// Counts bursts and the times between them: what was planned in one ends with it.
+    /// Incremented when a burst begins or ends, which invalidates the events of earlier bursts.
     pub(super) era: u32,
-    /// Until then a relay is under way, and no other begins.
+    /// When the current `relay` fault ends. No other may begin before then.
     pub(super) relay_end: Nanos,
-    /// Between heartbeats of any node, since a calm began.
+    /// The shortest heartbeat interval of any node since the fault-free period began.
     pub(super) shortest_pause: Option<Nanos>,
 }
 
@@ -212,7 +211,7 @@ impl<'s> World<'s> {
         let first_new = all_groups(&swarm, shard_count).len() as u32 + 1;
         let new = (first_new..).map(GroupId).take(NEW_LOG_COUNT);
         let possible: Vec<_> = groups.iter().copied().chain(new).chain([CATALOG]).collect();
-        // An auditor for each replica comes at the end.
+        // Reserve a party for each replica's final auditor.
         let party_count = node_count + client_count + node_count * (groups.len() + 1);
         Self {
             chance: Chance::new(swarm.seed),
@@ -269,7 +268,7 @@ impl<'s> World<'s> {
         }
     }
 
-    /// A burst of faults begins.
+    /// Begins a burst and schedules its faults.
     pub(super) fn rage(&mut self, burst: &Burst) {
         self.is_hostile = true;
         self.era += 1;
@@ -286,7 +285,7 @@ impl<'s> World<'s> {
         self.schedule_operator();
     }
 
-    /// Plans an event.
+    /// Schedules an event, no earlier than now.
     pub(super) fn plan(&mut self, at: Nanos, event: Event) {
         self.next_event += 1;
         self.events.push(Due {
@@ -296,7 +295,7 @@ impl<'s> World<'s> {
         });
     }
 
-    /// What comes next: when, and whose timer it is, if it is one.
+    /// Returns when the next event is due and, if it is a timer, its owner.
     fn first(&self) -> (Moment, Option<Party>) {
         let head = self.events.peek();
         let mut first = head.map_or(Moment::NEVER, |due| Moment {
@@ -318,7 +317,7 @@ impl<'s> World<'s> {
         (first != Moment::NEVER).then_some(first.at)
     }
 
-    /// Carries out the next event. False if there is none.
+    /// Processes the next event. Returns false if there is none.
     pub(super) fn next(&mut self) -> bool {
         let (first, timer) = self.first();
         if first == Moment::NEVER {
@@ -364,7 +363,7 @@ impl<'s> World<'s> {
             | Event::Loaded { node, .. }
                 if self.nodes[node].stuck_until > self.now =>
             {
-                // Looked at again and again: when the burst ends, so does the disk's silence.
+                // Poll, because the end of the burst ends the disk stall early.
                 let again = Nanos(self.swarm.patience().0 / 4);
                 let at = self.nodes[node].stuck_until.min(self.now.after(again));
                 self.plan(at, event);
@@ -421,7 +420,7 @@ impl<'s> World<'s> {
                     let is_failed = self.fails_read(node);
                     let machine = &self.nodes[node];
                     let read = machine.disk.read(source, position, size, &mut self.chance);
-                    // Without its last checkpoint a node looks for segments that it has deleted.
+                    // A node that lost its last checkpoint may read segments that it has deleted.
                     assert!(
                         read.is_ok() || machine.is_damaged,
                         "a file that is read is there, or was"
@@ -458,7 +457,7 @@ impl<'s> World<'s> {
         self.arrive(node, life, Arrival::SegmentStored(write, is_stored));
     }
 
-    /// Something reaches a process: it has a turn soon.
+    /// Queues input for a process and schedules its turn. Drops input meant for an earlier process.
     pub(super) fn arrive(&mut self, node: Party, life: u32, arrival: Arrival) {
         if self.nodes[node].life != life {
             return;
@@ -470,7 +469,7 @@ impl<'s> World<'s> {
         self.plan_turn(node, self.now);
     }
 
-    /// Sets a party's timer, in order with all else that is planned.
+    /// Sets a party's timer. Timers and events share one sequence for breaking ties.
     fn set_timer(&mut self, party: Party, at: Nanos) {
         self.next_event += 1;
         self.timers[party] = Moment {
@@ -479,12 +478,12 @@ impl<'s> World<'s> {
         };
     }
 
-    /// A party more has a timer.
+    /// Adds a timer for a new party.
     pub(super) fn add_timer(&mut self) {
         self.timers.push(Moment::NEVER);
     }
 
-    /// Plans a client's next tick.
+    /// Schedules a client's next tick.
     pub(super) fn wake(&mut self, client: usize, at: Nanos) {
         let party = self.swarm.node_count + client;
         let at = at.max(Nanos(self.now.0 + 1));
@@ -493,7 +492,7 @@ impl<'s> World<'s> {
         }
     }
 
-    /// Plans a process's turn, unless an earlier one is planned.
+    /// Schedules a process's turn, unless an earlier one is scheduled.
     pub(super) fn plan_turn(&mut self, node: Party, at: Nanos) {
         let Some(process) = &self.nodes[node].process else {
             return;
@@ -504,7 +503,7 @@ impl<'s> World<'s> {
         }
     }
 
-    /// Plans a process's turn anew: one that was planned is not.
+    /// Reschedules a process's turn, even if that delays it.
     pub(super) fn plan_turn_anew(&mut self, node: Party, at: Nanos) {
         self.timers[node] = Moment::NEVER;
         self.plan_turn(node, at);

@@ -10,11 +10,11 @@ pub(super) struct Held {
     pub(super) votes: Vec<HardState>,
     /// The term of a deleted replica before the disk was damaged. It may have survived unseen.
     pub(super) unseen_term: Term,
-    /// Sum of every block, the first of index 1.
+    /// The checksum of every block, from index 1.
     pub(super) sums: Vec<u32>,
-    /// Segments below this number were given up.
+    /// Segments below this number were released.
     pub(super) first_segment: u32,
-    /// A restart would find that something may be missing.
+    /// The stored unsure flag: a restart would know that data may be missing.
     pub(super) is_doubted: bool,
     /// The latest tombstone's LSN, and the block that it names.
     pub(super) tombstone: (Lsn, (Term, Index)),
@@ -23,7 +23,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// What an item makes of it; or why that cannot be.
+    /// Applies a journal item, or returns the invariant that it violates.
     pub(super) fn apply(&mut self, item: Item) -> Result<(), &'static str> {
         if let Item::Checkpoint { first_segment, .. } = item {
             self.first_segment = self.first_segment.max(first_segment);
@@ -72,7 +72,7 @@ impl Held {
                 restores: true,
                 ..
             } => {
-                // Sums below are nobody's any more: all of it is decided, and given up.
+                // The snapshot replaces the earlier blocks, which are committed and no longer checked.
                 let last = usize::try_from(index.0).expect("small logs");
                 assert!(last > 0, "a snapshot has a last block");
                 self.sums = vec![0; last];
@@ -99,19 +99,19 @@ impl Held {
     }
 
     pub(super) fn remember(&mut self, hard: HardState) {
-        // Said again and again, in every file of the journal.
+        // Every journal file repeats the vote.
         if hard.vote.is_some() && self.votes.last() != Some(&hard) {
             self.votes.push(hard);
         }
     }
 
-    /// A group as it came back, on a disk that had `was`.
+    /// The state of a recovered replica. `was` is the disk's earlier state.
     pub(super) fn of(raft: &Raft, was: &Self) -> Self {
         let tail = raft.tail();
         let base = tail.base().index.0 as usize;
         let mut sums = was.sums[..base.min(was.sums.len())].to_vec();
         sums.resize(base, 0);
-        // Of those below the tail the last one is known.
+        // Below the tail, only the base's checksum is known.
         if let Some(last) = sums.last_mut().filter(|sum| **sum == 0) {
             *last = tail.base().sum;
         }
@@ -129,7 +129,7 @@ impl Held {
         }
     }
 
-    /// A group of which a damaged disk has brought back no replica.
+    /// The state after corruption has lost the whole replica.
     pub(super) fn without_replica(&self) -> Self {
         Self {
             hard: HardState::default(),
@@ -139,7 +139,7 @@ impl Held {
         }
     }
 
-    /// Whether a group came back as this.
+    /// Whether the recovered replica matches this state.
     pub(super) fn is_found(&self, raft: Option<&Raft>) -> bool {
         let Some(raft) = raft else {
             return self.sums.is_empty();

@@ -16,18 +16,18 @@ use crate::sim::trace::Lane;
 use crate::sim::trims;
 use crate::topology::Topology;
 
-/// The system's number for a disk that failed.
+/// `EIO`.
 const IO_ERROR: DiskFault = DiskFault { errno: 5 };
 
 impl World<'_> {
-    /// Starts a node's process on what its disk kept.
+    /// Starts a node's process, which recovers from its disk.
     pub(in crate::sim) fn start(&mut self, node: Party) {
         let machine = &mut self.nodes[node];
         if machine.process.is_some() || machine.is_out {
             return;
         }
         machine.has_power = true;
-        // As the real loop does before it reads them.
+        // The real event loop also syncs these files before reading them.
         machine.disk.sync_pairs();
         machine.life += 1;
         let life = machine.life;
@@ -35,7 +35,8 @@ impl World<'_> {
         let drift = self.chance.below(2 * drift.unsigned_abs() + 1) as i64 - drift;
         let first = Nanos(self.chance.below(1 << 40));
         let clock = Clock::new(self.now, first, drift);
-        // Not from the run's chance: what a node draws must not hang on what else was drawn before.
+        // Derive the seed independently, so that a node's random numbers do not depend on earlier draws of
+        // the run.
         let seed = mixed(self.swarm.seed ^ mixed((node as u64) << 32 | u64::from(life)));
         let groups = all_groups(&self.swarm, self.placement.shard_count());
         let mut config = config(node, self.founder_count, &groups, seed);
@@ -56,7 +57,7 @@ impl World<'_> {
             ..
         } = self;
         let disk = &nodes[node].disk;
-        // A disk that fails now and then may do so while its journal is recovered.
+        // Read errors can also occur during journal recovery.
         let mut fails_in =
             (self.is_hostile && swarm.disk_error > 0 && chance.one_in(4)).then(|| chance.below(8));
         let mut has_failed = false;
@@ -90,8 +91,8 @@ impl World<'_> {
         );
         let mut shard = match opened {
             Ok(shard) if !has_failed => shard,
-            // Of a disk that gives nothing any more a process may make what it likes: it is told, and
-            // ends.
+            // The disk failed permanently during recovery. A real process would exit, so discard the
+            // recovered state.
             Ok(_) => {
                 self.try_again(node);
                 return;
@@ -144,14 +145,14 @@ impl World<'_> {
         machine.is_out = true;
     }
 
-    /// The disk failed while its journal was recovered: somebody starts the node once more.
+    /// Schedules a restart after a disk error during recovery.
     fn try_again(&mut self, node: Party) {
         self.marks.disk_errors += 1;
         let again = self.chance.about(self.swarm.restart_span);
         self.plan(self.now.after(again), Event::Start { node });
     }
 
-    /// Ends a node's process as a kill does, and plans its next; `power`: the machine goes, too.
+    /// Kills a node's process and schedules a restart. With `power`, the machine also loses power.
     pub(in crate::sim) fn crash(&mut self, node: Party, power: bool) {
         if self.stop(node, power) {
             let restart = self.chance.about(self.swarm.restart_span);
@@ -159,7 +160,7 @@ impl World<'_> {
         }
     }
 
-    /// As [`World::crash`], and nobody starts it again. False if there was no process.
+    /// Like [`World::crash`], but without a restart. Returns false if no process was running.
     pub(in crate::sim) fn stop(&mut self, node: Party, power: bool) -> bool {
         let Some(process) = &self.nodes[node].process else {
             return false;
@@ -179,11 +180,11 @@ impl World<'_> {
         true
     }
 
-    /// A process is gone: its machine closes what it had open, and tells the others.
+    /// Removes a node's process, applies the crash to its disk, and closes its connections.
     pub(in crate::sim) fn end_process(&mut self, node: Party, ending: Ending) {
         let machine = &mut self.nodes[node];
         let process = machine.process.take().expect("there was one");
-        // What it could not read once is there for the next one.
+        // Transient read errors leave no corrupt segments for the next process.
         if !machine.is_misread {
             let wounds = process.shard.wounded_segments();
             machine.disk.leave_wounds(wounds);
@@ -227,7 +228,7 @@ impl World<'_> {
                 network.lose_power(id, way);
                 continue;
             }
-            // What it had sent still arrives if nobody killed it.
+            // After a graceful stop, data already sent is still delivered.
             let is_abrupt = ending == Ending::Killed;
             let sent = network.end(self.now, id, way, is_abrupt, swarm, chance);
             self.plan_look(id, way, sent);
