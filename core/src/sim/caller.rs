@@ -1,7 +1,7 @@
-//! A client that does what it is bid, one operation at a time or many, and notes what it is told.
+//! A client that performs operations on demand and records their results.
 //!
-//! Bound to a node it stays there, and the first answer to an operation is the last. Free, it goes where
-//! the leader is said to be and asks again until the log has its append. Knows no script.
+//! A caller with a home node stays there and accepts the first reply as final. Without one, it follows leader
+//! hints and retries until the operation succeeds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,24 +18,24 @@ use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::block::{Block, write_record};
 
-/// Every append has a producer of its own, with this epoch and its first sequence.
+/// Each append uses a new producer, with this epoch and sequence number 0.
 const EPOCH: u32 = 1;
 
-/// A free caller that was refused asks again after this.
+/// Pause before retrying a refused operation.
 const PAUSE: Nanos = Nanos::from_millis(2);
 
-/// What a caller is bid.
+/// An operation for a caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
-    /// One record of text into the log.
+    /// Appends one text record.
     Append(String),
-    /// The whole log.
+    /// Reads the whole log.
     Read(ReadMode),
-    /// Leadership to a node.
+    /// Transfers leadership to a node.
     Transfer(Party),
 }
 
-/// What came of an operation.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Committed {
@@ -51,7 +51,7 @@ pub(super) enum Answer {
     Read(Vec<String>),
     ReadRefused(FetchOutcome),
     Transfer(TransferOutcome),
-    /// The connection ended before an answer that changes nothing.
+    /// The connection closed before a read or transfer was answered.
     Lost,
 }
 
@@ -80,12 +80,12 @@ fn spaced(word: &str) -> String {
 #[derive(Debug)]
 struct Pending {
     operation: Operation,
-    /// Its request on the present connection; none if it is to be sent.
+    /// The request id on the current connection; `None` if it still has to be sent.
     request: Option<u64>,
     sent_at: Nanos,
-    /// What was known to be committed when it was bid.
+    /// The known committed end offset when the operation was first sent.
     known_end: Option<u64>,
-    /// Of a read: what has come so far. One answer need not have it all.
+    /// The records read so far. A read may need several replies.
     texts: Vec<String>,
 }
 
@@ -94,17 +94,17 @@ struct Pending {
 pub(super) struct Caller {
     group: GroupId,
     home: Option<Party>,
-    /// The producer of each append it ever made.
+    /// The producer id of every appended text.
     producers: BTreeMap<String, u64>,
     next_producer: u64,
     pending: Vec<Pending>,
-    /// Operations that are over, in the order of their ends.
+    /// Completed operations, in order of completion.
     notes: Vec<(Operation, Answer)>,
     send_at: Nanos,
 }
 
 impl Caller {
-    /// A caller whose producers are `first_producer` and those after it.
+    /// Creates a caller that allocates producer ids from `first_producer` upwards.
     pub(super) fn new(group: GroupId, home: Option<Party>, first_producer: u64) -> Self {
         Self {
             group,
@@ -117,18 +117,18 @@ impl Caller {
         }
     }
 
-    /// Where it stays.
+    /// The node that the caller is bound to, if any.
     pub(super) fn home(&self) -> Option<Party> {
         self.home
     }
 
-    /// Stays there from now on, or is free; its line must be told to turn.
+    /// Binds or unbinds the caller. Call `Line::turn_to` to move its connection.
     pub(super) fn set_home(&mut self, home: Option<Party>) {
         self.home = home;
     }
 
-    /// Takes an operation. An append of a text that it made before is that append again, under the
-    /// number that tells it apart from a new one.
+    /// Queues an operation. Appending the same text again is a retry, with the same producer and sequence
+    /// number.
     pub(super) fn bid(&mut self, operation: Operation) {
         self.pending.push(Pending {
             operation,
@@ -139,12 +139,12 @@ impl Caller {
         });
     }
 
-    /// Operations that are over since the last call.
+    /// Takes the operations completed since the last call.
     pub(super) fn take_notes(&mut self) -> Vec<(Operation, Answer)> {
         std::mem::take(&mut self.notes)
     }
 
-    /// Errands without an answer.
+    /// The operations that have no result yet.
     pub(super) fn pending(&self) -> impl Iterator<Item = &Operation> {
         self.pending.iter().map(|pending| &pending.operation)
     }
@@ -236,7 +236,7 @@ impl Caller {
         }
     }
 
-    /// The operation that a request was for, unless it is over: the network may double frames.
+    /// Finds the pending operation for a request id. A duplicated reply has none.
     fn find(&self, request: u64) -> Option<usize> {
         self.pending
             .iter()
@@ -248,7 +248,7 @@ impl Caller {
         self.notes.push((operation, answer));
     }
 
-    /// Bound, it takes this for the answer; free, it tries again where the leader is said to be.
+    /// Handles a refusal: it is final for a bound caller, and others retry at the hinted leader.
     fn refuse(
         &mut self,
         at: usize,
@@ -358,7 +358,7 @@ impl Caller {
     }
 }
 
-/// The records of blocks from an offset on; they are text here.
+/// The records in `payload` from offset `from` on, as text.
 fn texts(payload: &[u8], from: u64) -> Vec<String> {
     let mut texts = Vec::new();
     let mut at = 0;

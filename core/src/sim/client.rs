@@ -1,8 +1,8 @@
-//! A client: one connection at a time, to whoever it believes to lead, and on it a producer, a
-//! reader, an auditor or a caller.
+//! A model client: one connection at a time to the presumed leader, used by a producer, reader, auditor or
+//! caller.
 //!
-//! One door in, one door out, as a client that ships has: inputs come by `step`, what is to be done
-//! is left in `effects`. Knows no network and no time but what it is told.
+//! Like the real client, it is a state machine without I/O or a clock. `step` takes inputs and leaves the
+//! resulting actions in `effects`.
 
 use super::caller::Caller;
 use super::chance::Chance;
@@ -27,34 +27,34 @@ use crate::log::block::Block;
 use crate::shard::WIRE_VERSION;
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of a request's header and body are fewer.
+/// Upper bound on the size of a request's header and body.
 const HEAD_SIZE: usize = 128;
 
-/// Something that happened to a client.
+/// An input to a client.
 #[derive(Debug)]
 pub(super) enum ClientInput {
-    /// The moment it asked for has come.
+    /// Its timer fired.
     Tick,
     /// Its dial succeeded.
     Connected,
     /// Bytes came.
     Received(Chunk),
-    /// Its connection ended, or was not made.
+    /// Its connection closed or failed.
     Closed,
 }
 
-/// Something a client wants done.
+/// An action that the world performs for a client.
 #[derive(Debug)]
 pub(super) enum ClientEffect {
     /// Open a connection to a node; there is none at the moment.
     Dial(usize),
     /// Send a whole frame.
     Send(Bytes),
-    /// Give up the connection, or the dial.
+    /// Close the connection or cancel the dial.
     HangUp,
 }
 
-/// What the parts of a client share with the run.
+/// The parts of the world that a client's step can access.
 pub(super) struct Context<'c> {
     pub(super) now: Nanos,
     pub(super) swarm: &'c Swarm,
@@ -63,9 +63,9 @@ pub(super) struct Context<'c> {
     pub(super) history: &'c mut History,
     pub(super) marks: &'c mut Marks,
     pub(super) nodes: &'c [Node],
-    /// Clients have work; otherwise they do a little now and then.
+    /// Whether clients run at full load.
     pub(super) is_loaded: bool,
-    /// Somebody reads what clients note.
+    /// Whether trace records are wanted.
     pub(super) is_traced: bool,
 }
 
@@ -75,14 +75,14 @@ pub(super) struct Line {
     writer: FrameWriter,
     next_request: u64,
     pub(super) effects: Vec<ClientEffect>,
-    /// What it did and was told, in words, for whoever reads the trace.
+    /// Descriptions of requests and replies, for the trace.
     pub(super) notes: Vec<String>,
-    /// Another node is to be tried: this one, or any.
+    /// A requested switch to another node: the given one, or any.
     turn_to: Option<Option<NodeId>>,
 }
 
 impl Line {
-    /// Sends a request made with a number of its own, and says the number.
+    /// Sends a request with a new id, and returns the id.
     pub(super) fn ask<B: Body>(&mut self, body: impl FnOnce(u64) -> B) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
@@ -122,14 +122,14 @@ impl Line {
         self.effects.push(ClientEffect::Send(bytes.freeze()));
     }
 
-    /// Notes something, if anybody reads it.
+    /// Adds a trace note if tracing is on.
     pub(super) fn note(&mut self, context: &Context<'_>, text: impl FnOnce() -> String) {
         if context.is_traced {
             self.notes.push(text());
         }
     }
 
-    /// Wants another node: the leader that was named, or any.
+    /// Requests a switch to the node `leader`, or to any node if it is 0.
     pub(super) fn turn_to(&mut self, leader: u64) {
         self.turn_to = Some((leader != 0).then_some(NodeId(leader)));
     }
@@ -143,7 +143,7 @@ enum State {
     Up,
 }
 
-/// What a client is for.
+/// The workload that a client runs.
 #[derive(Debug)]
 pub(super) enum Role {
     Producer(Producer),
@@ -158,7 +158,7 @@ pub(super) struct Client {
     state: State,
     target: usize,
     assembler: Assembler<Bytes>,
-    /// Bytes came that were damaged on their way: anything may be wrong, and must be noticed.
+    /// Whether the connection has received corrupted bytes, which makes invalid frames expected.
     is_suspect: bool,
     pub(super) role: Role,
 }
@@ -181,7 +181,7 @@ impl Client {
         }
     }
 
-    /// The one door in. Says when it wants the next `Tick`.
+    /// Processes one input. Returns the time of the next `Tick`.
     pub(super) fn step(&mut self, input: ClientInput, context: &mut Context<'_>) -> Nanos {
         match input {
             ClientInput::Tick => {}
@@ -245,7 +245,7 @@ impl Client {
                     producer.on_reply(reply, line, context);
                 }
                 (Message::FetchReply(reply), Role::Reader(reader)) => {
-                    // No sum of the frame covers blocks: they have their own.
+                    // The frame's checksums do not cover blocks, which have their own.
                     let payload = frame.payload().contiguous();
                     if *is_suspect && !is_whole(&payload) {
                         context.marks.corruptions_refused += 1;
@@ -281,7 +281,7 @@ impl Client {
         self.turn(None, context);
     }
 
-    /// There is no connection any more; a pause keeps a client from dialling all the time.
+    /// Resets the connection state, and pauses briefly before the next dial.
     fn hang_up(&mut self, context: &mut Context<'_>) {
         let pause = context
             .chance
@@ -301,11 +301,11 @@ impl Client {
         }
     }
 
-    /// Another node: the one named, or any.
+    /// Switches to `leader`, or to another node if none is known.
     fn turn(&mut self, leader: Option<NodeId>, context: &mut Context<'_>) {
         let any = context.chance.below(context.swarm.node_count as u64) as usize;
         let target = match &self.role {
-            // It has one replica to read, wherever the leader is.
+            // An auditor stays with its replica.
             Role::Reader(reader) if reader.is_audit() => self.target,
             Role::Caller(caller) => {
                 let next = (self.target + 1) % context.swarm.node_count;
@@ -324,7 +324,7 @@ impl Client {
         self.target = target;
     }
 
-    /// Does what time asks for, and says when to come again.
+    /// Handles timeouts and due requests. Returns the next wake-up time.
     fn on_time(&mut self, context: &mut Context<'_>) -> Nanos {
         let (now, patience) = (context.now, context.swarm.client_patience);
         match self.state {
@@ -350,7 +350,7 @@ impl Client {
     }
 }
 
-/// Whether a payload is blocks that are what their sums say.
+/// Whether a payload consists of blocks with valid checksums.
 fn is_whole(payload: &[u8]) -> bool {
     let mut at = 0;
     while at < payload.len() {

@@ -1,5 +1,4 @@
-//! What goes wrong between parties: walls in one direction or both, ways that come and go, what is
-//! held up, connections that break.
+//! Network faults: partitions, one-way and flapping links, delayed delivery and broken connections.
 
 use super::chance::{Chance, mixed};
 use super::faults::Undo;
@@ -9,18 +8,18 @@ use super::world::World;
 use crate::id::Nanos;
 use crate::raft::quorum;
 
-/// A way between nodes that goes and comes.
+/// Links that repeatedly fail and recover.
 #[derive(Clone, Debug)]
 pub(super) struct Flap {
     walls: Vec<(Party, Party)>,
     is_up: bool,
     span: Nanos,
-    /// Times it will still go or come.
+    /// Remaining state changes.
     left: u32,
 }
 
 impl World<'_> {
-    /// Nobody hears anything over these ways, from and to.
+    /// Blocks these links, given as sender and receiver.
     pub(super) fn put_up(&mut self, walls: &[(Party, Party)]) {
         let node_count = self.swarm.node_count;
         let is_node = |party: &Party| *party < node_count;
@@ -37,7 +36,7 @@ impl World<'_> {
         }
     }
 
-    /// They hear again.
+    /// Unblocks these links.
     pub(super) fn take_down(&mut self, walls: &[(Party, Party)]) {
         if walls.is_empty() {
             return;
@@ -55,8 +54,7 @@ impl World<'_> {
         self.plan_undo(span, Undo::Walls(walls));
     }
 
-    /// Parts all parties in two; sometimes in one direction only. Clients are on one of the sides,
-    /// too.
+    /// Splits nodes and clients into two random sides, and blocks one or both directions between them.
     pub(super) fn partition(&mut self, chance: &mut Chance, is_one_way: bool) {
         let party_count = self.swarm.node_count + self.desks.len();
         let sides: Vec<bool> = (0..party_count).map(|_| chance.one_in(2)).collect();
@@ -76,8 +74,8 @@ impl World<'_> {
         self.wall_off(walls, chance);
     }
 
-    /// Nothing goes wrong any more, but some nodes are heard by nobody yet: a majority whose disks are
-    /// sound has to do without them. Says the walls, from and to.
+    /// After a burst, isolates a minority, so that a majority with intact disks must make progress alone.
+    /// Returns the blocked links.
     pub(super) fn cut_off_minority(&mut self) -> Vec<(Party, Party)> {
         if !self.wild.minority_late {
             return Vec::new();
@@ -88,7 +86,7 @@ impl World<'_> {
         let quorum = quorum::size(node_count);
         let mut sound_count = (0..node_count).filter(|node| is_sound(*node)).count();
         let mut cut_off = Vec::new();
-        // Whoever comes first has the greatest chance, so it is not always the same.
+        // Start at a random node, because earlier nodes are more likely to be chosen.
         let first = chance.below(node_count as u64) as usize;
         for node in (first..node_count).chain(0..first) {
             if cut_off.len() == node_count - quorum || sound_count == quorum && is_sound(node) {
@@ -105,7 +103,7 @@ impl World<'_> {
         walls
     }
 
-    /// Any directed graph of the nodes is as likely as any other; clients reach all.
+    /// Applies a uniformly random directed graph to the nodes. Clients are unaffected.
     pub(super) fn graph(&mut self, chance: &mut Chance) {
         let node_count = self.swarm.node_count;
         let ways = (0..node_count).flat_map(|from| (0..node_count).map(move |to| (from, to)));
@@ -117,8 +115,7 @@ impl World<'_> {
         self.wall_off(walls, chance);
     }
 
-    /// A plug that does not sit: it bounces every half to two patiences, between two nodes or
-    /// between one and all others.
+    /// Toggles a node's links to one or all peers, every 0.5 to 2 election timeouts.
     pub(super) fn flap(&mut self, chance: &mut Chance) {
         let node_count = self.swarm.node_count;
         let node = self.any_node(chance);
@@ -146,7 +143,7 @@ impl World<'_> {
                 self.network.wall(*from, *to, false);
             }
         }
-        // The last time, it comes.
+        // Always finish with the links unblocked.
         if flap.left > 0 || flap.is_up {
             flap.is_up = !flap.is_up;
             flap.left = flap.left.saturating_sub(1);
@@ -161,7 +158,7 @@ impl World<'_> {
         self.network.clog(node, until);
     }
 
-    /// A frame of some size takes a node as long as all of its patience.
+    /// Limits a node to receiving 1 to 100 kB per election timeout.
     pub(super) fn slow_receiver(&mut self, chance: &mut Chance) {
         let node = self.any_node(chance);
         let size = chance.between(1_000, 100_000);
@@ -172,8 +169,8 @@ impl World<'_> {
         self.plan_undo(span, Undo::Receiver(node));
     }
 
-    /// A connection breaks: both ends hear of it, each when its news arrives; or the end that was
-    /// dialled forgets it, and the other hears only when it says something.
+    /// Resets a random connection at both ends. With `is_silent`, only the acceptor drops it, and the dialler
+    /// finds out when it next sends.
     pub(super) fn lose_link(&mut self, chance: &mut Chance, is_silent: bool) {
         let ids = self.network.ids();
         if ids.is_empty() {

@@ -1,12 +1,11 @@
-//! What goes wrong with disks: no space, errors, silence, and bytes that are not what was written.
+//! Disk faults: full disks, I/O errors, stalls and corruption.
 //!
-//! The last is under an atlas. A node that finds what it had promised damaged must know it, doubt
-//! what it cannot know, and be as before once the others have helped. So only so many disks are hit
-//! at a time that the others are a majority, and have every acknowledged block; and only where later
-//! bytes on the same disk bear witness of the promise: where nothing does, no reader could tell
-//! damage from a write that was never done. A disk counts as sound again when its node doubts
-//! nothing any more. A write that was lost while the process ran is put back if it ends before it
-//! has written on.
+//! A node must detect corruption of durable data, become unsure about what it may have lost, and recover with
+//! its peers' help. Corruption is therefore limited to recoverable cases. The intact disks always form a
+//! majority, and so hold every acknowledged block. Data is corrupted only if later data on the same disk
+//! records it as durable; otherwise it would look like a write that never completed. For the same reason, a
+//! lost write is restored if the process ends before writing more. A disk counts as intact again once its
+//! node is no longer unsure.
 
 use std::ops::Range;
 
@@ -25,7 +24,7 @@ use crate::log::WriteId;
 use crate::raft::quorum;
 use crate::shard::{Shard, Source};
 
-/// So many runs lie near a journal's end.
+/// How many write batches count as near the end of a journal.
 const LAST_COUNT: usize = 8;
 
 impl World<'_> {
@@ -36,8 +35,8 @@ impl World<'_> {
         self.plan_undo(span, Undo::Space(node));
     }
 
-    /// No disk has space for segments, and when journals have had time to fill up all processes
-    /// end: those that come after find a full journal, and of nothing in it that it is decided.
+    /// Fills all disks, and crashes all processes once the journals have had time to fill. They restart with
+    /// full journals of blocks that are not known to be committed.
     pub(super) fn squeeze(&mut self, chance: &mut Chance) {
         self.marks.squeezes += 1;
         let span = self.swarm.full_span;
@@ -56,14 +55,13 @@ impl World<'_> {
         self.nodes[node].stuck_until = self.now.after(chance.about(self.swarm.stuck_span));
     }
 
-    /// One of the next reads or writes of a node fails, or is the last thing that its process does.
+    /// Arms an error or crash at one of a random node's next disk completions.
     pub(super) fn set_trap(&mut self, chance: &mut Chance, trap: fn(u64) -> Trap) {
         let node = self.any_node(chance);
         self.nodes[node].trap = Some(trap(chance.below(20)));
     }
 
-    /// A process ends, and what its disk had promised to keep is damaged before the next one reads
-    /// it.
+    /// Crashes a process and corrupts durable data on its disk before the restart.
     pub(super) fn damage(&mut self, chance: &mut Chance) {
         let node = self.any_node(chance);
         if self.nodes[node].is_damaged || !self.can_damage() {
@@ -74,8 +72,7 @@ impl World<'_> {
         self.damage_run(node, chance);
     }
 
-    /// The same, and the process runs on, over a disk that is not what it thinks; or one of its
-    /// next writes is lost.
+    /// Corrupts durable data under a running process, or arranges to lose one of its next writes.
     pub(super) fn rot(&mut self, chance: &mut Chance) {
         let node = self.any_node(chance);
         let machine = &mut self.nodes[node];
@@ -90,8 +87,8 @@ impl World<'_> {
         }
     }
 
-    /// All processes end, and every disk is damaged before they start again: where no copy need be
-    /// intact, each must doubt what it lost, or have lost nothing.
+    /// Crashes all processes and corrupts every disk. No copy need survive, but each node must detect its
+    /// loss or have lost nothing.
     pub(super) fn ruin(&mut self) {
         self.marks.ruins += 1;
         let chance = &mut Chance::new(mixed(self.swarm.seed ^ 0x5255_494e));
@@ -104,8 +101,7 @@ impl World<'_> {
         }
     }
 
-    /// What of a disk's journal cannot be read while a process starts, if anything: all is there when the
-    /// next one does.
+    /// May pick a journal range that is unreadable during this start only.
     pub(super) fn misread(&mut self, node: Party) -> Option<(Source, Range<u64>)> {
         let is_due = self.is_hostile && self.swarm.disk_error > 0 && self.chance.one_in(2);
         if !is_due || !self.nodes[node].is_damaged && !self.can_damage() {
@@ -115,7 +111,7 @@ impl World<'_> {
         if extents.is_empty() {
             return None;
         }
-        // What was said last of a group is most often near the end.
+        // A group's latest state is usually near the end.
         if self.chance.one_in(2) {
             extents.drain(..extents.len().saturating_sub(LAST_COUNT));
         }
@@ -131,15 +127,15 @@ impl World<'_> {
         Some((Source::Journal { slot }, begin..end))
     }
 
-    /// A start goes on without what it could not read.
+    /// Records that a process started without the unreadable range.
     pub(super) fn on_misread(&mut self, node: Party) {
         self.marks.starts_misread += 1;
         self.oracle.ledgers[node].damage();
         self.do_without(node, "something cannot be read at the start");
     }
 
-    /// Whether a read fails. Its process goes on, as a real one does, and takes what it lacks for damaged:
-    /// only where the others would be a majority without it.
+    /// Whether this read fails. The process continues and treats the data as corrupt, so reads fail only if
+    /// the other disks form a majority.
     pub(super) fn fails_read(&mut self, node: Party) -> bool {
         let machine = &self.nodes[node];
         let is_due = matches!(machine.trap, Some(Trap::Error(0)));
@@ -147,7 +143,7 @@ impl World<'_> {
             return false;
         }
         self.marks.reads_failed += 1;
-        // Of one that is damaged already it is known what its process has found.
+        // If the disk is already corrupt, keep the ledger's recovery state.
         if !machine.is_damaged {
             self.oracle.ledgers[node].damage();
         }
@@ -158,7 +154,7 @@ impl World<'_> {
         true
     }
 
-    /// A process does without what it could not read: to the others it is as if that were lost.
+    /// Marks a disk as damaged after a read error, which peers cannot distinguish from data loss.
     fn do_without(&mut self, node: Party, why: &str) {
         let machine = &mut self.nodes[node];
         machine.is_misread |= !machine.is_damaged;
@@ -167,7 +163,7 @@ impl World<'_> {
             .say(Lane::Node(node), "damage", format_args!("{why}"));
     }
 
-    /// Damages a run that a disk had promised to keep. False if there is none.
+    /// Corrupts a random durable write batch. Returns false if none is eligible.
     pub(super) fn damage_run(&mut self, node: Party, chance: &mut Chance) -> bool {
         let ledger = &self.oracle.ledgers[node];
         let extents = if self.swarm.damage_last {
@@ -182,7 +178,7 @@ impl World<'_> {
         true
     }
 
-    /// Damages this run.
+    /// Corrupts the given write batch.
     pub(super) fn damage_extent(&mut self, node: Party, extent: Extent, chance: &mut Chance) {
         let Extent { lsn, size, .. } = extent;
         let end = Lsn(lsn.0 + size as u64);
@@ -200,7 +196,7 @@ impl World<'_> {
         self.trace.say(Lane::Node(node), "damage", text);
     }
 
-    /// A write of a journal is reported done, and most often it is.
+    /// Completes a journal write, or loses it if `Trap::Lose` is due.
     pub(super) fn complete_store(&mut self, node: Party, number: u64, write: WriteId) {
         let loses = matches!(self.nodes[node].trap, Some(Trap::Lose(0)));
         let can_lose = loses && !self.nodes[node].is_damaged && self.can_damage();
@@ -221,8 +217,7 @@ impl World<'_> {
         self.trace.say(Lane::Node(node), "damage", text);
     }
 
-    /// A process is gone. A write that its disk lost is not missed if nothing was written behind
-    /// it: then it is there after all.
+    /// After a process ends, restores its lost write unless a later write makes the loss detectable.
     pub(super) fn spare_lost(&mut self, node: Party) {
         let machine = &mut self.nodes[node];
         let Some((lost, end)) = machine.lost.take() else {
@@ -238,8 +233,8 @@ impl World<'_> {
         }
     }
 
-    /// A segment of some node is damaged while it is in use, or its beginning before a process starts.
-    /// Whoever reads it finds that out, and it is mended.
+    /// Corrupts a random segment: anywhere while its process runs, or in its first sector before a restart.
+    /// The node must detect this and rebuild the segment.
     pub(super) fn damage_segment(&mut self) {
         if !self.wild.segment_damage || !self.can_damage() {
             return;
@@ -265,7 +260,7 @@ impl World<'_> {
         self.trace.say(Lane::Node(node), "damage", text);
     }
 
-    /// Whether the disks that are sound would still be a majority without one.
+    /// Whether the cluster can tolerate one more corrupt disk.
     pub(super) fn can_damage(&self) -> bool {
         let node_count = self.swarm.node_count;
         let sound = self.nodes.iter().filter(|node| !node.is_damaged).count();
@@ -275,8 +270,8 @@ impl World<'_> {
         }
     }
 
-    /// After a step of a node: a disk that had lost something has all again, or knows better. A hole
-    /// in the journal may have come to stand in a segment, and a restart forgets which.
+    /// After a step, marks a disk as intact if the node has recovered. No segment may be corrupt either,
+    /// because a gap in the journal may have moved into a segment, and a restart forgets which.
     pub(super) fn maybe_mend(&mut self, node: Party) {
         let machine = &mut self.nodes[node];
         let shard = machine.process.iter().map(|process| &process.shard);
@@ -295,7 +290,8 @@ impl World<'_> {
         }
     }
 
-    /// A read or write of a node is done: true if its process ends for that, and hears nothing.
+    /// Applies an armed trap at a disk completion. Returns true if the process crashed before seeing the
+    /// completion.
     pub(super) fn springs_trap(&mut self, node: usize, number: Option<u64>) -> bool {
         let machine = &mut self.nodes[node];
         let is_error = match &mut machine.trap {
@@ -305,7 +301,7 @@ impl World<'_> {
                 return false;
             }
             Some(Trap::Lose(_)) => return false,
-            // It is for `fails_read`, or the next write.
+            // Leave read errors to `fails_read`, or to the next write.
             Some(Trap::Error(_)) if number.is_none() => return false,
             Some(Trap::Crash(_)) => false,
             Some(Trap::Error(_)) => true,
@@ -316,7 +312,7 @@ impl World<'_> {
             self.marks.disk_errors += 1;
         } else {
             self.marks.crashes_at_completion += 1;
-            // The bytes may be all there; nobody was told.
+            // The write may have reached the disk without being reported.
             if let Some(number) = number.filter(|_| chance.one_in(2)) {
                 machine.disk.complete(number);
             }
@@ -333,7 +329,7 @@ impl World<'_> {
     }
 }
 
-/// What a read gives where some sectors fail: zeros for those, and nothing where that would be all.
+/// The result of a failed read: either one sector is zeroed, or nothing is returned.
 pub(super) fn without_some(bytes: &[u8], chance: &mut Chance) -> Bytes {
     let sector_count = bytes.len().div_ceil(SECTOR_SIZE) as u64;
     if sector_count < 2 || chance.one_in(2) {
@@ -358,7 +354,7 @@ mod tests {
         (swarm.damage, swarm.damage_last) = (1, true);
         swarm.fault_count = 5;
         let mut told = Vec::new();
-        // What comes of it is not judged here: recovery may not be able to tell.
+        // Ignore the result, because recovery may be unable to detect this corruption.
         let _ = run(
             &swarm,
             Some(&mut |record| {

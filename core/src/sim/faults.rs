@@ -1,7 +1,7 @@
-//! What goes wrong with processes, loops and clocks, and how every fault ends. The network's faults
-//! are in `cuts`, the disks' in `damage`.
+//! Injects process, scheduling and clock faults, and ends faults of all kinds. Network faults are in `cuts`,
+//! and disk faults in `damage`.
 //!
-//! Each does its harm at once; what lasts is undone by an event of its own, or when the burst ends.
+//! A fault takes effect immediately. A lasting one ends by an `Undo` event, or with its burst.
 
 use super::chance::Chance;
 use super::cuts::Flap;
@@ -15,34 +15,34 @@ use super::world::{Ending, Event, World};
 use crate::frame::code::RefusedReason;
 use crate::id::Nanos;
 
-/// How long a process that is to stop may owe anybody anything, as in a real loop.
+/// How long a graceful stop may take to drain, as in the real event loop.
 pub(super) const STOP_PATIENCE: Nanos = Nanos::from_millis(1_000);
-/// And how long it then waits for its writes.
+/// How long the process then waits for writes in flight.
 const WRITE_PATIENCE: Nanos = Nanos::from_millis(2_000);
 
-/// How a fault that lasts ends.
+/// The end, or next phase, of a lasting fault.
 #[derive(Clone, Debug)]
 pub(super) enum Undo {
-    /// These walls, from and to, come down.
+    /// Unblocks these links, given as sender and receiver.
     Walls(Vec<(Party, Party)>),
     /// A node has the right addresses again.
     Misroute(Party),
-    /// A way goes or comes, and will again.
+    /// Toggles a flapping link.
     Flap(Flap),
-    /// A node takes its bytes as they come.
+    /// Removes a node's receive rate limit.
     Receiver(Party),
-    /// A node's segments find space.
+    /// Frees space on a node's disk.
     Space(Party),
-    /// A loop has its processor again.
+    /// Ends a node's CPU starvation.
     Starved(Party),
-    /// All processes end, with the power or without.
+    /// Crashes all processes, optionally with a power loss.
     Squeezed { power: bool },
-    /// Of two halves the one that was away is back, and the other goes.
+    /// Starts the second phase of a `relay` fault.
     Relayed(Relay),
 }
 
 impl World<'_> {
-    /// Does what was planned.
+    /// Injects a scheduled fault, unless its burst is over.
     pub(super) fn on_fault(&mut self, fault: Planned) {
         if !self.is_hostile {
             return;
@@ -90,14 +90,14 @@ impl World<'_> {
         }
     }
 
-    /// Plans the end of a fault that lasts.
+    /// Schedules the end of a lasting fault.
     pub(super) fn plan_undo(&mut self, span: Nanos, undo: Undo) {
         let era = self.era;
         self.plan(self.now.after(span), Event::Undo(Box::new((era, undo))));
     }
 
     pub(super) fn on_undo(&mut self, era: u32, undo: Undo) {
-        // The burst may be over, and with it all its faults.
+        // The end of a burst has already undone its faults.
         if era != self.era || !self.is_hostile {
             return;
         }
@@ -115,7 +115,7 @@ impl World<'_> {
         }
     }
 
-    /// Any node that is not out for good.
+    /// A random node that is not permanently down.
     pub(super) fn any_node(&self, chance: &mut Chance) -> Party {
         let is_in = |node: &Party| !self.nodes[*node].is_out;
         let all: Vec<Party> = (0..self.swarm.node_count).filter(is_in).collect();
@@ -147,8 +147,8 @@ impl World<'_> {
         self.crash(node, power);
     }
 
-    /// As an operator or a service manager does: the process is to owe nobody anything by its end.
-    /// False if there is none, or it is on its way out already.
+    /// Requests a graceful stop, as a service manager would. Returns false if the process is down or already
+    /// stopping.
     pub(super) fn ask_to_stop(&mut self, node: Party) -> bool {
         let life = self.nodes[node].life;
         let Some(process) = &mut self.nodes[node].process else {
@@ -165,8 +165,7 @@ impl World<'_> {
         true
     }
 
-    /// A process that has left waits for its writes, takes nothing more, and ends; the next one
-    /// starts.
+    /// Finishes a graceful stop: drops new input, waits for writes in flight, exits and schedules a restart.
     pub(super) fn leave(&mut self, node: Party) {
         let (now, machine) = (self.now, &mut self.nodes[node]);
         let process = machine.process.as_mut().expect("it is leaving");
@@ -189,8 +188,7 @@ impl World<'_> {
         self.plan(now.after(restart), Event::Start { node });
     }
 
-    /// Whoever let something due pass is not waited for any longer, and whoever is one too many has
-    /// to go: some of a node's connections, peers' and clients'.
+    /// Evicts a random subset of a node's peer and client connections, as overload or timeouts would.
     fn turn_away(&mut self, chance: &mut Chance) {
         let node = self.any_node(chance);
         let life = self.nodes[node].life;
@@ -212,7 +210,7 @@ impl World<'_> {
         }
     }
 
-    /// False if there is no process that could.
+    /// Stalls a random node's event loop. Returns false if that node is down.
     fn stall(&mut self, chance: &mut Chance, mean: Nanos) -> bool {
         let node = self.any_node(chance);
         let until = self.now.after(chance.about(mean));
@@ -230,7 +228,7 @@ impl World<'_> {
         true
     }
 
-    /// As a stop signal does, for longer than the others wait for a leader.
+    /// Freezes a process as `SIGSTOP` does, for two election timeouts on average.
     fn freeze(&mut self, chance: &mut Chance) {
         let patience = self.swarm.patience();
         let is_frozen = self.stall(chance, Nanos(patience.0 * 2));
@@ -255,7 +253,7 @@ impl World<'_> {
         }
     }
 
-    /// Ends all faults: from here on the cluster has to heal.
+    /// Ends all faults and restarts the nodes that are down.
     pub(super) fn heal(&mut self) {
         self.is_hostile = false;
         self.era += 1;
@@ -280,7 +278,7 @@ impl World<'_> {
             machine.trap = None;
             machine.next_fuse = None;
             machine.stuck_until = Nanos(0);
-            // Somebody has found out, and starts the process again: it sees what is left.
+            // Restart the process so that recovery detects the corruption.
             if machine.is_rotten {
                 self.stop(node, false);
             }
@@ -290,7 +288,7 @@ impl World<'_> {
             }
             if let Some(process) = &mut machine.process {
                 process.fuse = None;
-                // Whoever stands still does so no longer.
+                // End any stall.
                 process.busy_until = self.now;
                 self.plan_turn_anew(node, self.now);
             } else {

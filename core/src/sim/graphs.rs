@@ -1,8 +1,7 @@
-//! Every way in which a few nodes can be linked: where the cluster must live, and whether it does.
+//! Checks availability on every connectivity graph of a small cluster.
 //!
-//! A graph takes the place of the full mesh while a leader leads. What must come of it is said by
-//! [`Case::fate`] from the links alone; what does come of it, [`Case::play`] finds out with the nodes
-//! that ship. Knows no Raft.
+//! A graph replaces the full mesh while there is a leader. [`Case::fate`] predicts from the links alone
+//! whether the cluster can make progress, and [`Case::play`] simulates it with real shards.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,19 +13,19 @@ use super::scenario::stage::{News, Stage};
 use crate::id::Nanos;
 use crate::raft::quorum;
 
-/// A cluster that can live does so within this many timeouts.
+/// A cluster that can make progress must do so within this many election timeouts.
 pub const TIMEOUT_COUNT_MAX: u64 = 10;
 
-/// From node to node: a room.
+/// One-way latency, as on a local network.
 const LATENCY: Nanos = Nanos::from_micros(100);
 
-/// Time in which something is decided, or a hand-over is done, where all is well.
+/// Enough time for a commit or a leadership transfer in a healthy cluster.
 const CALM_SPAN: Nanos = Nanos::from_millis(100);
 
-/// A client that was refused asks again after this.
+/// Pause before a client retries a refused append.
 const ASK_SPAN: Nanos = Nanos::from_millis(3);
 
-/// Links of a few nodes, each direction by itself.
+/// A directed graph of the working links between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Graph {
     node_count: usize,
@@ -63,7 +62,7 @@ impl Graph {
         (0..1 << pairs.len()).map(graph).collect()
     }
 
-    /// Nodes, linked or not.
+    /// The number of nodes, including isolated ones.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.node_count
@@ -73,14 +72,14 @@ impl Graph {
         self.links.contains(&(from, to))
     }
 
-    /// Whether a node and those that it hears and that hear it are a majority.
+    /// Whether a node and the peers with which it has two-way links form a majority.
     fn reaches_majority(&self, node: Party) -> bool {
         let is_peer = |peer: &Party| self.has(node, *peer) && self.has(*peer, node);
         let peer_count = (0..self.node_count).filter(is_peer).count();
         peer_count + 1 >= quorum::size(self.node_count)
     }
 
-    /// The same for all graphs that differ in their nodes' numbers only.
+    /// The canonical form, which is equal for isomorphic graphs.
     fn shape(&self) -> Self {
         let relabelled = permutations(self.node_count).into_iter().map(|numbers| {
             let links = self.links.iter().map(|(a, b)| (numbers[*a], numbers[*b]));
@@ -94,7 +93,7 @@ impl Graph {
         }
     }
 
-    /// Its links, in words: `1-2 1>3`.
+    /// Formats the links: `1-2` is two-way, and `1>3` one-way.
     fn text(&self) -> String {
         let mut text = String::new();
         for (from, to) in &self.links {
@@ -137,43 +136,43 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
     all
 }
 
-/// What must come of a case.
+/// The expected result of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
-    /// A node that reaches a majority has every decided block: it can be elected.
+    /// A node that reaches a majority has every committed block, so it can be elected.
     Lives,
-    /// Who reaches a majority lacks a decided block. A relay through it would do.
+    /// Every node that reaches a majority lacks a committed block. Progress would require relaying messages.
     Outdated,
-    /// Nobody reaches a majority.
+    /// No node reaches a majority.
     Apart,
 }
 
-/// A graph, who leads when it comes, and who lacks the last decided block then.
+/// A graph, and the cluster's state when it is applied.
 #[derive(Clone, Debug)]
 pub struct Case {
     /// The links that are left.
     pub graph: Graph,
-    /// Led the full mesh.
+    /// The leader before the graph is applied.
     pub leader: usize,
-    /// Was cut off while the last block was decided.
+    /// A node that missed the last committed block, if any.
     pub stale: Option<usize>,
 }
 
-/// What came of a case.
+/// The observed result of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The longest wait for a leader's word when the graph came, with its spread.
+    /// The longest election timeout, including jitter, when the graph was applied.
     pub timeout: Nanos,
-    /// Until a record that was appended since was acknowledged; none if it took too long.
+    /// Time until a new append was acknowledged; `None` if none was in time.
     pub live_after: Option<Nanos>,
-    /// Leaders elected after that, while nothing changed.
+    /// Leaders elected after that, while the graph stayed unchanged.
     pub later_leader_count: usize,
-    /// Until a record was acknowledged once all links were back.
+    /// Time until an append was acknowledged after all links were restored.
     pub healed_after: Option<Nanos>,
 }
 
 impl Case {
-    /// All cases of these graphs: each leader, without and with a stale node next to it in number.
+    /// All cases of these graphs: each node as leader, with the next node either current or stale.
     #[must_use]
     pub fn of(graphs: &[Graph]) -> Vec<Self> {
         let cases = graphs.iter().flat_map(|graph| {
@@ -189,8 +188,8 @@ impl Case {
         cases.collect()
     }
 
-    /// What must come of it. A node that lacks a decided block has it soon if the leader's words
-    /// still reach it: they are under way.
+    /// Predicts the result. A stale node counts as current if the leader can still send to it, because the
+    /// missing block is in flight.
     #[must_use]
     pub fn fate(&self) -> Fate {
         let nodes = 0..self.graph.node_count;
@@ -208,10 +207,10 @@ impl Case {
         }
     }
 
-    /// Finds out what comes of it.
+    /// Simulates the case.
     ///
     /// # Panics
-    /// If anything that must hold in every run does not.
+    /// If an invariant is violated.
     #[must_use]
     pub fn play(&self) -> Outcome {
         let mut stand = Stand::new(self);
@@ -250,13 +249,13 @@ struct Stand {
     cluster: Cluster<'static>,
     /// Counts rounds of records.
     round: usize,
-    /// Somebody's record of this round is in the log.
+    /// Whether any append of this round was acknowledged.
     is_acked: bool,
     leader_count: usize,
 }
 
 impl Stand {
-    /// A full mesh that the case's leader leads.
+    /// Starts a fully connected cluster with the case's leader.
     fn new(case: &Case) -> Self {
         let count = case.graph.node_count;
         let plan = Plan {
@@ -297,14 +296,15 @@ impl Stand {
         bid.expect("nodes that ship take appends");
     }
 
-    /// At each node somebody appends a record.
+    /// Starts a round, in which each node's client appends a record.
     fn ask_all(&mut self) {
         self.round += 1;
         self.is_acked = false;
         (0..self.cluster.node_count()).for_each(|client| self.ask(client));
     }
 
-    /// Lets clients ask again until one of this round is acknowledged, and says after how long.
+    /// Retries until an append of this round is acknowledged. Returns the elapsed time, or `None` after
+    /// `patience`.
     fn wait(&mut self, patience: Nanos) -> Option<Nanos> {
         let begin = self.cluster.now();
         while !self.is_acked {
@@ -328,7 +328,7 @@ impl Stand {
                 operation: Operation::Append(text),
                 answer,
             } => {
-                // Of an earlier round nobody waits for an answer any more.
+                // Ignore replies from earlier rounds.
                 if text != format!("{}-{client}", self.round) {
                     return;
                 }

@@ -1,7 +1,7 @@
-//! What clients sent, were told and saw, and whether that can all be true of one log.
+//! Records what clients sent and received, and checks that it is consistent with a single log.
 //!
-//! A record says who made it, so that each can be judged by itself. Knows no Raft; the committed
-//! blocks come from the oracle.
+//! Each record encodes its producer and sequence number, so it can be verified alone. The committed blocks
+//! come from the oracle.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,18 @@ use super::tokens::Tokens;
 use crate::log::block::BlockKind;
 use crate::log::block::{Append, AppendHeader, Block, records};
 
-/// Bytes of a record that say what it is.
+/// Size of the identifying prefix of every record.
 pub(super) const RECORD_SIZE_MIN: usize = 24;
 
-/// A producer's life.
+/// A producer id and epoch.
 pub(super) type Life = (u64, u32);
 
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     record_count: u32,
-    /// Counts appends of this number that were given up after a refusal.
+    /// How often the append with this sequence number was replaced after a refusal.
     version: u32,
-    /// Of the first record, once a producer was told.
+    /// The offset of the first record, once acknowledged.
     offset: Option<u64>,
     asked_at: u64,
     token: u64,
@@ -31,24 +31,24 @@ struct Sent {
     is_stale: bool,
 }
 
-/// All that clients know.
+/// The requests and replies of all clients.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Appends by the first record's sequence, for each life.
+    /// For each producer epoch: its appends, by first sequence number.
     lives: BTreeMap<Life, BTreeMap<u64, Sent>>,
-    /// By group: all records below are known to somebody to be committed.
+    /// By group: the highest committed end offset that any client has seen.
     known_ends: Vec<u64>,
-    /// By group: no record below is kept, as somebody knows who asked for that.
+    /// By group: the highest start offset that a trim reply has reported.
     known_starts: Vec<u64>,
-    /// By group: what its records' moments may be.
+    /// By group: the linearizability constraints.
     linear: Vec<Linear>,
-    /// Counts questions and answers.
+    /// A logical clock, advanced by requests and replies.
     moment: u64,
     /// Present if the producers use fencing tokens.
     pub(super) tokens: Option<Tokens>,
 }
 
-/// Puts the bytes of one record where others were.
+/// Replaces the contents of `bytes` with the record that the other arguments determine.
 pub(super) fn put_record(
     bytes: &mut Vec<u8>,
     life: Life,
@@ -79,13 +79,13 @@ impl History {
         }
     }
 
-    /// The next moment: every question and every answer has one of its own.
+    /// Returns a new, unique logical time.
     pub(super) fn moment(&mut self) -> u64 {
         self.moment += 1;
         self.moment
     }
 
-    /// A producer made an append, or made it anew after a refusal.
+    /// Records a new append, or the replacement of a refused one.
     pub(super) fn on_made(&mut self, life: Life, sequence: u64, record_count: u32, version: u32) {
         let sent = Sent {
             record_count,
@@ -125,7 +125,7 @@ impl History {
         sent.is_stale = true;
     }
 
-    /// A producer was told that an append is committed. True if it was told so before.
+    /// Checks and records an acknowledgement. Returns true if it is a duplicate.
     pub(super) fn on_acked(
         &mut self,
         group: usize,
@@ -160,22 +160,22 @@ impl History {
         false
     }
 
-    /// What a linearizable read that begins now must see.
+    /// The lowest end offset that a linearizable read starting now may return.
     pub(super) fn known_end(&self, group: usize) -> u64 {
         self.known_ends[group]
     }
 
-    /// What a linearizable read that begins now must not see.
+    /// The lowest offset from which a linearizable read starting now may return records.
     pub(super) fn known_start(&self, group: usize) -> u64 {
         self.known_starts[group]
     }
 
-    /// Somebody was told that the log is trimmed.
+    /// Records an acknowledged trim.
     pub(super) fn on_trimmed(&mut self, group: usize, start: u64) {
         self.known_starts[group] = self.known_starts[group].max(start);
     }
 
-    /// A reader was told where the log ends.
+    /// Checks and records the end offset that any read returned.
     pub(super) fn on_end_seen(&mut self, group: usize, end: u64, committed: &[Committed]) {
         let committed_end = committed.last().map_or(0, |last| last.end_offset);
         assert!(
@@ -189,14 +189,14 @@ impl History {
         }
     }
 
-    /// A reader that wants to see all there is was told where the log ends.
+    /// Records the end offset that a linearizable read returned.
     pub(super) fn on_end(&mut self, group: usize, end: u64, asked_at: u64) {
         let told_at = self.moment();
         self.linear[group].on_end(end, asked_at, told_at);
     }
 }
 
-/// Judges blocks that came to a reader at `from`, and says where they end.
+/// Checks that the blocks read at offset `from` are contiguous and committed. Returns their end offset.
 pub(super) fn judge_blocks(group: u32, from: u64, payload: &[u8], committed: &[Committed]) -> u64 {
     let mut next: Option<(u64, u64)> = None;
     let mut at = 0;
@@ -228,22 +228,22 @@ pub(super) fn judge_blocks(group: u32, from: u64, payload: &[u8], committed: &[C
     end
 }
 
-/// One whole reading of one replica's log.
+/// Verifies one replica's whole log against the history.
 #[derive(Debug)]
 pub(super) struct Audit {
     group: usize,
     next_index: u64,
     next_offset: u64,
-    /// Records below are gone, as it was told.
+    /// The start offset that the replica reported.
     start: u64,
-    /// Each producer's life and next sequence, in the order of the log.
+    /// Each producer's epoch and next sequence number at this point of the log.
     producers: BTreeMap<u64, (u32, u64)>,
     ends: BTreeMap<Life, u64>,
     /// The highest fencing token so far.
     token: u64,
-    /// When what stands in the log was asked for: offset, records, moment.
+    /// For each append in the log: its offset, record count and request time.
     asked: Vec<(u64, u32, u64)>,
-    /// Memory for the record that is expected next.
+    /// A reusable buffer for the expected record.
     expected: Vec<u8>,
 }
 
@@ -262,12 +262,12 @@ impl Audit {
         }
     }
 
-    /// Offset of the first record that is neither seen nor gone.
+    /// Offset of the first record that is neither read nor trimmed.
     pub(super) fn next_offset(&self) -> u64 {
         self.next_offset.max(self.start)
     }
 
-    /// The log begins there now; it may have no record any more.
+    /// Records a new start offset, which may leave the log empty.
     pub(super) fn on_start(&mut self, start: u64, oracle: &Oracle, history: &History) {
         assert!(start > self.next_offset(), "told of what it did not ask");
         self.start = start;
@@ -276,7 +276,7 @@ impl Audit {
         }
     }
 
-    /// What lies below an offset is gone: what stood there is known from when it was decided.
+    /// Skips the trimmed records below `offset`, checking their appends from the oracle's record instead.
     fn skip_to(&mut self, offset: u64, oracle: &Oracle, history: &History) {
         for (first, append) in oracle.past(self.group).between(self.next_offset, offset) {
             let life = (append.producer, append.epoch);
@@ -287,7 +287,7 @@ impl Audit {
         self.next_offset = offset;
     }
 
-    /// Takes the next blocks.
+    /// Checks the next blocks.
     pub(super) fn on_blocks(&mut self, payload: &[u8], oracle: &Oracle, history: &History) {
         let committed = oracle.committed(self.group);
         let mut at = 0;
@@ -301,7 +301,7 @@ impl Audit {
                 is_next.is_none_or(|index| header.index == index),
                 "blocks come without gaps"
             );
-            // No-ops may be skipped between answers: they have no offset to be asked for.
+            // No-op blocks have no offset to request, so they may be skipped between replies.
             assert!(header.index.0 >= self.next_index, "indexes go on");
             let begin = header.first_offset.0;
             if (self.next_offset + 1..=self.start).contains(&begin) {
@@ -340,7 +340,7 @@ impl Audit {
         }
     }
 
-    /// Exactly once and in order, for each producer.
+    /// Checks that an append was sent, is not fenced, and is next in its producer's sequence.
     fn on_append(
         &mut self,
         life: Life,
@@ -403,8 +403,8 @@ impl Audit {
         }
     }
 
-    /// Everything was read: nothing acknowledged is missing, and all that clients were told can have
-    /// happened at single moments in the order of this log.
+    /// After the whole log is read, asserts that no acknowledged append is missing and that the history is
+    /// linearizable.
     pub(super) fn finish(&self, history: &History, group_of: impl Fn(u64) -> usize) {
         let mut linear = history.linear[self.group].clone();
         for (offset, count, asked_at) in &self.asked {

@@ -1,29 +1,28 @@
-//! Whether what clients did to one log can have happened at single moments, in the order of the
-//! log, each moment between question and answer (Herlihy and Wing 1990).
+//! Checks that the history of one log is linearizable (Herlihy and Wing 1990): each operation takes effect at
+//! one instant between its request and its reply, in log order.
 //!
-//! An append-only log makes this cheap: its final content is the order of the appends, so for each
-//! record there is a latest event before its moment (`low`) and an earliest one after it (`high`).
-//! The history is linearizable if and only if no record's `low`, nor that of one before it, reaches
-//! the `high` of that record or one behind it. Time and room are linear in records and operations.
-//! Moments are numbers that only grow; knows no record but by its offset.
+//! An append-only log makes this cheap, because its final contents give the order of the appends. Each record
+//! has a lower bound (`low`) and an upper bound (`high`) on its linearization point, in logical time. The
+//! history is linearizable if and only if each record's `low` is below the `high` of that record and all
+//! later ones. Time and space are linear in records and operations.
 //!
 //! ```text
-//!   append at o, asked at a, told at b      low[o] >= a    high[o] <= b
-//!   "the end is e", asked at a, told at b   high[e-1] <= b (it was there)   low[e] >= a (it was not)
+//! append at o, sent at a, reply at b: low[o] >= a, high[o] <= b
+//! read of end e, sent at a, reply at b: high[e-1] <= b (it existed), low[e] >= a (it did not)
 //! ```
 
-/// Why a history cannot have happened.
+/// Evidence that a history is not linearizable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Contradiction {
-    /// The record at this offset was there by `high`...
+    /// The record whose bounds conflict.
     pub(super) offset: u64,
-    /// ...as somebody was told then,
+    /// A reply shows that the record existed by this time.
     pub(super) high: u64,
-    /// and yet not before `low`, as somebody was told who asked then, of it or of one before it.
+    /// A request shows that it, or an earlier record, did not exist before this time.
     pub(super) low: u64,
 }
 
-/// What is known of each record's moment, by offset.
+/// The bounds on each record's linearization point, by offset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Linear {
     low: Vec<u64>,
@@ -31,7 +30,6 @@ pub(super) struct Linear {
 }
 
 impl Linear {
-    /// Nothing is known.
     pub(super) fn new() -> Self {
         Self::default()
     }
@@ -55,22 +53,21 @@ impl Linear {
         self.high[at] = self.high[at].min(moment);
     }
 
-    /// Records at `offset` and behind it were asked to be appended at a moment; that they are is
-    /// known from the log alone.
+    /// Notes when the append of `count` records, later found at `offset`, was requested.
     pub(super) fn on_asked(&mut self, offset: u64, count: u64, asked_at: u64) {
         for offset in offset..offset + count {
             self.not_before(offset, asked_at);
         }
     }
 
-    /// Somebody was told that these records are in the log.
+    /// Notes when a reply showed these records to be in the log.
     pub(super) fn on_told(&mut self, offset: u64, count: u64, told_at: u64) {
         for offset in offset..offset + count {
             self.not_after(offset, told_at);
         }
     }
 
-    /// Somebody who wants to see all that is there asked for the end and was told it.
+    /// Notes a linearizable read that returned the end offset `end`.
     pub(super) fn on_end(&mut self, end: u64, asked_at: u64, told_at: u64) {
         assert!(asked_at < told_at, "an answer comes after its question");
         if let Some(last) = end.checked_sub(1) {
@@ -79,14 +76,14 @@ impl Linear {
         self.not_before(end, asked_at);
     }
 
-    /// The first contradiction, if there is one. What lies at `end` and behind it was never there.
+    /// Checks the history against a log that ends at `end`.
     ///
     /// # Errors
-    /// Which record cannot have had its moment.
+    /// Returns the first record that has no valid linearization point.
     pub(super) fn judge(&self, end: u64) -> Result<(), Contradiction> {
         let end = usize::try_from(end).expect("logs fit the memory");
         let known = end.min(self.low.len());
-        // A record behind the log's end was seen, or a question's answer depends on it.
+        // No client may have seen a record beyond the final end.
         if let Some(at) = (known..self.high.len()).find(|at| self.high[*at] < u64::MAX) {
             return Err(Contradiction {
                 offset: at as u64,
@@ -121,7 +118,7 @@ mod tests {
 
     #[derive(Clone, Copy, Debug)]
     enum Act {
-        /// Of one record; what became of it stands in the log, or nowhere.
+        /// Appends one record. `at` is its offset, or `None` if it was never stored.
         Append {
             at: Option<u64>,
         },
@@ -134,11 +131,11 @@ mod tests {
     struct Operation {
         act: Act,
         asked_at: u64,
-        /// None: nobody was told.
+        /// `None` if there was no reply.
         told_at: Option<u64>,
     }
 
-    /// Whether the operations can be put in an order, one after the other: slow and obvious.
+    /// The reference check: searches all orders of the operations for a valid one.
     fn can_be_ordered(operations: &[Operation], done: u32, length: u64, final_length: u64) -> bool {
         if done.count_ones() as usize == operations.len() {
             return length == final_length;
@@ -150,7 +147,7 @@ mod tests {
             .min()
             .unwrap_or(u64::MAX);
         (0..operations.len()).any(|number| {
-            // Whatever was told before another was asked stands before it.
+            // An operation that completed before another began must precede it.
             if !left(number) || operations[number].asked_at > first_told {
                 return false;
             }
@@ -187,12 +184,11 @@ mod tests {
         linear.judge(final_length).is_ok()
     }
 
-    /// A small history that may be true or not: a log of up to four records, each appended by one
-    /// operation, and up to four questions.
+    /// A random history, valid or not, with up to four stored records and four reads.
     fn history(chance: &mut Chance) -> (Vec<Operation>, u64) {
         let length = chance.below(5);
         let span = |chance: &mut Chance, operations: usize| {
-            // Every moment is one of its own.
+            // Keep the times of different operations distinct.
             let number = operations as u64;
             let asked_at = chance.below(12) * 16 + number;
             let told_at = asked_at + (1 + chance.below(6)) * 16;
@@ -239,7 +235,7 @@ mod tests {
             assert_eq!(found, expected, "{operations:#?} of a log of {length}");
             counts[usize::from(found)] += 1;
         }
-        // Both verdicts are common, or nothing was tried.
+        // The test is only meaningful if both verdicts are common.
         assert!(counts.iter().all(|count| *count > 20_000), "{counts:?}");
     }
 

@@ -1,4 +1,4 @@
-//! What happened in a run, counted: seeds that find nothing prove nothing if nothing happened.
+//! Coverage counters. A passing seed is only evidence for the situations that it reached.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ macro_rules! marks {
         }
 
         impl Marks {
-            /// Adds another run's.
+            /// Adds the counts of another run.
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
@@ -40,25 +40,25 @@ marks! {
     reordered,
     /// Frames damaged on their way.
     corrupted,
-    /// Streams given up because something of them was no frame, or no block.
+    /// Corrupted frames, blocks and appends that their receiver rejected.
     corruptions_refused,
-    /// Frames for which a connection had no room.
+    /// Frames dropped because a connection's queue was full.
     queue_full,
     /// Faults of all kinds.
     faults,
     /// Partitions begun.
     partitions,
-    /// One side began not to hear the other.
+    /// One-way partitions.
     one_way_cuts,
-    /// Ways between nodes opened and closed at will.
+    /// Random connectivity graphs applied.
     graphs,
-    /// Ways that began to go and come.
+    /// Flapping-link faults.
     flaps,
-    /// Nodes that nothing reached for a while.
+    /// Pauses in the delivery to a node.
     clogs,
-    /// Nodes that took their bytes slowly.
+    /// Limits on a node's receive rate.
     slow_receivers,
-    /// Connections that one end forgot.
+    /// Connections left half-open.
     half_open,
     /// Connections broken.
     links_lost,
@@ -66,13 +66,13 @@ marks! {
     frames_cut,
     /// Dials refused by a machine whose process was gone.
     dials_refused,
-    /// Connections that a node wanted no more.
+    /// Connections that a node evicted.
     turned_away,
-    /// Nodes that were told by a peer why it does not take what they send.
+    /// Link refusals that nodes received from peers.
     links_refused,
     /// Processes asked to stop.
     stops,
-    /// Those that owed nobody anything when they left.
+    /// Graceful stops that drained in time.
     stops_in_peace,
     /// Processes that crashed.
     crashes,
@@ -82,75 +82,75 @@ marks! {
     crashes_at_completion,
     /// Crashes of a process that had not finished its recovery.
     crashes_in_recovery,
-    /// Crashes that took the power, too.
+    /// Crashes with power loss.
     power_losses,
     /// Restarts that found a journal.
     recoveries,
-    /// Restarts that found whole runs which had not been reported complete.
+    /// Restarts that recovered journal writes not yet reported complete.
     recoveries_beyond_promise,
-    /// Restarts with fewer runs than were sent to the disk.
+    /// Restarts that lost journal writes in flight.
     recoveries_with_loss,
-    /// Loops that stood still for a while.
+    /// Event loop stalls.
     stalls,
-    /// Processes frozen for longer than anybody waits.
+    /// Process freezes.
     freezes,
-    /// Loops that got little of their processor.
+    /// Event loops starved of CPU time.
     starvations,
     /// Clocks that jumped ahead.
     clock_jumps,
-    /// Disks that said nothing for a while.
+    /// Disk stalls.
     disk_stalls,
     /// Reads and writes that failed.
     disk_errors,
-    /// Reads that failed under a process, which went on without what they were for.
+    /// Failed reads after which the process continued.
     reads_failed,
-    /// Starts that went on without what they could not read.
+    /// Starts that continued despite unreadable journal sectors.
     starts_misread,
-    /// Promised bytes that were damaged.
+    /// Corruptions of durable journal data.
     damages,
-    /// Among them, those of a process that ran on.
+    /// Such corruptions under a running process.
     damages_in_use,
-    /// Times when of two halves first one was away and then the other.
+    /// Faults with two partitions in a row that share one node.
     relays,
-    /// Writes that were reported done and are not there.
+    /// Writes reported complete but not stored.
     writes_lost,
-    /// Groups that doubted what they had lost by it.
+    /// Replicas that restarted unsure after losing data.
     losses_doubted,
-    /// Times that the persist record was written.
+    /// Writes of the durable-LSN marker.
     records_persisted,
-    /// Nodes that had everything again.
+    /// Nodes that fully recovered from corruption.
     damages_healed,
-    /// Nodes that refused to start for it.
+    /// Nodes that refused to start because of corruption.
     damages_refused,
-    /// Readers that were told of damage, and got nothing wrong.
+    /// Reads refused because of corruption.
     damages_told,
-    /// Reads and writes of one turn reported in another order than done.
+    /// Disk completions reordered within a turn.
     completions_swapped,
-    /// Disks of all nodes damaged.
+    /// Simultaneous corruptions of all disks.
     ruins,
-    /// Times when all segments found no space, and then all processes ended.
+    /// Faults that fill all disks and then crash all processes.
     squeezes,
     /// Leaders elected.
     elections,
-    /// Leaders whose journal was full when they had their first block to put.
+    /// Leaders elected while their journal was full.
     no_ops_under_pressure,
-    /// Times when a minority was heard again only once the others had done without it.
+    /// Minorities kept partitioned after a burst.
     minorities_late,
-    /// Times when a calm cluster's messages were counted.
+    /// Fault-free periods checked for elections and excess traffic.
     calms_watched,
     /// Terms in which more than one node stood for election.
     split_votes,
-    /// Nodes that began to lead while another still believed to.
+    /// Leaders elected while another node still considered itself leader.
     rival_leaders,
-    /// Blocks decided before the disk of their leader had them.
+    /// Blocks committed before they were durable on the leader.
     decided_ahead_of_disk,
-    /// Blocks of an older term decided by one of a later term.
+    /// Blocks committed by the leader of a later term.
     decided_in_later_term,
-    /// Blocks cut from a log.
+    /// Blocks truncated on conflict.
     truncations,
-    /// Hand-overs asked for.
+    /// Leadership transfers requested.
     transfers,
-    /// Times a journal's ring went round.
+    /// Journal wrap-arounds.
     wraps,
     /// Segment writes done.
     segment_writes,
@@ -164,49 +164,49 @@ marks! {
     catch_ups,
     /// Followers that were told to get blocks from another replica.
     referrals,
-    /// Chunks that came so.
+    /// Catch-up chunks fetched from such a replica.
     chunks_pulled,
-    /// Blocks whose rest was sent on after their connection had ended within them.
+    /// Blocks completed by resuming after a connection closed partway through them.
     fragments_joined,
-    /// Those that got no more that way, and told their leader.
+    /// Catch-ups from another replica whose end was reported to the leader.
     referrals_ended,
     /// Blocks committed.
     committed,
     /// Appends acknowledged to their producer.
     acked,
-    /// Those whose producer was told so twice.
+    /// Duplicate acknowledgements.
     acked_twice,
     /// Appends sent again.
     retries,
     /// Appends answered "unknown".
     unknown,
-    /// Appends refused for now: overload, no leader, hand-over.
+    /// Appends answered "not committed".
     refused,
-    /// Among them, those for which there was no room.
+    /// Appends refused because of overload.
     overloaded,
-    /// Appends given up after a refusal, whose number went to another.
+    /// Refused appends replaced by others with the same sequence number.
     replaced,
-    /// New lives of producers.
+    /// New producer epochs.
     epochs,
     /// Reads that returned blocks or the end.
     reads,
-    /// Linearizable ones among them.
+    /// Linearizable reads answered.
     reads_linearizable,
-    /// Decided trims that moved a log's start.
+    /// Committed trims that moved a log's start.
     trims,
-    /// Among them, those of logs of which nobody but their leader asked for any.
+    /// Such trims in runs where only retention trims.
     trims_retained,
-    /// Readers that were told where the log begins now.
+    /// Reads answered "trimmed".
     trims_told,
     /// Segments deleted.
     segments_removed,
-    /// Deletions that a crash took back.
+    /// Segment deletions undone by a crash.
     removals_undone,
-    /// Replicas that began anew behind their leader's start.
+    /// Snapshots installed by replicas that fell behind the leader's start.
     restores,
-    /// Crashes while such a beginning was not durable.
+    /// Snapshot installations interrupted by a crash before they were durable.
     restores_cut,
-    /// Restarts that found one.
+    /// Replicas recovered from an installed snapshot.
     restores_found,
 }
 

@@ -1,7 +1,7 @@
-//! A model producer: numbers its records, keeps a few appends in flight, and sends again under the
-//! same number what it has no answer to.
+//! A model producer. It numbers its records, keeps a few appends in flight, and retries unanswered ones with
+//! the same sequence number.
 //!
-//! Slow and obvious on purpose. Knows no node; where to turn is the line's.
+//! It is deliberately simple rather than fast. `Client` chooses the node.
 
 use std::collections::VecDeque;
 
@@ -13,20 +13,20 @@ use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos};
 use crate::log::block::write_record;
 
-/// Bytes that all producers together append at their pace: a large ring goes round, and the disks of
-/// a few nodes still fit in memory. Beyond, they take their time.
+/// Total bytes that producers append at full rate: enough to wrap a large journal, while the simulated disks
+/// still fit in memory.
 const LOAD_SIZE_MAX: usize = 64 << 20;
 
-/// How much time they take.
+/// Mean pause between appends beyond `LOAD_SIZE_MAX`.
 const PAUSE_BEYOND: Nanos = Nanos::from_millis(500);
 
-/// So many acknowledged appends are remembered, for answers that come twice.
+/// Number of acknowledged appends remembered, to check duplicate replies.
 const ACKED_COUNT_MAX: usize = 16;
 
-/// An append without its answer.
+/// An unacknowledged append.
 #[derive(Debug)]
 struct Pending {
-    /// Counts this life's appends.
+    /// The append's ordinal within its epoch.
     number: usize,
     sequence: u64,
     version: u32,
@@ -34,11 +34,11 @@ struct Pending {
     payload: Vec<u8>,
     sum: u32,
     token: u64,
-    /// Its request on the present connection; none if it is to be sent.
+    /// The request id on the current connection; `None` if it still has to be sent.
     request: Option<u64>,
     sent_at: Nanos,
     try_count: u32,
-    /// Every try was answered "not committed", so it is nowhere.
+    /// Every attempt was answered "not committed", so no replica can have it.
     is_nowhere: bool,
 }
 
@@ -53,15 +53,15 @@ pub(super) struct Producer {
     next_number: usize,
     next_sequence: u64,
     pending: VecDeque<Pending>,
-    /// The last that were acknowledged: request, life and sequence.
+    /// Request id, producer epoch and sequence number of the latest acknowledged appends.
     acked: VecDeque<(u64, Life, u64)>,
-    /// Bytes of all appends it made.
+    /// Total bytes of all its appends.
     made_size: usize,
     append_at: Nanos,
     resend_at: Nanos,
-    /// Answers that promise nothing, in a row.
+    /// Consecutive unsuccessful replies.
     setback_count: u32,
-    /// Appends acknowledged that were made after the last call of [`Producer::expect`].
+    /// Whether an append made after the last [`Producer::expect`] was acknowledged.
     fresh_acked: bool,
     fresh_from: u64,
     is_stopped: bool,
@@ -95,13 +95,13 @@ impl Producer {
         (self.id, self.epoch)
     }
 
-    /// From now on a fresh append is waited for.
+    /// Starts waiting for the acknowledgement of a new append.
     pub(super) fn expect(&mut self) {
         self.fresh_from = self.next_sequence;
         self.fresh_acked = false;
     }
 
-    /// Whether an append made since was acknowledged.
+    /// Whether an append made since `expect` was acknowledged, or the log was deleted.
     pub(super) fn has_fresh_ack(&self) -> bool {
         self.fresh_acked || self.is_abandoned
     }
@@ -111,7 +111,7 @@ impl Producer {
         (self.is_stopped, self.is_abandoned) = (true, true);
     }
 
-    /// Makes appends again.
+    /// Resumes appending, unless the log was deleted.
     pub(super) fn resume(&mut self, now: Nanos) {
         self.is_stopped = self.is_abandoned;
         self.append_at = now;
@@ -122,14 +122,14 @@ impl Producer {
         self.is_stopped = true;
     }
 
-    /// Whether all it made was answered.
+    /// Whether no append is outstanding.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     pub(super) fn on_line_lost(&mut self, now: Nanos) {
         for pending in &mut self.pending {
-            // What was sent may be anywhere now.
+            // The outcome of an append in flight is now unknown.
             pending.is_nowhere &= pending.request.is_none();
             pending.request = None;
         }
@@ -167,8 +167,8 @@ impl Producer {
         wake_at.max(now.after(Nanos(1)))
     }
 
-    /// Whether another append may be in flight. The log remembers a producer's last few appends
-    /// only, so what counts is the distance to the oldest without an answer.
+    /// Whether the window allows another append. The log deduplicates only a producer's last few appends, so
+    /// the window is measured from the oldest unanswered one.
     fn has_room(&self, context: &Context<'_>) -> bool {
         let oldest = self
             .pending
@@ -177,8 +177,7 @@ impl Producer {
         !self.is_stopped && self.next_number - oldest < context.swarm.window
     }
 
-    /// As many at once as its program happens to have, and the window takes. The pause that follows
-    /// is as much longer.
+    /// Creates a random number of appends, within the window, and lengthens the next pause in proportion.
     fn make_some(&mut self, context: &mut Context<'_>) {
         let swarm = context.swarm;
         let volley = context.chance.between(1, swarm.volley);
@@ -202,7 +201,7 @@ impl Producer {
     fn make(&mut self, context: &mut Context<'_>) {
         let swarm = context.swarm;
         if context.chance.per_mille(swarm.epoch_per_mille) {
-            // It forgets what it had in flight, as one that crashed.
+            // Forget the appends in flight, as a crashed producer would.
             context.marks.epochs += 1;
             self.begin_epoch();
         }
@@ -230,7 +229,7 @@ impl Producer {
         version: u32,
         context: &mut Context<'_>,
     ) -> Pending {
-        // As long as the records may be, and what stands before each.
+        // Reserve space for the largest records and their headers.
         let size_max = RECORD_SIZE_MIN as u64 + context.swarm.record_size_max;
         let mut payload = Vec::with_capacity(record_count as usize * (size_max as usize + 8));
         let mut record = Vec::with_capacity(size_max as usize);
@@ -324,8 +323,8 @@ impl Producer {
         }
     }
 
-    /// An answer to something answered already: the network doubles frames, and each is a try. What was
-    /// committed is so for ever, and at one place.
+    /// Checks a further reply to an acknowledged append, caused by a duplicated frame. A committed append
+    /// must keep its offset.
     fn on_reply_again(&mut self, reply: &ArchivedAppendReply, context: &mut Context<'_>) {
         let request = reply.request.to_native();
         let mut acked = self.acked.iter().rev();
@@ -381,11 +380,11 @@ impl Producer {
         match reason {
             NotCommittedReason::NotLeader | NotCommittedReason::Stopping => {
                 self.maybe_replace(at, context);
-                // Nothing else in flight there will fare better.
+                // This node will refuse the other appends in flight too.
                 line.turn_to(leader);
                 self.set_back(line, 0, context);
             }
-            // What the network damaged is found out here, and not taken.
+            // The node detected corruption in transit.
             NotCommittedReason::Malformed if context.marks.corrupted > 0 => {
                 context.marks.corruptions_refused += 1;
                 self.set_back(line, 0, context);
@@ -399,7 +398,7 @@ impl Producer {
                 self.resend_at = context.now.after(wait);
             }
             NotCommittedReason::SequenceGap => {
-                // One before it was refused or lost, or the leader is one that lags.
+                // An earlier append was refused or lost, or this leader is stale.
                 self.set_back(line, 0, context);
                 if at == 0 && self.setback_count > 3 {
                     line.turn_to(0);
@@ -425,7 +424,7 @@ impl Producer {
         }
     }
 
-    /// Gives up an append that is nowhere, and puts another under its number.
+    /// May replace an append that no replica can have by different records with the same sequence number.
     fn maybe_replace(&mut self, at: usize, context: &mut Context<'_>) {
         let Pending {
             sequence,

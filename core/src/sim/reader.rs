@@ -1,7 +1,5 @@
-//! A model reader: asks for blocks in every mode, judges what comes, and now and then asks for a
-//! hand-over. As an auditor it reads one replica from its beginning to its end.
-//!
-//! Knows no node; where to turn is the line's.
+//! A model reader. It fetches blocks in every read mode and checks the replies, and occasionally requests a
+//! leadership transfer, trim or status. As an auditor, it reads one replica's whole log.
 
 use super::client::{Context, Line};
 use super::history::{Audit, judge_blocks};
@@ -12,7 +10,7 @@ use crate::frame::code::{FetchOutcome, ReadMode};
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::id::{GroupId, Nanos};
 
-/// A read without its answer.
+/// An outstanding request.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     request: u64,
@@ -22,11 +20,11 @@ struct Asked {
     wait: Nanos,
     /// What was known to be committed when it was sent.
     known_end: u64,
-    /// When that was, by the history's count.
+    /// The history's logical time when it was sent.
     asked_at: u64,
-    /// Nothing below was kept, as was known when it was sent.
+    /// The known start offset when it was sent.
     known_start: u64,
-    /// It asks for the log to begin there.
+    /// For a trim, the requested start offset.
     trim: Option<u64>,
 }
 
@@ -38,9 +36,9 @@ pub(super) struct Reader {
     position: usize,
     cursor: u64,
     asked: Option<Asked>,
-    /// The end as last told on this connection: no process forgets what it knows to be decided.
+    /// The last end offset reported on this connection. A process never reports a lower one later.
     end_seen: u64,
-    /// The same for where the log begins.
+    /// The last start offset reported on this connection.
     start_seen: u64,
     read_at: Nanos,
     audit: Option<Audit>,
@@ -74,12 +72,12 @@ impl Reader {
         self.audit.is_some()
     }
 
-    /// It has come to the end.
+    /// Whether it was stopped or has finished its audit.
     pub(super) fn is_done(&self) -> bool {
         self.is_done
     }
 
-    /// What it read, if it is an auditor that has come to the end.
+    /// The audit, once it is complete.
     pub(super) fn finished(&self) -> Option<&Audit> {
         self.audit.as_ref().filter(|_| self.is_done)
     }
@@ -162,7 +160,7 @@ impl Reader {
                 ReadMode::AnyReplica,
             ]);
             if chance.one_in(4) {
-                // Anywhere, and now and then beyond the end.
+                // A random offset, occasionally beyond the end.
                 asked.from = chance.below(asked.known_end + 3);
             }
             asked.wait = Nanos(chance.pick(&[0, 0, 2_000_000, 20_000_000]));
@@ -187,7 +185,7 @@ impl Reader {
         self.asked = Some(asked);
     }
 
-    /// An answer to a trim.
+    /// Checks the reply to a trim.
     pub(super) fn on_trim_reply(
         &mut self,
         reply: &ArchivedTrimReply,
@@ -209,7 +207,7 @@ impl Reader {
         }
     }
 
-    /// An answer to anything but a read.
+    /// Completes a request other than a read.
     pub(super) fn on_other_reply(&mut self, now: Nanos) {
         self.asked = None;
         self.read_at = now;
@@ -251,7 +249,7 @@ impl Reader {
         match outcome {
             FetchOutcome::Ok => {
                 let seen = match &mut self.audit {
-                    // It judges every block by itself.
+                    // The audit does its own block checks.
                     Some(audit) => {
                         audit.on_blocks(payload, context.oracle, context.history);
                         audit.next_offset()
@@ -307,7 +305,7 @@ impl Reader {
             }
             FetchOutcome::NotLeader => line.turn_to(reply.leader.to_native()),
             FetchOutcome::Busy => {}
-            // Who reads one replica waits until it is mended.
+            // An auditor retries until its replica is rebuilt. Other readers try another node.
             FetchOutcome::Damaged if is_damaged => {
                 context.marks.damages_told += 1;
                 if self.audit.is_none() {

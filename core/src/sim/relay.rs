@@ -1,11 +1,11 @@
-//! A disk that is damaged between two cuts: of two halves of the nodes first one is away, then the
-//! other, and who is there both times has lost meanwhile what only he could have told.
+//! The "last replica standing" fault (KIP-966): two partitions in a row, with corruption of the only node
+//! that belongs to both majorities.
 //!
-//! What is decided while the first half is away is on the disks of the second and of the one between.
-//! Then those who were away come back, the second half goes, and the disk between is damaged where the
-//! first cut began. Who is left is a majority in number, but has not everything: were the one between
-//! to vote, it could elect somebody who lacks what was decided (KIP-966, the last replica standing).
-//! The atlas allows it: all other disks are sound and together have every acknowledged block.
+//! The other nodes are split into halves. While the first half is cut off, the second commits blocks with the
+//! shared node. Then the halves swap, and the shared node loses data from the start of the first partition.
+//! The connected majority now lacks committed blocks, so the shared node's vote could elect a leader without
+//! them. This is within the limits of `damage`: all other disks are intact, and together hold every
+//! acknowledged block.
 
 use super::chance::Chance;
 use super::faults::Undo;
@@ -14,24 +14,24 @@ use super::world::{Event, World};
 use crate::id::{Lsn, Nanos};
 use crate::raft::Raft;
 
-/// Who has not measured its network yet waits longer for a leader than a fast one asks.
+/// A node that has not yet measured latency uses a longer election timeout than a fast network needs.
 const START_PATIENCE: Nanos = Nanos::from_millis(120);
 
-/// The second half of the fault, to come.
+/// The state needed for the fault's second phase.
 #[derive(Clone, Debug)]
 pub(super) struct Relay {
     between: Party,
-    /// How far its journal was durable when the first half left.
+    /// The durable end of the shared node's journal when the first partition began.
     from: Lsn,
-    /// Ways to and from those who are away.
+    /// The links that the first partition blocks.
     walls: Vec<(Party, Party)>,
-    /// Those who go next.
+    /// The nodes that the second partition cuts off.
     next: Vec<Party>,
     chance: Chance,
 }
 
 impl World<'_> {
-    /// One half goes away.
+    /// Begins the first partition.
     pub(super) fn relay(&mut self, chance: &mut Chance) {
         let between = self.any_node(chance);
         let machine = &self.nodes[between];
@@ -55,7 +55,7 @@ impl World<'_> {
         self.plan_undo(span, Undo::Relayed(relay));
     }
 
-    /// They are back, the others go, and the disk between is damaged.
+    /// Swaps the halves and corrupts the shared node's disk.
     pub(super) fn on_relayed(&mut self, relay: Relay) {
         let Relay {
             between,
@@ -88,7 +88,7 @@ impl World<'_> {
         }
     }
 
-    /// All others in two halves; who leads something goes last.
+    /// Splits the other nodes into random halves, with leaders preferably in the second.
     fn halves(&self, between: Party, chance: &mut Chance) -> (Vec<Party>, Vec<Party>) {
         let leads = |node: &Party| {
             let process = self.nodes[*node].process.as_ref();
@@ -105,7 +105,7 @@ impl World<'_> {
         (others, next)
     }
 
-    /// Every way between one of these and a node that is none of them.
+    /// All links between `away` and the other nodes, in both directions.
     fn walls_around(&self, away: &[Party]) -> Vec<(Party, Party)> {
         let rest = (0..self.swarm.node_count).filter(|node| !away.contains(node));
         let pairs = rest.flat_map(|node| away.iter().map(move |other| (node, *other)));
@@ -114,7 +114,7 @@ impl World<'_> {
             .collect()
     }
 
-    /// Long enough for some appends; twice as long, for an election of nodes that have just started.
+    /// Long enough for some appends. Twice this allows an election among newly started nodes.
     fn relay_span(&self, chance: &mut Chance) -> Nanos {
         let span = self.swarm.patience().max(START_PATIENCE);
         Nanos(chance.between(span.0 / 2, 2 * span.0))

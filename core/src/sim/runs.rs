@@ -1,5 +1,5 @@
-//! What stands in a run, read without the journal's own code: blocks, votes and checkpoints by
-//! their fixed layout (`docs/FORMAT.md`). Whoever writes wrongly must not be asked what it wrote.
+//! Parses the journal's write batches (runs) by the layout in `docs/FORMAT.md`. It shares no code with the
+//! journal, so a bug in the writer cannot hide itself.
 
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
 use crate::log::HardState;
@@ -9,13 +9,13 @@ const BLOCK_HEADER_SIZE: usize = 64;
 const APPEND_HEADER_SIZE: usize = 32;
 const ALIGN: usize = 16;
 const COPIES: u8 = 4;
-/// Detail of a block that is a trim, and of a checkpoint that restores.
+/// Values of an item's detail byte: a trim block, and a checkpoint that installs a snapshot.
 const TRIM: u8 = 3;
 const RESTORES: u8 = 1;
-/// Detail of a block that changes members.
+/// The detail byte of a configuration block.
 const CONFIGURATION: u8 = 2;
 
-/// What a sector of the persist record says was durable.
+/// The LSN in a sector of the durable-LSN marker.
 pub(super) fn recorded(sector: &[u8]) -> Lsn {
     let bytes = sector[24..32].try_into().expect("eight bytes were sliced");
     Lsn(u64::from_le_bytes(bytes))
@@ -41,16 +41,16 @@ pub(super) enum Item {
     Hard {
         group: GroupId,
         hard: HardState,
-        /// It says that something may be missing.
+        /// The replica is unsure: it may have lost data.
         is_doubted: bool,
     },
-    /// The group's segments hold everything through here; or the group begins anew behind it.
+    /// The group's segments hold every block through `index`. With `restores`, a snapshot replaces them.
     Checkpoint {
         group: GroupId,
         index: Index,
         sum: u32,
         restores: bool,
-        /// None of the group's segments holds anything: it began behind here.
+        /// The group's segments are empty, and its log starts after `index`.
         is_bare: bool,
         /// Number of the first segment that is kept.
         first_segment: u32,
@@ -82,7 +82,7 @@ pub(super) struct Content {
 pub(super) struct Run {
     pub(super) lsn: Lsn,
     pub(super) size: usize,
-    /// All below was durable when it was sealed.
+    /// Everything below this LSN was durable when the run was sealed.
     pub(super) durable_through: Lsn,
     pub(super) items: Vec<Item>,
 }
@@ -134,7 +134,7 @@ pub(super) fn read(bytes: &[u8]) -> Run {
                 is_bare: u64_at(item, 40) == 0,
                 first_segment: u32_at(item, 72),
             }),
-            // Of losses, and of the run before: no replica is made of these.
+            // Items about lost ranges and the previous run do not affect replica state.
             4 | 5 => {}
             6 => items.push(Item::Tombstone {
                 group,

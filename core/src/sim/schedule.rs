@@ -1,8 +1,7 @@
-//! When things go wrong: every fault of a run, drawn before the run begins.
+//! The fault schedule of a run, drawn before the run begins.
 //!
-//! A fault has a number, a moment, a kind and a seed of its own for all that it chooses. So one can
-//! be left out and the others stay what they were, which is how a failure is made smaller. Faults
-//! come in bursts, with time between them to heal. Knows nothing of what a fault does.
+//! Each fault has a number, a time, a kind and its own seed for random choices. Omitting one therefore leaves
+//! the others unchanged, which shrinking relies on. Faults come in bursts, with time to recover in between.
 
 use std::fmt;
 
@@ -21,7 +20,7 @@ macro_rules! kinds {
         impl Kind {
             const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// How often it comes, against the others.
+            /// The relative frequency of this kind.
             fn weight(self, swarm: &Swarm) -> u32 {
                 match self {
                     $(Self::$kind => swarm.$word,)*
@@ -40,81 +39,80 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The parties fall in two, and no side hears the other.
+    /// Splits nodes and clients into two sides that cannot communicate.
     Partition partition,
-    /// One side does not hear the other.
+    /// A partition that blocks only one direction.
     OneWay one_way,
-    /// Every way between two nodes is open or not, by chance.
+    /// Blocks each directed link between nodes with probability 1/2.
     Graph graph,
-    /// A way between two nodes goes and comes, again and again.
+    /// Links repeatedly fail and recover.
     Flap flap,
-    /// What is sent to a node is held up, and then comes all at once.
+    /// Traffic to a node is delayed and then delivered all at once.
     Clog clog,
-    /// A node takes its bytes slowly.
+    /// A node receives at a limited rate.
     SlowReceiver slow_receiver,
-    /// A connection breaks, in the midst of a frame.
+    /// A connection is reset, possibly in the middle of a frame.
     Reset reset,
-    /// One end of a connection forgets it, and tells nobody.
+    /// One end drops a connection without notifying the other.
     HalfOpen half_open,
-    /// A process ends.
+    /// A process crashes.
     Crash crash,
-    /// All processes end.
+    /// All processes crash.
     CrashAll crash_all,
-    /// A process ends, and the next one while it recovers.
+    /// A process crashes, and crashes again during recovery.
     CrashTwice crash_twice,
-    /// A process ends when one of its next writes or reads is done.
+    /// A process crashes at one of its next disk completions.
     CrashAtCompletion crash_at_completion,
-    /// A loop stands still.
+    /// An event loop stalls.
     Stall stall,
-    /// A process is frozen for longer than anybody waits.
+    /// A process is frozen for two election timeouts on average.
     Freeze freeze,
-    /// A loop gets little of its processor.
+    /// An event loop is starved of CPU time.
     Starve starve,
     /// A clock jumps ahead.
     ClockJump clock_jump,
-    /// Segments find no space.
+    /// Segment writes fail for lack of space.
     Full full,
-    /// A write or read fails, and the process ends for it.
+    /// A read or write fails. A failed write ends the process.
     DiskError disk_error,
-    /// A disk answers nothing for a while.
+    /// A disk completes nothing for a while.
     DiskStall disk_stall,
-    /// What a disk had promised to keep is damaged while the process is down.
+    /// Durable data is corrupted while the process is down.
     Damage damage,
-    /// A process is asked to stop, does, and is started again.
+    /// A process stops gracefully and restarts.
     Stop stop,
-    /// A node wants some of its connections no more, and says so.
+    /// A node refuses some of its established connections.
     TurnAway turn_away,
-    /// What a disk had promised to keep is damaged, or a write is lost, while the process runs on.
+    /// Durable data is corrupted, or a write is lost, while the process runs.
     Rot rot,
-    /// All segments find no space, and when journals have filled up all processes end.
+    /// All disks fill up, and all processes crash once the journals have had time to fill.
     Squeeze squeeze,
-    /// First one half of the nodes is away, then the other, and in between the disk of the only one
-    /// that knows both times is damaged.
+    /// Two partitions in a row. In between, the only node common to both majorities has its disk corrupted.
     Relay relay,
     /// A node's connections reach the wrong peers. `Swarm` cannot grow, so it shares an option.
     Misroute reset as "misroute",
 }
 
-/// One fault to come.
+/// A scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Planned {
     pub(super) number: u32,
     pub(super) at: Nanos,
     pub(super) kind: Kind,
-    /// Of all that it chooses.
+    /// Seeds the fault's own random choices.
     pub(super) seed: u64,
 }
 
-/// A time of faults.
+/// A period with faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Burst {
     pub(super) from: Nanos,
     pub(super) until: Nanos,
-    /// By time.
+    /// Sorted by time.
     pub(super) faults: Vec<Planned>,
 }
 
-/// All bursts of a run, one behind the other; the last ends with the span of faults.
+/// All bursts of a run, in order. None extends beyond `fault_span`.
 pub(super) fn bursts(swarm: &Swarm) -> Vec<Burst> {
     let mut chance = Chance::new(swarm.seed ^ 0x5343_4845_4455_4c45);
     let mut bursts = Vec::new();
@@ -127,7 +125,7 @@ pub(super) fn bursts(swarm: &Swarm) -> Vec<Burst> {
         let until = from.after(swarm.burst_span).min(swarm.fault_span);
         let mut faults = Vec::new();
         for _ in 0..swarm.fault_count {
-            // Drawn whether it is used or not, so that what is left out moves nothing else.
+            // Draw even for omitted faults, so that the others do not change.
             let at = from.after(Nanos(chance.below(swarm.burst_span.0)));
             let (choice, seed) = (chance.next(), chance.next());
             number += 1;
@@ -154,8 +152,8 @@ pub(super) fn bursts(swarm: &Swarm) -> Vec<Burst> {
     unreachable!("time ends")
 }
 
-/// The kind that a choice means: who draws highest. Without one kind, all choices that did not mean
-/// it mean what they did.
+/// Picks a kind by weighted rendezvous hashing, so that disabling one kind changes only the faults of that
+/// kind.
 fn kind_of(swarm: &Swarm, choice: u64) -> Option<Kind> {
     let draw = |kind: Kind, number: u32| mixed(choice ^ (kind as u64) << 32 ^ u64::from(number));
     let best = |kind: Kind| {
@@ -185,7 +183,7 @@ mod tests {
         fewer.skipped = vec![all[7].number];
         let kept = all.iter().filter(|fault| **fault != all[7]).copied();
         assert_eq!(bursts(&fewer).remove(0).faults, kept.collect::<Vec<_>>());
-        // Without a kind, only its own faults become others.
+        // Disabling a kind changes only the faults of that kind.
         let less = swarm.without("crash").expect("it crashes");
         for (was, is) in all.iter().zip(&bursts(&less).remove(0).faults) {
             assert!(is.kind != Kind::Crash, "no crash is left");

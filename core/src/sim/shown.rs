@@ -1,6 +1,4 @@
-//! Values of options as people read them: a time with its unit, a size in KiB, lists by their numbers.
-//!
-//! Exact: two values that differ are shown differently. Knows no option.
+//! Formats option values for display, with units for times and sizes. Nothing is rounded.
 
 use crate::id::Nanos;
 use crate::shard::Shape;
@@ -16,9 +14,9 @@ const TIME_UNITS: [(&str, u64); 4] = [
 /// Units of size, largest first, in bytes.
 const SIZE_UNITS: [(&str, u64); 3] = [("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-/// Something that an option can be.
+/// The value of an option.
 pub(super) trait Shown {
-    /// The value, in words where there are any.
+    /// Formats the value for display.
     fn shown(&self) -> String;
 }
 
@@ -42,7 +40,7 @@ impl Shown for bool {
 
 impl Shown for Nanos {
     fn shown(&self) -> String {
-        // In the longest unit that it has one of, with all digits that it takes.
+        // Use the largest unit that fits, and keep all significant digits.
         let (name, scale) = TIME_UNITS
             .into_iter()
             .find(|(_, scale)| self.0 >= *scale)
@@ -78,7 +76,7 @@ impl Shown for Shape {
             segment_read_size,
             catch_up_size,
             bounds,
-            // Always the same here.
+            // Constant in the simulator.
             journal_writes_max: _,
             sends_early: _,
         } = self;
@@ -99,7 +97,7 @@ impl Shown for Shape {
     }
 }
 
-/// Bytes, in the largest unit that leaves no rest.
+/// Formats a size in the largest unit that divides it exactly.
 fn size(bytes: u64) -> String {
     let fits = |(_, scale): &(&str, u64)| bytes >= *scale && bytes.is_multiple_of(*scale);
     let (name, scale) = SIZE_UNITS.into_iter().find(fits).unwrap_or(("B", 1));

@@ -1,8 +1,6 @@
-//! The least of a run that still breaks the same: time is taken away, then kinds of trouble, then
-//! single faults.
+//! Minimises a failing run by shortening it, disabling kinds of fault, and omitting single faults.
 //!
-//! What is left is not the same run with fewer faults, but a run that has fewer and ends alike.
-//! Knows no fault by name.
+//! The result may execute differently from the original, but has the same kind of failure.
 
 use super::failure::Failure;
 use super::run_sharded;
@@ -10,22 +8,22 @@ use super::schedule;
 use super::swarm::Swarm;
 use crate::id::Nanos;
 
-/// Shorter spans of faults are not worth another run.
+/// The shortest fault period worth trying.
 const SPAN_STEP: Nanos = Nanos::from_millis(10);
 
-/// What is left of a run that failed.
+/// A minimised failing run.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// Its options.
     pub swarm: Swarm,
-    /// What it breaks, and when.
+    /// Its failure.
     pub failure: Failure,
-    /// Runs that were played to find it.
+    /// Number of runs that the search took.
     pub run_count: u32,
 }
 
 impl Shrunk {
-    /// Plays another run instead, and keeps it if it breaks the same. False if it does not.
+    /// Runs `swarm` and adopts it if it has the same kind of failure. Returns whether it did.
     fn maybe_take(&mut self, swarm: Swarm, shard_count: u16) -> bool {
         self.run_count += 1;
         match run_sharded(&swarm, shard_count, None) {
@@ -39,7 +37,7 @@ impl Shrunk {
     }
 }
 
-/// Finds a smaller run that breaks what this one broke, in at most `run_count_max` runs.
+/// Finds a smaller run with the same kind of failure, in at most `run_count_max` runs.
 #[must_use]
 pub fn shrink(swarm: &Swarm, failure: &Failure, run_count_max: u32) -> Shrunk {
     shrink_sharded(swarm, 1, failure, run_count_max)
@@ -77,7 +75,7 @@ pub fn shrink_sharded(
     }
 }
 
-/// Leaves out faults: half of those that are left, or a quarter, down to single ones.
+/// Tries omitting faults in chunks of halving size, down to single faults. Returns whether any were omitted.
 fn thin(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) -> bool {
     let numbers = |swarm: &Swarm| -> Vec<u32> {
         let bursts = schedule::bursts(swarm);
@@ -108,7 +106,7 @@ fn thin(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) -> bool {
     is_smaller
 }
 
-/// Ends the faults earlier: just after the failure, or at half the time, as long as it fails.
+/// Cuts the fault period to just after the failure, or in half, for as long as the run still fails.
 fn shorten(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) {
     while shrunk.run_count < run_count_max {
         let span = shrunk.swarm.fault_span;
@@ -137,7 +135,7 @@ mod tests {
     #[test]
     fn what_a_failure_does_not_need_is_taken_away() {
         let mut swarm = Swarm::new(3);
-        // No frame takes such a record, whatever else goes wrong.
+        // Such a record exceeds the frame limit, so the run fails without any fault.
         swarm.record_size_max = 4 << 20;
         let failure = run(&swarm, None).expect_err("no frame takes it");
         let shrunk = shrink(&swarm, &failure, 500);

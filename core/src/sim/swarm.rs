@@ -1,7 +1,7 @@
-//! Which faults a seed has, and how much of each.
+//! The options of a run, derived from its seed.
 //!
-//! Not every seed has everything: faults hide each other, and a cluster that is hit all the time
-//! never gets anywhere (swarm testing). A zero means that the seed does without.
+//! Each seed enables only some kinds of fault (swarm testing), because faults mask each other and a cluster
+//! under constant faults makes no progress. A weight or rate of zero disables the fault.
 
 use std::fmt;
 
@@ -17,28 +17,28 @@ use crate::shard::Shape;
 const MICRO: u64 = 1_000;
 const MILLI: u64 = 1_000_000;
 
-/// No node waits longer for a leader, however far away the others are.
+/// The maximum election timeout, whatever the latency.
 pub(super) const PATIENCE_MAX: Nanos = Nanos(3_000 * MILLI);
 
-/// One option of a run, for people.
+/// One option of a run, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// Its name.
     pub name: &'static str,
     /// Its value.
     pub value: String,
-    /// It makes trouble, and `without` takes it away.
+    /// Whether it enables a fault, which `without` can disable.
     pub is_trouble: bool,
 }
 
-/// One fault of a run, for people.
+/// One fault of a run, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What `without` leaves it out by.
+    /// The number to pass to `without` to omit this fault.
     pub number: u32,
-    /// True time.
+    /// Virtual time of the fault.
     pub at: Nanos,
-    /// The option that is its kind.
+    /// The name of its kind.
     pub kind: String,
 }
 
@@ -48,7 +48,7 @@ macro_rules! trouble {
     };
 }
 
-// An option with a value behind it makes trouble, and makes none at that value.
+// `= value` marks an option as a fault, and gives the value that disables it.
 macro_rules! options {
     ($($(#[$doc:meta])* $name:ident: $type:ty $(= $off:expr)?,)*) => {
         /// The options of one run.
@@ -68,14 +68,14 @@ macro_rules! options {
                 },)*]
             }
 
-            /// Names of the options that make trouble in some run, and that `without` takes away.
+            /// Names of the fault options, which `without` can disable.
             #[must_use]
             pub fn troubles() -> Vec<&'static str> {
                 [$($(trouble!($name, $off),)?)*].to_vec()
             }
 
-            /// The same run without the trouble that an option makes, or without the one fault of a
-            /// number; none if that is no trouble.
+            /// The same run without the named fault option, or without the fault of that number. Returns
+            /// `None` if that changes nothing.
             #[must_use]
             pub fn without(&self, name: &str) -> Option<Self> {
                 let mut less = self.clone();
@@ -89,10 +89,10 @@ macro_rules! options {
                 (less != *self).then_some(less)
             }
 
-            /// The same cluster without any trouble: what it has to heal under.
+            /// Disables all fault options.
             pub(super) fn calm(&mut self) {
                 $($(self.$name = $off;)?)*
-                // Reading a whole log again takes its time.
+                // Give clients enough time to reread a whole log.
                 let patience = self.client_patience.max(self.patience());
                 self.client_patience = patience.max(Nanos(500 * MILLI));
             }
@@ -108,40 +108,40 @@ macro_rules! options {
 }
 
 options! {
-    /// What everything else is drawn from.
+    /// The seed for all random choices.
     seed: u64,
-    /// Nodes, all of them voters.
+    /// Number of nodes, all initially voters.
     node_count: usize,
-    /// Logs.
+    /// Number of logs per shard.
     group_count: u32,
     /// Clients that append.
     producer_count: usize,
-    /// Clients that read, and now and then ask for a hand-over.
+    /// Clients that read, and occasionally request a leadership transfer.
     reader_count: usize,
-    /// How long faults come and go.
+    /// Length of the period that contains all bursts.
     fault_span: Nanos,
-    /// From the beginning of one burst of faults to the next one's.
+    /// Interval between the starts of bursts.
     burst_every: Nanos,
     /// How long a burst lasts.
     burst_span: Nanos,
-    /// Faults of a burst.
+    /// Number of faults per burst.
     fault_count: u32,
     /// Faults left out, by number.
     skipped: Vec<u32>,
-    /// Appends that are acknowledged in each burst and after it, at least.
+    /// Minimum number of appends acknowledged in each burst and its recovery.
     quota: u64,
-    /// The sizes of every shard.
+    /// Buffer and file sizes of every shard.
     shape: Shape,
 
-    /// Shortest way from node to node.
+    /// Minimum one-way network latency.
     delay: Nanos,
-    /// Added to it, up to this.
+    /// Maximum uniform jitter added to `delay`.
     delay_spread: Nanos,
-    /// Added to it, on average; now and then it is many times that.
+    /// Mean of an additional, roughly exponential delay.
     tail: Nanos = Nanos(0),
-    /// Frames that take very long, per mille.
+    /// Frames with a long extra delay, per mille.
     slow_per_mille: u32 = 0,
-    /// How long those take at most.
+    /// Maximum of that extra delay.
     slow_span: Nanos,
     /// Frames lost, per mille.
     drop_per_mille: u32 = 0,
@@ -153,156 +153,155 @@ options! {
     split_per_mille: u32 = 0,
     /// Frames that arrive damaged, per mille.
     corrupt_per_mille: u32 = 0,
-    /// Bytes under way on one connection, one way, at most; what is more gets lost.
+    /// Maximum bytes in flight per connection and direction. Excess frames are dropped.
     queue_size_max: usize = 16 << 20,
-    /// Clients' connections suffer like nodes'; otherwise each keeps its order and loses nothing.
+    /// Whether client connections also drop, duplicate and reorder frames.
     client_faults: bool = false,
-    /// What meets a partition waits for its end, as TCP would have it; otherwise it is lost.
+    /// Whether frames blocked by a partition are retransmitted, as in TCP, instead of dropped.
     retransmit: bool,
 
-    /// Weight of partitions among the faults. The next ones likewise.
+    /// Weight of partitions among the fault kinds.
     partition: u32 = 0,
-    /// How long one lasts.
+    /// Mean duration of a partition.
     partition_span: Nanos,
-    /// One side does not hear the other.
+    /// Weight of one-way partitions.
     one_way: u32 = 0,
-    /// Each way between two nodes is open or not.
+    /// Weight of random connectivity graphs.
     graph: u32 = 0,
-    /// A way goes and comes.
+    /// Weight of flapping links.
     flap: u32 = 0,
-    /// What is sent to a node is held up.
+    /// Weight of pauses in the delivery to a node.
     clog: u32 = 0,
-    /// A node takes its bytes slowly.
+    /// Weight of limits on a node's receive rate.
     slow_receiver: u32 = 0,
-    /// A connection breaks, or reaches the wrong node.
+    /// Weight of connection resets, and of misrouted connections.
     reset: u32 = 0,
-    /// One end of a connection forgets it.
+    /// Weight of half-open connections.
     half_open: u32 = 0,
-    /// A node wants some of its connections no more.
+    /// Weight of connection evictions by a node.
     turn_away: u32 = 0,
 
-    /// A process ends.
+    /// Weight of crashes of one process.
     crash: u32 = 0,
-    /// All do.
+    /// Weight of simultaneous crashes of all processes.
     crash_all: u32 = 0,
-    /// One does, and the next while it recovers.
+    /// Weight of crashes followed by another during recovery.
     crash_twice: u32 = 0,
-    /// One does when a read or write is done.
+    /// Weight of crashes at a disk completion.
     crash_at_completion: u32 = 0,
-    /// One does when so many of its reads and writes are done, counted from the run's beginning. No seed
-    /// has it: it is for going through them all.
+    /// Crashes a process at this disk completion, counted from the start of the run. No seed sets it; it is
+    /// for tests that try every crash point.
     crash_after: u64 = 0,
-    /// Which one that is.
+    /// The node that `crash_after` applies to.
     crash_after_node: usize,
-    /// One is asked to stop.
+    /// Weight of graceful stops.
     stop: u32 = 0,
-    /// One is asked to stop when nothing is wrong.
+    /// Whether a node stops gracefully in the fault-free period after each burst.
     calm_stop: bool = false,
-    /// Until the restart.
+    /// Mean time until a restart.
     restart_span: Nanos,
-    /// Crashes that take the power, per mille.
+    /// Crashes with power loss, per mille.
     power_per_mille: u32,
-    /// A loop stands still.
+    /// Weight of event loop stalls.
     stall: u32 = 0,
-    /// How long it does.
+    /// Mean duration of a stall.
     stall_span: Nanos,
-    /// A process is frozen for longer than anybody waits.
+    /// Weight of freezes, which last two election timeouts on average.
     freeze: u32 = 0,
-    /// A loop gets little of its processor.
+    /// Weight of CPU starvation.
     starve: u32 = 0,
-    /// A clock jumps ahead.
+    /// Weight of forward clock jumps.
     clock_jump: u32 = 0,
-    /// Parts of 1024 by which clocks differ at most.
+    /// Maximum drift of a clock from true time, in parts per 1024.
     drift: i64 = 0,
     /// Shortest pause between two turns of a loop.
     turn_span: Nanos,
     /// Longest pause between two turns of a loop.
     sleep_span: Nanos,
-    /// Longest pause before a peer that is not there is dialled again.
+    /// Maximum backoff before redialling a peer.
     redial_span: Nanos,
 
-    /// Shortest write.
+    /// Minimum disk latency.
     store_delay: Nanos,
-    /// Added to it, up to this.
+    /// Maximum uniform jitter added to `store_delay`.
     store_spread: Nanos,
-    /// Writes that take very long, per mille.
+    /// Disk operations with a long extra delay, per mille.
     stuck_per_mille: u32 = 0,
-    /// How long those take at most.
+    /// Maximum of that extra delay, and the mean duration of a disk stall.
     stuck_span: Nanos,
-    /// Segments find no space.
+    /// Weight of full disks, which refuse segment writes.
     full: u32 = 0,
-    /// How long there is none.
+    /// Mean time for which a disk stays full.
     full_span: Nanos,
-    /// No segment of any node finds space, and before that ends all processes do.
+    /// Weight of filling all disks and then crashing all processes.
     squeeze: u32 = 0,
-    /// A read or write fails.
+    /// Weight of read and write errors.
     disk_error: u32 = 0,
-    /// A disk says nothing for a while.
+    /// Weight of disk stalls.
     disk_stall: u32 = 0,
-    /// Promised bytes are damaged while their process is down.
+    /// Weight of corruption of durable data while the process is down.
     damage: u32 = 0,
-    /// They are while it runs.
+    /// Weight of corruption and lost writes while the process runs.
     rot: u32 = 0,
-    /// One half of the nodes is away, then the other, and the disk of whoever is there both times is
-    /// damaged in between.
+    /// Weight of two partitions in a row, with corruption of the node common to both majorities.
     relay: u32 = 0,
-    /// Such damage aims at the last run, which nothing bears witness of. No seed has it: recovery
-    /// cannot tell it from a run that was never done.
+    /// Corruption targets the last journal writes, whose durability is not yet recorded. No seed sets it,
+    /// because recovery cannot distinguish that from a write that never completed.
     damage_last: bool = false,
-    /// A segment is damaged before all logs are read at the end.
+    /// Whether a segment is corrupted before the final audit.
     segment_damage: bool = false,
-    /// And after that every disk is, at once.
+    /// Whether all disks are corrupted at once after the audit.
     ruin: bool = false,
-    /// After a burst a minority stays cut off until the others work again.
+    /// Whether a minority stays partitioned after a burst until the majority makes progress.
     minority_late: bool = false,
-    /// Nothing happens for a while after the last burst, and messages are counted.
+    /// Whether the run ends with a fault-free period in which messages are counted.
     is_watched: bool,
 
     /// A producer's pause between appends.
     append_every: Nanos,
-    /// The same when nothing is wrong and the quota is reached.
+    /// The clients' pause between requests in fault-free periods.
     quiet_append_every: Nanos,
-    /// Appends a producer makes at once, at most.
+    /// Maximum number of appends that a producer creates at once.
     volley: u64,
-    /// Appends a producer has in flight at most.
+    /// Maximum number of appends in flight per producer.
     window: usize,
-    /// Records of an append at most.
+    /// Maximum number of records per append.
     record_count_max: u64,
-    /// Bytes of a record at most.
+    /// Maximum size of a record, excluding its identifying prefix.
     record_size_max: u64,
-    /// After so long without an answer a client tries elsewhere.
+    /// Request timeout, after which a client tries another node.
     client_patience: Nanos,
-    /// A producer begins a new life instead of a new append, per mille.
+    /// Appends before which a producer starts a new epoch, per mille.
     epoch_per_mille: u32 = 0,
-    /// A producer gives up an append that was refused, per mille.
+    /// Refused appends that a producer replaces with different records, per mille.
     replace_per_mille: u32 = 0,
     /// A reader's pause between reads.
     read_every: Nanos,
-    /// A reader asks for a hand-over instead, per mille.
+    /// Reader requests that are leadership transfers, per mille.
     transfer_per_mille: u32 = 0,
-    /// A reader asks for its log to begin later instead, per mille.
+    /// Reader requests that are trims, per mille.
     trim_per_mille: u32 = 0,
-    /// Leaders trim what is more than so many bytes in segments; 0 keeps all.
+    /// Retention limit in bytes of segments; 0 keeps everything.
     retained_size: u64 = 0,
-    /// Leaders trim what is at least so many seconds old by their wall clocks; 0 keeps all.
+    /// Retention limit in seconds, by the leader's wall clock; 0 keeps everything.
     retained_age_s: u64 = 0,
-    /// Every step is followed by the whole check of Raft's state, not every so many.
+    /// Whether Raft's full state check runs after every step instead of periodically.
     check_all: bool,
 }
 
-/// Small sizes, so that rings go round, caches lose what they held and segments are closed; or such
-/// that the largest records just fit.
+/// Picks small sizes, so that journals wrap, caches evict and segments roll. With `is_large`, the largest
+/// records just fit.
 fn shape(chance: &mut Chance, group_count: u32, is_large: bool) -> Shape {
     let ring = Ring {
         file_size: if is_large { 16 << 20 } else { 512 << 10 },
         file_count: chance.pick(&[3, 3, 4]),
         run_size: if is_large { RUN_SIZE_MAX } else { 64 << 10 },
     };
-    // All that may be undecided fits the ring without its oldest and its newest file.
+    // All uncommitted data must fit in the ring without its oldest and newest files.
     let undecided = ring.file_size * u64::from(ring.file_count - 2) / u64::from(group_count);
     Shape {
         ring,
-        // The least that takes a few runs.
+        // Just enough for a few write batches.
         arena_size: 4 * ring.run_size,
         arena_count: chance.between(2, 6) as usize,
         segment_write_size: chance.pick(&[64 << 10, 128 << 10, 512 << 10]),
@@ -346,10 +345,9 @@ impl Swarm {
         swarm
     }
 
-    /// The options of a whole seed: ten minutes, most of them quiet, with bursts of faults and load,
-    /// more than fifty faults and more than two thousand appends in all. In most, nodes are farther
-    /// from each other than in a quick one: a heartbeat costs what it costs, and there are few only
-    /// where they travel far. One of eighty clusters is near together all the same.
+    /// The options of a whole seed: ten mostly quiet minutes with bursts of faults and load, totalling more
+    /// than 50 faults and 2,000 appends. Latency is usually higher than in a quick seed, because that means
+    /// fewer heartbeats to simulate. One seed in 80 still has a fast network.
     #[must_use]
     pub fn whole(seed: u64) -> Self {
         let mut chance = Chance::new(seed ^ 0x5357_4152_4d57_4f4c);
@@ -362,7 +360,7 @@ impl Swarm {
             65..=144 => 200,
             _ => 320,
         };
-        // Heartbeats go from each to each.
+        // Heartbeats grow quadratically with the node count, so keep fast clusters small.
         let node_count = match c.below(60) {
             _ if unit <= 100 => 3,
             0 => 7,
@@ -379,12 +377,12 @@ impl Swarm {
         swarm.burst_every = Nanos(swarm.fault_span.0 / burst_count);
         swarm.burst_span = Nanos(swarm.patience().0 * c.between(4, 10));
         swarm.quota = 2_000 / burst_count + 20;
-        // What only passes the time passes it in larger steps, as all else here is slower.
+        // Scale the idle intervals with the slower network.
         swarm.turn_span = Nanos(swarm.turn_span.0 * stretch);
         swarm.sleep_span = Nanos(1_000 * MILLI);
         swarm.redial_span = Nanos(3_000 * MILLI);
         swarm.fault_count = 14;
-        // Enough in flight for the quota, and not more bytes than it takes.
+        // Enough appends in flight to reach the quota, with small records to save time.
         swarm.producer_count = c.between(2, 4) as usize;
         swarm.window = c.between(6, 8) as usize;
         swarm.volley = c.pick(&[1, 4, 8, 8]);
@@ -410,15 +408,15 @@ impl Swarm {
             .collect()
     }
 
-    /// Faults that the run has, or would have without those left out; they are counted from 1.
+    /// The highest fault number, including omitted faults. Numbers start at 1.
     #[must_use]
     pub fn fault_number_max(&self) -> u32 {
         let burst_count = schedule::bursts(self).len() as u32;
         burst_count * self.fault_count
     }
 
-    /// The options of a seed as a campaign plays it: whole, but quick for one of five. Those have
-    /// what is too dear or too seldom in ten minutes: fast networks, single nodes, largest records.
+    /// The options of a seed in a campaign: whole, or quick for one seed in five. Quick seeds cover what is
+    /// too costly or rare in whole ones: fast networks, single nodes and the largest records.
     #[must_use]
     pub fn mixed(seed: u64) -> Self {
         if Chance::new(seed ^ 0x5357_4152_4d4d_4958).one_in(5) {
@@ -428,7 +426,7 @@ impl Swarm {
         }
     }
 
-    /// How long nodes wait for a leader on such a network, roughly.
+    /// The approximate election timeout on this network.
     pub(super) fn patience(&self) -> Nanos {
         let round_trip = 2 * (self.delay.0 + self.delay_spread.0);
         Nanos((10 * round_trip).clamp(30 * MILLI, PATIENCE_MAX.0))
@@ -466,8 +464,8 @@ impl Swarm {
         })
     }
 
-    /// A relay takes two elections, and what comes between may end it: most faults are relays then,
-    /// of which one at a time is under way.
+    /// Adapts the burst to `relay` faults. Each needs two elections and other faults can spoil it, so make
+    /// most faults relays, which never overlap.
     fn make_room(&mut self) {
         self.relay *= 8;
         self.fault_count = self.fault_count.min(10);
@@ -475,9 +473,9 @@ impl Swarm {
         (self.burst_every, self.fault_span) = (self.burst_span, self.burst_span);
     }
 
-    /// Records near the limit, in memory that just takes them.
+    /// Uses records near the size limit, with buffers that just fit them.
     fn make_large(&mut self, chance: &mut Chance) {
-        // Each of their disks takes some hundred megabytes.
+        // Each simulated disk needs hundreds of megabytes of memory.
         self.node_count = self.node_count.min(3);
         self.group_count = 1;
         self.shape = shape(chance, 1, true);
@@ -490,10 +488,10 @@ impl Swarm {
         self.client_patience = self.client_patience.max(Nanos(300 * MILLI));
     }
 
-    /// So much to append that journals are full as soon as segments take nothing: what is decided
-    /// fills them then, and after a restart nobody knows that it is.
+    /// For one seed in 12, appends so fast that journals fill as soon as segment writes fail. After a restart
+    /// they are then full of blocks that are not known to be committed.
     fn maybe_make_tight(&mut self) {
-        // By itself: what a seed is otherwise hangs on the order of the draws.
+        // A separate generator keeps the seed's other options unchanged.
         let chance = &mut Chance::new(self.seed ^ 0x5449_4748_5400_0000);
         if !chance.one_in(12) {
             return;
@@ -508,8 +506,8 @@ impl Swarm {
         self.append_every = Nanos(200 * MICRO);
     }
 
-    /// Logs that lose their beginnings, by decision of a client or of their leaders. Segments are so
-    /// small that whoever is away for a while finds that what he lacks is gone.
+    /// For one seed in 8, enables trims by clients or by retention. Segments are usually so small that an
+    /// absent replica falls behind the log's start.
     fn maybe_make_trimmed(&mut self) {
         let chance = &mut Chance::new(self.seed ^ 0x5452_494d_5300_0000);
         if !chance.one_in(8) {
@@ -536,15 +534,15 @@ impl Swarm {
         self.crash += chance.between(2, 8) as u32;
         self.crash_twice += 1;
         self.partition += 2;
-        // Away for so long that others write whole segments.
+        // Outages must last long enough for the others to write whole segments.
         let away = Nanos(self.burst_span.0 / 4);
         self.restart_span = self.restart_span.max(away);
         self.partition_span = self.partition_span.max(away);
         self.fault_count = self.fault_count.max(5);
     }
 
-    /// Options for a network with ways of about `unit`, where all that is wrong lasts `stretch` times
-    /// as long.
+    /// Draws options for a network with a latency of about `unit` nanoseconds. `stretch` multiplies the
+    /// durations of faults.
     fn drawn(seed: u64, node_count: usize, unit: u64, stretch: u64, c: &mut Chance) -> Self {
         let some = |c: &mut Chance, one_in: u64, low: u64, high: u64| {
             if c.one_in(one_in) {
@@ -555,7 +553,7 @@ impl Swarm {
         };
         let span =
             |c: &mut Chance, low: u64, high: u64| Nanos(c.between(low, high) * MILLI * stretch);
-        // By itself: what a seed is otherwise hangs on the order of the draws.
+        // A separate generator keeps the seed's other options unchanged.
         let later = &mut Chance::new(seed ^ 0x4c41_5445_5200_0000);
         let quick = c.one_in(4);
         let group_count = c.pick(&[1, 1, 2, 3]);
@@ -659,7 +657,7 @@ impl Swarm {
     }
 }
 
-// One record and what a producer puts before it make an append.
+// The largest record must fit in one append together with its prefix.
 const _: () = assert!(RECORD_SIZE_MAX + 64 <= APPEND_PAYLOAD_SIZE_MAX);
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! What a run did: one number, and, when somebody reads, a record for each thing.
+//! The trace of a run: a digest and, on request, a record of each event.
 //!
-//! The number is the proof that a seed replays: two runs of a seed that differ anywhere differ
-//! here. Records are only made when somebody reads them.
+//! Comparing digests verifies that a seed replays identically. Records are created only if there is a sink.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Arguments};
@@ -12,14 +11,14 @@ use crate::raft::Role;
 /// Takes the records of a run, one by one.
 pub type Sink<'s> = &'s mut dyn FnMut(&Record<'_>);
 
-/// Whose record it is.
+/// The source of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Nobody's: the network, or the run itself.
+    /// The network, or the run itself.
     World,
-    /// A node's, by its number from 0.
+    /// A node, numbered from 0.
     Node(usize),
-    /// A client's, by its number from 0.
+    /// A client, numbered from 0.
     Client(usize),
 }
 
@@ -33,31 +32,31 @@ impl fmt::Display for Lane {
     }
 }
 
-/// Where a group stands, on the node whose record it is.
+/// The state of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The group.
     pub group: GroupId,
-    /// Its term there.
+    /// The replica's term.
     pub term: Term,
-    /// What is decided, as far as known there.
+    /// The replica's commit index.
     pub commit: Index,
-    /// The last block there.
+    /// The replica's last index.
     pub last: Index,
 }
 
-/// One thing that happened.
+/// One entry of a trace.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'r> {
-    /// True time since the run began.
+    /// Virtual time since the run began.
     pub at: Nanos,
     /// The event it happened in, counted from 1.
     pub event: u64,
-    /// Whose it is.
+    /// The node or client that it concerns.
     pub lane: Lane,
-    /// What it is, as one word.
+    /// The type of record, as one word.
     pub kind: &'static str,
-    /// The group it is about, where it is about one.
+    /// The state of the replica that it concerns, if any.
     pub standing: Option<Standing>,
     /// What happened, in words.
     pub text: Arguments<'r>,
@@ -84,16 +83,16 @@ impl fmt::Display for Record<'_> {
     }
 }
 
-/// Odd, so that no product loses anything, and without pattern (the multiplier of PCG's 128 bits).
+/// PCG's 128-bit multiplier. It is odd, so multiplying by it loses no information.
 const FACTOR: u128 = 0x2360_ed05_1fc6_5da4_4385_df64_9fcc_f645;
 
-/// The story of one run.
+/// The digest and record sink of one run.
 pub(super) struct Trace<'s> {
     sum: u128,
     at: Nanos,
     event: u64,
     sink: Option<Sink<'s>>,
-    /// What the last records said of each replica; only kept while somebody reads.
+    /// The last reported state of each replica. Kept only if there is a sink.
     known: BTreeMap<(usize, GroupId), (Role, Standing)>,
 }
 
@@ -115,24 +114,24 @@ impl<'s> Trace<'s> {
         self.mix(at.0);
     }
 
-    /// Events begun.
+    /// The number of the current event.
     pub(super) fn event(&self) -> u64 {
         self.event
     }
 
-    /// Adds to the number.
+    /// Mixes a value into the digest.
     pub(super) fn mix(&mut self, number: u64) {
         let sum = (self.sum ^ u128::from(number)).wrapping_mul(FACTOR);
-        // A product only carries upwards.
+        // Multiplication only propagates upwards, so fold the high bits down.
         self.sum = sum ^ sum >> 71;
     }
 
-    /// Adds a record, if anybody reads.
+    /// Emits a record if there is a sink.
     pub(super) fn say(&mut self, lane: Lane, kind: &'static str, text: Arguments<'_>) {
         self.tell(lane, kind, None, text);
     }
 
-    /// Adds a record about a group, if anybody reads.
+    /// Like `say`, with a replica's state.
     pub(super) fn tell(
         &mut self,
         lane: Lane,
@@ -152,7 +151,7 @@ impl<'s> Trace<'s> {
         }
     }
 
-    /// Adds a record if a replica is not as its last one said.
+    /// Emits a record if a replica's state has changed.
     pub(super) fn stand(&mut self, node: usize, role: Role, standing: Standing) {
         let before = self.known.insert((node, standing.group), (role, standing));
         if before == Some((role, standing)) {
@@ -201,7 +200,7 @@ mod tests {
                 let mut numbers = [1, 2, 3];
                 numbers[at] ^= 1 << bit;
                 let differs = (sum_of(&numbers) ^ plain).count_ones();
-                // The last number has passed the product once only.
+                // The threshold is low because the last value is multiplied only once.
                 assert!(
                     differs >= 10,
                     "number {at}, bit {bit}: {differs} bits differ"

@@ -1,7 +1,7 @@
-//! What the tests of the judges tell them, true or not: replicas, runs, blocks, and what a client
-//! judges by.
+//! Fixtures for testing the checkers: valid and invalid replicas, journal writes, blocks and client contexts.
 //!
-//! There are three nodes and one log. A block is its term and sum, where no more is said, and has one record.
+//! There are three nodes and one log. By default, a block is given as its term and checksum and has one
+//! record.
 
 use bytes::BytesMut;
 
@@ -24,7 +24,7 @@ use crate::raft::{Bounds, Config, Outbox, Raft};
 /// The log.
 pub(super) const LOG: GroupId = GroupId(1);
 
-/// Sees an act break a sentence that begins like this.
+/// Asserts that `act` panics with a message that starts with `sentence`.
 pub(super) fn assert_breaks(sentence: &str, act: impl FnOnce()) {
     let broken = caught(act).err().map(|broken| broken.invariant);
     let is_found = broken
@@ -33,8 +33,7 @@ pub(super) fn assert_breaks(sentence: &str, act: impl FnOnce()) {
     assert!(is_found, "{sentence:?} is not found, but {broken:?}");
 }
 
-/// Options of a calm run of three nodes and one log, which may be trimmed. Every step is followed by the
-/// whole check.
+/// Options for a fault-free run of three nodes and one trimmable log, with full checks after every step.
 pub(super) fn swarm() -> Swarm {
     let mut swarm = Swarm::new(1);
     swarm.calm();
@@ -43,7 +42,7 @@ pub(super) fn swarm() -> Swarm {
     swarm
 }
 
-/// A term and whom somebody voted for in it; 0 is nobody.
+/// A term and vote. A `vote` of 0 means none.
 pub(super) fn hard(term: u64, vote: u64) -> HardState {
     HardState {
         term: Term(term),
@@ -66,7 +65,7 @@ fn entry(tail: &Tail, (term, sum): (u64, u32)) -> Entry {
     }
 }
 
-/// A log that begins behind `base`.
+/// A log tail with `blocks` after `base`.
 pub(super) fn tail(base: Base, blocks: &[(u64, u32)]) -> Tail {
     let mut tail = Tail::new(base);
     for block in blocks {
@@ -75,7 +74,7 @@ pub(super) fn tail(base: Base, blocks: &[(u64, u32)]) -> Tail {
     tail
 }
 
-/// Who takes part in a log of so many voters, as the first of them.
+/// The configuration of node 1 in a group of `voter_count` voters.
 pub(super) fn config(voter_count: u64) -> Config {
     Config {
         group: LOG,
@@ -86,14 +85,14 @@ pub(super) fn config(voter_count: u64) -> Config {
     }
 }
 
-/// A replica that follows, and has all of its log durably, as it says.
+/// A follower that reports its whole log as durable.
 pub(super) fn follower(hard: HardState, log: &[(u64, u32)], commit: u64) -> Raft {
     let tail = tail(Base::default(), log);
     Raft::new(Nanos(0), config(3), hard, tail, Index(commit))
 }
 
-/// A replica that takes itself for the only one: it is elected by nobody else, and decides alone what
-/// it appends in its term. Of what it found before it takes this much for decided.
+/// A leader that believes it is the only voter, so it elects itself and commits alone. It starts with the
+/// blocks of earlier terms and the commit index `commit`.
 pub(super) fn leader(term: u64, log: &[(u64, u32)], commit: u64) -> Raft {
     let found = log.partition_point(|(of, _)| *of < term);
     let before = tail(Base::default(), &log[..found]);
@@ -146,7 +145,7 @@ pub(super) fn stored(index: u64, (term, sum): (u64, u32)) -> Item {
     }
 }
 
-/// An append of the first life of a producer.
+/// An append in a producer's first epoch.
 pub(super) fn append(producer: u64, sequence: u64, record_count: u32) -> Appended {
     Appended {
         producer,
@@ -169,7 +168,7 @@ fn begin(bytes: &mut BytesMut, kind: BlockKind, index: u64, first_offset: u64) -
     BlockBuilder::begin(bytes, start)
 }
 
-/// A block as a leader makes it, with what producers send; without appends it is a no-op.
+/// Encodes a block with these appends, or a no-op if there are none.
 pub(super) fn block(index: u64, first_offset: u64, appends: &[Appended]) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(4096);
     let kind = match appends {
@@ -204,7 +203,7 @@ fn payload(append: &Appended) -> Vec<u8> {
     payload
 }
 
-/// A block that lets the log begin later.
+/// Encodes a trim block.
 pub(super) fn trim(index: u64, end: u64, before: u64) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(4096);
     let mut builder = begin(&mut bytes, BlockKind::Trim, index, end);
@@ -215,7 +214,7 @@ pub(super) fn trim(index: u64, end: u64, before: u64) -> BytesMut {
     bytes
 }
 
-/// All that a client judges by.
+/// The state that a client's checks need.
 pub(super) struct Court {
     swarm: Swarm,
     chance: Chance,
@@ -226,7 +225,7 @@ pub(super) struct Court {
 }
 
 impl Court {
-    /// These blocks are decided, whatever is in them.
+    /// Treats `blocks` as committed, without validating them.
     pub(super) fn new(blocks: &[BytesMut]) -> Self {
         let swarm = swarm();
         let mut oracle = Oracle::new(&[LOG], &swarm);
@@ -241,7 +240,7 @@ impl Court {
         }
     }
 
-    /// What a client is given with every answer, and its connection.
+    /// The connection and context to pass to a client's reply handlers.
     pub(super) fn open(&mut self) -> (&mut Line, Context<'_>) {
         let context = Context {
             now: Nanos(0),

@@ -1,5 +1,4 @@
-//! Connections of a run: dialled, answered, looked at when something is due, closed; and what comes
-//! out of them brought to whoever it is for.
+//! Opens and closes simulated connections, and delivers their packets to nodes and clients.
 
 use bytes::Bytes;
 
@@ -32,7 +31,7 @@ impl World<'_> {
         self.plan_look(stream, way, sent);
     }
 
-    /// Closes one end of a connection; the other end hears of it behind what was sent.
+    /// Closes one end of a connection. The other end sees the close after the data already sent.
     pub(super) fn close(&mut self, id: StreamId, way: Way) {
         let Some(stream) = self.network.find(id) else {
             return;
@@ -146,7 +145,7 @@ impl World<'_> {
         };
         let dialler = stream.dialler;
         if !dialler.is_open {
-            // Given up meanwhile; whoever gave it up has sent the end.
+            // The dial was cancelled, and its close has already been sent.
             return;
         }
         if !accepted {
@@ -159,7 +158,7 @@ impl World<'_> {
         }
     }
 
-    /// Nothing came of a dial: it was refused, or nobody answers.
+    /// Reports a refused or timed-out dial to the dialler.
     fn fail_dial(&mut self, id: StreamId, dialler: End, refused: bool) {
         if dialler.party < self.swarm.node_count {
             let lost = Arrival::Lost {
@@ -255,7 +254,7 @@ impl World<'_> {
         }
     }
 
-    /// Bytes for an end that is gone: a machine that is up says so.
+    /// Answers data for a closed end with a reset, if the machine has power.
     fn reset(&mut self, id: StreamId, way: Way, end: End, packet: &Packet) {
         let has_power = end.party >= self.swarm.node_count || self.nodes[end.party].has_power;
         if has_power && matches!(packet, Packet::Bytes(_)) {
