@@ -62,7 +62,7 @@ marks! {
     half_open,
     /// Connections broken.
     links_lost,
-    /// Frames of which only a part came before their connection ended.
+    /// Frames truncated by the end of their connection.
     frames_cut,
     /// Dials refused by a machine whose process was gone.
     dials_refused,

@@ -33,12 +33,12 @@ pub(super) struct Operator {
     allows_small: bool,
     /// A member whose disk is lost, and whether its replacement has been started.
     lost: Option<(NodeId, bool)>,
-    /// No node hears from the catalog before its time here.
+    /// By node: it is cut off from the catalog until this time.
     cut_until: Vec<Nanos>,
     is_scheduled: bool,
 }
 
-/// What a process has to tell the catalog.
+/// A process's pending reports to the catalog.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     applied: Option<u64>,
@@ -245,7 +245,8 @@ impl World<'_> {
         self.arrive(node, life, Arrival::Topology(next));
     }
 
-    /// Returns false if the planner refuses. It is told of lost disks only, so that it accepts much.
+    /// Returns false if the planner refuses. The planner learns only of lost disks, so that it accepts most
+    /// changes.
     fn try_change(&mut self, change: &Change) -> bool {
         let operator = self.operator();
         let mut health = Health::default();

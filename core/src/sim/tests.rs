@@ -1,4 +1,4 @@
-//! What a run must come to, and in time.
+//! Tests of whole runs, and of their event and time limits.
 
 use bytes::BytesMut;
 
@@ -63,7 +63,7 @@ fn whatever_does_not_heal_in_time_is_found() {
         ("Answers", Phase::Answers),
     ];
     for (name, phase) in phases {
-        // For a moment nobody may have asked for anything.
+        // Wait until the condition is false, for example until a request is outstanding.
         while phase.is_over(&world) {
             next(&mut world);
         }
@@ -89,7 +89,7 @@ fn logs_that_nobody_uses_are_passed_over() {
     assert!(is_still(&world), "nobody wants anything");
 }
 
-/// The first node tells the second one that it has another first block.
+/// Makes the first node send the second a wrong checksum for block 1.
 fn lie(world: &mut World<'_>) {
     let sum = BlockSum {
         index: 1,

@@ -52,7 +52,7 @@ pub(super) struct Tokens {
     leases: Leases,
     newest: u64,
     parties: [Party; PARTY_COUNT],
-    /// By arrival: the party, its clock when it asked, and the message.
+    /// By arrival time: the party, its local time when it sent the request, and the message.
     in_flight: BTreeMap<Nanos, (usize, Nanos, Message)>,
     overlap_count: u64,
 }

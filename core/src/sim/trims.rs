@@ -1,8 +1,7 @@
-//! Where logs begin: what the decided trims say, what readers who ask below must be told, and who
-//! asks for trims.
+//! Tracks each log's start offset from its committed trims, and generates and checks trim requests.
 //!
-//! Keeps of what was given up as much as it takes to judge a whole log at the end: its appends, with
-//! their offsets. Knows no replica and no disk.
+//! The offsets and headers of trimmed appends are kept, so that the final audit can still check the whole
+//! log.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +17,19 @@ use crate::frame::code::TrimOutcome;
 use crate::id::{GroupId, Index, Nanos, UnixSeconds};
 use crate::shard::Retention;
 
-/// What the wall clocks show at first: any time that is not the epoch.
+/// The initial wall-clock time. Any value but the Unix epoch would do.
 const SIMULATION_BEGAN: UnixSeconds = UnixSeconds(1_800_000_000);
 
-/// One log's start, as of each of its blocks, and the appends that it ever had.
+/// The history of one log's start offset, and all its committed appends.
 #[derive(Debug, Default)]
 pub(super) struct Past {
-    /// Trims that moved the start, and where to; both ascending.
+    /// The index and new start offset of each effective trim, both ascending.
     moves: Vec<(Index, u64)>,
-    /// Decided appends by their first offset; none where nothing is ever trimmed.
+    /// Committed appends with their first offsets. Empty in runs without trimming.
     appends: Vec<(u64, Appended)>,
     end_offset: u64,
     is_kept: bool,
-    /// Somebody besides the leaders asks for trims.
+    /// Whether clients request trims, as opposed to retention alone.
     is_asked: bool,
 }
 
@@ -43,7 +42,7 @@ impl Past {
         }
     }
 
-    /// The next block is decided; none if it has no appends.
+    /// Records the next committed block. `content` is `None` if it has no appends.
     pub(super) fn decide(&mut self, index: Index, content: Option<&Content>, marks: &mut Marks) {
         let Some(content) = content else {
             return;
@@ -65,30 +64,30 @@ impl Past {
         }
     }
 
-    /// Where the log begins for whoever knows all through `commit` to be decided.
+    /// The start offset as of the commit index `commit`.
     pub(super) fn start_at(&self, commit: Index) -> u64 {
         let count = self.moves.partition_point(|(index, _)| *index <= commit);
         count.checked_sub(1).map_or(0, |last| self.moves[last].1)
     }
 
-    /// Where it begins by all that is decided.
+    /// The start offset after all committed trims.
     pub(super) fn latest(&self) -> u64 {
         self.moves.last().map_or(0, |(_, start)| *start)
     }
 
-    /// Whether the log began there at any time.
+    /// Whether `offset` was ever the log's start.
     pub(super) fn is_start(&self, offset: u64) -> bool {
         offset == 0 || self.moves.iter().any(|(_, start)| *start == offset)
     }
 
-    /// Decided appends from one offset to another, with their first offsets.
+    /// The committed appends whose first offset is in `from..to`.
     pub(super) fn between(&self, from: u64, to: u64) -> &[(u64, Appended)] {
         let place = |offset: u64| self.appends.partition_point(|(first, _)| *first < offset);
         &self.appends[place(from)..place(to)]
     }
 }
 
-/// What each node keeps of its logs.
+/// The retention policy of each log.
 pub(super) fn retention(swarm: &Swarm, groups: &[GroupId]) -> BTreeMap<GroupId, Retention> {
     let retention = bounds(swarm);
     let groups = groups.iter().filter(|_| retention != Retention::default());
@@ -102,22 +101,21 @@ fn bounds(swarm: &Swarm) -> Retention {
     }
 }
 
-/// What a node's wall clock says. Each has its own opinion of the time, by up to half a minute.
+/// A node's wall-clock time, with a fixed skew of up to 30 seconds.
 pub(super) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
     let offset = mixed(swarm.seed ^ node as u64) % 30;
     UnixSeconds(SIMULATION_BEGAN.0 + offset + now.0 / 1_000_000_000)
 }
 
-/// A log has just begun anew: at any of the moments until that is durable, and soon after, its process
-/// may end.
+/// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.
 pub(super) fn maybe_end_soon(process: &mut Process, swarm: &Swarm, chance: &mut Chance) {
     if swarm.crash > 0 && chance.one_in(2) {
         process.fuse = Some(chance.below(6));
     }
 }
 
-/// Asks for a log to begin later, and says the request and the offset: just behind the start, near
-/// the end, anywhere; now and then where no record is yet.
+/// Sends a trim to an offset near the start, near the end, in between, or occasionally beyond the end.
+/// Returns the request id and the offset.
 pub(super) fn ask(
     group: GroupId,
     position: usize,
@@ -142,7 +140,7 @@ pub(super) fn ask(
     (request, before)
 }
 
-/// Judges what came of a trim. Says where else to turn: the leader that is named, or 0.
+/// Checks the reply to a trim. If the node is not the leader, returns its leader hint, which is 0 if unknown.
 pub(super) fn judge_reply(
     position: usize,
     before: u64,

@@ -363,7 +363,7 @@ impl<'s> World<'s> {
             | Event::Loaded { node, .. }
                 if self.nodes[node].stuck_until > self.now =>
             {
-                // Poll, because the end of the burst ends the disk stall early.
+                // The disk is stalled. Retry periodically, because the stall also ends with its burst.
                 let again = Nanos(self.swarm.patience().0 / 4);
                 let at = self.nodes[node].stuck_until.min(self.now.after(again));
                 self.plan(at, event);

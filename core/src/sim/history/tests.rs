@@ -1,4 +1,4 @@
-//! Each sentence about what clients asked and were told, and the least lie that breaks it.
+//! Tests that each check of the client history rejects a minimal violation.
 
 use bytes::BytesMut;
 
@@ -19,7 +19,7 @@ fn sent() -> [Appended; 4] {
     ]
 }
 
-/// A no-op, and a block with one append each for these.
+/// A no-op followed by one block per append.
 fn blocks(appends: &[Appended]) -> Vec<BytesMut> {
     let mut end = 0;
     let mut blocks = vec![block(1, 0, &[])];
@@ -30,7 +30,7 @@ fn blocks(appends: &[Appended]) -> Vec<BytesMut> {
     blocks
 }
 
-/// These blocks are decided, whatever is in them, and producers asked for what they sent.
+/// A history in which the producers sent `sent()`, and `blocks` are committed without validation.
 fn asked(blocks: &[BytesMut]) -> Court {
     let mut court = Court::new(blocks);
     for append in sent() {
@@ -41,7 +41,7 @@ fn asked(blocks: &[BytesMut]) -> Court {
     court
 }
 
-/// All is decided that was asked for, and each producer was told so of its first append.
+/// A history in which all appends are committed and each producer's first is acknowledged.
 fn told() -> Court {
     let mut court = asked(&blocks(&sent()));
     assert!(!acknowledge(&mut court, FIRST, 0, 0));
@@ -49,13 +49,13 @@ fn told() -> Court {
     court
 }
 
-/// Says whether it was acknowledged before.
+/// Records an acknowledgement. Returns whether it is a duplicate.
 fn acknowledge(court: &mut Court, life: Life, sequence: u64, offset: u64) -> bool {
     let committed = court.oracle.committed(0);
     court.history.on_acked(0, life, sequence, offset, committed)
 }
 
-/// One replica's log is read to its end, in these answers.
+/// Audits a replica whose whole log arrives in these replies.
 fn audit(court: &Court, answers: &[&[BytesMut]]) {
     let mut audit = Audit::new(0);
     for answer in answers {

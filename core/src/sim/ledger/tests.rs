@@ -1,4 +1,4 @@
-//! Each sentence of the ledger, and the least lie that breaks it.
+//! Tests that each check of the ledger rejects a minimal violation.
 
 use super::*;
 use crate::id::Nanos;
@@ -9,10 +9,10 @@ use crate::sim::trial::{
 
 /// What the disk has durably.
 const DURABLE: [(u64, u32); 2] = [(1, 11), (2, 12)];
-/// The same, and a block that was on its way when the process ended.
+/// `DURABLE`, plus a block that was in flight at the crash.
 const ALL: [(u64, u32); 3] = [(1, 11), (2, 12), (2, 13)];
 
-/// A disk whose process has voted for the first node in the second term, and writes a third block.
+/// A disk with a vote for node 1 in term 2, two durable blocks, and a third in flight.
 fn writing() -> Ledger {
     let mut ledger = Ledger::new(&[LOG], swarm().shape.ring);
     let items = vec![vote(2, 1), stored(1, ALL[0]), stored(2, ALL[1])];
@@ -23,14 +23,14 @@ fn writing() -> Ledger {
     ledger
 }
 
-/// The same, and the process has ended.
+/// `writing()` after a crash.
 fn ended() -> Ledger {
     let mut ledger = writing();
     ledger.on_crash();
     ledger
 }
 
-/// The same, and something that it had promised is damaged.
+/// `ended()` with corrupted durable data.
 fn damaged() -> Ledger {
     let mut ledger = ended();
     ledger.damage();
@@ -41,7 +41,7 @@ fn recover(ledger: &mut Ledger, raft: &Raft) {
     ledger.on_recovered(std::iter::once(raft), &mut Marks::default());
 }
 
-/// A replica that knows what it may have lost.
+/// A replica that is unsure about the state named in `doubt`.
 fn doubter(hard: HardState, log: &[(u64, u32)], doubt: Doubt) -> Raft {
     let tail = tail(Base::default(), log);
     Raft::doubting(Nanos(0), config(3), hard, tail, Index(0), doubt, 1)
@@ -113,7 +113,7 @@ fn what_a_life_found_counts_once_it_is_synced() {
     let next = |log: &[(u64, u32)], opens_life| {
         let mut ledger = ended();
         recover(&mut ledger, &follower(hard(2, 1), log, 0));
-        // It writes on behind what it found.
+        // The new process writes after the recovered runs.
         let lsn = Lsn(4096 * (log.len() as u64 - 1));
         let opening = run(lsn, vec![vote(3, 0)]);
         ledger.on_store(WriteId(1), opens_life, vec![opening]);
@@ -135,7 +135,7 @@ fn what_a_life_found_behind_a_gap_counts_once_it_has_opened() {
             ledger.on_stored(WriteId(1));
         }
         ledger.on_crash();
-        // The disk gives again what it did not give: what stands behind is no more than what was torn.
+        // The unreadable range is readable again, so the data after it looks like a torn write.
         recover(&mut ledger, &follower(hard(2, 1), &DURABLE, 0));
     };
     next(false);

@@ -10,7 +10,7 @@ use crate::id::{Index, NodeId, Term};
 use crate::limits::FRAME_ALIGN;
 
 impl Oracle {
-    /// A frame leaves a node for a peer: what it promises must be on the disk by now.
+    /// Checks an outgoing peer frame: the votes and blocks that it acknowledges must be durable.
     pub(in crate::sim) fn on_sent(
         &self,
         node: Party,
@@ -72,9 +72,9 @@ impl Oracle {
                 let group = self.group(body.group.to_native());
                 let index = Index(body.index.to_native());
                 let hard = disk.hard(group);
-                // What waited in a term that is over by now was durable once, and may be cut since.
-                // It harms nobody: who leads a later term and lacks it was elected by others, and
-                // this node took no block of the older term after it voted.
+                // An acknowledgement delayed from an older term may cover blocks that have since been
+                // truncated. That is safe: a later leader without them was elected by other nodes, and this
+                // node accepted no block of the older term after voting.
                 let term = Term(body.term.to_native());
                 assert!(
                     hard.term > term || self.is_durable(node, group, term, index),
@@ -110,8 +110,8 @@ impl Oracle {
         }
     }
 
-    /// Whether a node's disk has all through `index`, as an answer in `term` says: the very blocks
-    /// that the node has now, unless it has gone on to another term since.
+    /// Whether a node's disk has the log through `index`, as a reply in `term` claims. Checksums are compared
+    /// only if the node is still in that term.
     fn is_durable(&self, node: Party, group: usize, term: Term, index: Index) -> bool {
         let (disk, replica) = (&self.ledgers[node], &self.replicas[node][group]);
         let sum = index
@@ -122,7 +122,7 @@ impl Oracle {
             return true;
         }
         match sum {
-            // What lay below the base at the start is not known block by block.
+            // Checksums below the recovered base are unknown, and recorded as 0.
             Some(sum) if *sum != 0 && replica.term == term => disk.has(group, index, *sum),
             _ => disk.index(group) >= index,
         }

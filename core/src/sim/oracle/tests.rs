@@ -1,4 +1,4 @@
-//! Each sentence of the oracle, and the least lie that breaks it.
+//! Tests that each check of the oracle rejects a minimal violation.
 
 use bytes::BytesMut;
 
@@ -20,13 +20,13 @@ use crate::sim::trial::{
     LOG, append, assert_breaks, config, follower, hard, leader, run, stored, swarm, tail, vote,
 };
 
-/// What is decided: a block of the first term, and one of the second.
+/// The committed blocks: one of term 1 and one of term 2.
 const DECIDED: [(u64, u32); 2] = [(1, 11), (2, 12)];
-/// The same, and a block that the leader has just made.
+/// `DECIDED`, plus a new block of the leader.
 const MORE: [(u64, u32); 3] = [(1, 11), (2, 12), (2, 13)];
 
 impl Oracle {
-    /// A block of the first log is decided, whatever is in it.
+    /// Marks a block of the first log as committed, bypassing the commit checks.
     pub(in crate::sim) fn decided(&mut self, block: &[u8]) {
         let block = Block::check(block).expect("a block as it is built");
         let (header, truth) = (block.header(), &mut self.truths[0]);
@@ -53,8 +53,8 @@ impl Oracle {
     }
 }
 
-/// Three nodes. The first was elected in the second term by itself and the second node, and these two
-/// have all that is decided; the third has nothing.
+/// Three nodes. The first leads term 2, with the second's vote. Both have all committed blocks; the third has
+/// none.
 struct Cluster {
     oracle: Oracle,
     marks: Marks,
@@ -77,7 +77,7 @@ impl Cluster {
         cluster
     }
 
-    /// A disk has this durably.
+    /// Makes an item durable on a node's disk.
     fn write(&mut self, node: Party, item: Item) {
         let ledger = &mut self.oracle.ledgers[node];
         let (write, lsn) = (WriteId(ledger.write_count()), ledger.end());
@@ -85,7 +85,7 @@ impl Cluster {
         ledger.on_stored(write);
     }
 
-    /// A replica is like this after a step.
+    /// Checks `raft` as a node's state after a step.
     fn hear(&mut self, node: Party, raft: &Raft) {
         self.oracle.check_replica(node, 0, raft, &mut self.marks);
         self.oracle.check_durable(node, 0, raft);
@@ -99,7 +99,7 @@ impl Cluster {
         self.hear(node, &leader(3, log, commit));
     }
 
-    /// A node says this to the third one.
+    /// Checks a message from `node` to the third node.
     fn send(&self, node: Party, body: &impl Body) {
         self.send_frame(node, &frame(body));
     }
@@ -116,7 +116,7 @@ fn frame(body: &impl Body) -> BytesMut {
     frame
 }
 
-/// A replica that begins anew behind this block, and has not yet written so.
+/// A replica that is installing a snapshot through this block, which is not durable yet.
 fn restored(index: u64, sum: u32) -> Raft {
     let base = Base {
         index: Index(index),
@@ -131,7 +131,7 @@ fn restored(index: u64, sum: u32) -> Raft {
     raft
 }
 
-/// A replica whose segments hold all up to this block.
+/// A replica recovered with segments through this block.
 fn found(index: u64, sum: u32) -> Raft {
     let base = Base {
         index: Index(index),
@@ -156,7 +156,7 @@ fn follower_of(leader: u64) -> Raft {
     raft
 }
 
-/// A node that stands for election in the third term, and has not yet written so.
+/// A candidate in term 3 whose vote is not durable yet.
 fn candidate() -> Raft {
     let tail = tail(Base::default(), &MORE);
     let mut raft = Raft::new(Nanos(0), config(1), hard(2, 0), tail, Index(1));
@@ -168,7 +168,7 @@ fn candidate() -> Raft {
     raft
 }
 
-/// A leader that has asked whether it leads still.
+/// A leader that has started a round to confirm its leadership for a read.
 fn asking() -> Raft {
     let (mut raft, mut out) = (leader(2, &DECIDED, 0), Outbox::default());
     raft.read(Nanos(1), 1, &mut out);
@@ -184,7 +184,7 @@ fn what_is_true_of_replicas_is_accepted() {
     cluster.write(0, stored(3, MORE[2]));
     cluster.write(1, stored(3, MORE[2]));
     cluster.hear(0, &leader(2, &MORE, 0));
-    // Who has voted may have gone on before the leader hears of it.
+    // A voter may reach a later term before the leader receives its vote.
     cluster.write(0, vote(3, 2));
     cluster.write(0, vote(4, 1));
     cluster.elect(1, 1, &MORE, 3);
@@ -205,7 +205,7 @@ fn a_lie_about_replicas_is_found() {
         (
             "elected in term 3, and 1 disks have a vote for it",
             |cluster| {
-                // That others have gone on does not say that they voted.
+                // A later term on other disks is no evidence that they voted.
                 cluster.write(0, vote(4, 0));
                 cluster.write(2, vote(4, 0));
                 cluster.elect(1, 1, &DECIDED, 2);

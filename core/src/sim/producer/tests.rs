@@ -1,9 +1,10 @@
-//! Each sentence about what a producer is told, and the least lie that breaks it.
+//! Tests that the producer's checks reject minimally wrong replies.
 
 use super::*;
 use crate::sim::trial::{Court, LOG, append, assert_breaks, block};
 
-/// A producer whose first append is under way as request 7, and is decided. Another's stands behind it.
+/// A producer whose first append is pending as request 7 and already committed, followed by another
+/// producer's.
 fn under_way() -> (Court, Producer) {
     let blocks = [
         block(1, 0, &[append(1, 0, 1)]),

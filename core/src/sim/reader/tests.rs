@@ -1,4 +1,4 @@
-//! Each sentence about what a reader is given, and the least lie that breaks it.
+//! Tests that the reader's checks reject minimally wrong replies.
 
 use bytes::BytesMut;
 
@@ -27,7 +27,7 @@ fn log() -> [BytesMut; 3] {
 }
 
 impl Told {
-    /// All there is, from the second record on.
+    /// A correct reply with all records from the second on.
     fn new(asked_at: u64) -> Self {
         Self {
             reader: Reader::new(LOG, 0),
@@ -49,14 +49,14 @@ impl Told {
         }
     }
 
-    /// As [`Told::new`], without any record.
+    /// Turns this into an empty reply with `outcome`, to a read at `from`.
     fn nothing(&mut self, outcome: FetchOutcome, from: u64) {
         (self.outcome, self.asked.from) = (outcome, from);
         self.payload.clear();
     }
 }
 
-/// A reader is told all that, but for what is changed.
+/// Delivers the correct reply to a reader, after `change` has modified it.
 fn tell(change: impl FnOnce(&mut Told)) -> Reader {
     let mut court = Court::new(&log());
     let mut told = Told::new(court.history.moment());

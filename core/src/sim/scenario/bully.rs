@@ -1,11 +1,9 @@
-//! The foil: an election by rank, as clusters without quorums hold it. For comparison only; nothing
-//! of it ships in a node.
+//! A bully election (Garcia-Molina 1982), which scenarios run for comparison. Real nodes never use it.
 //!
-//! Of the nodes that hear each other the one with the lowest number leads (the bully of
-//! Garcia-Molina, 1982). It acknowledges a record once every node that still follows it has it.
-//! Who hears a better one again yields, and takes over that one's log whole. There are no terms, no
-//! votes and no majority, and so two halves have two leaders; what one of them acknowledged is gone
-//! when they meet.
+//! Among connected nodes, the one with the lowest number leads. It acknowledges a record at once and copies
+//! its log to the followers that it reaches. A leader that hears from a lower number yields and adopts that
+//! node's whole log. There are no terms, votes or quorums, so a partition creates two leaders, and the
+//! records that one acknowledged are lost when it heals.
 
 use super::super::caller::{Answer, Operation};
 use super::super::network::Party;
@@ -13,13 +11,13 @@ use super::live::{Entry, NodeView, Role, Status, Watched};
 use super::stage::{Deed, News, Refusal, Replica, Stage, Standing};
 use crate::id::{Nanos, Term};
 
-/// Every node says that it is there this often.
+/// Heartbeat interval.
 const BEAT: Nanos = Nanos::from_millis(10);
 
-/// Who was silent for so long is taken for dead.
+/// A node that is silent for this long is considered dead.
 const PATIENCE: Nanos = Nanos::from_millis(100);
 
-/// Connected before the script begins, as the nodes that ship are.
+/// The initial time. As in the Raft cluster, nodes are connected before the script begins.
 const START: Nanos = Nanos::from_millis(1_000);
 
 #[derive(Debug)]
@@ -34,19 +32,19 @@ struct Member {
 
 #[derive(Debug)]
 struct Client {
-    /// A free one asks whoever leads.
+    /// The node that the client is bound to. Without one, it uses any reachable leader.
     home: Option<Party>,
     pending: Vec<Operation>,
 }
 
-/// A cluster of bullies.
+/// A cluster that uses the bully election.
 #[derive(Debug)]
 pub(super) struct Bullies {
     now: Nanos,
     beat_at: Nanos,
     members: Vec<Member>,
     clients: Vec<Client>,
-    /// Walls by sender and receiver; nodes, then clients.
+    /// Blocked links, as sender and receiver. Clients are numbered after the nodes.
     walls: Vec<[Party; 2]>,
     news: Vec<News>,
 }
@@ -106,7 +104,7 @@ impl Bullies {
         }
     }
 
-    /// The best that is not dead leads.
+    /// Makes `node` follow the lowest-numbered node that it considers alive.
     fn elect(&mut self, node: Party) {
         let heard_at = &self.members[node].heard_at;
         let is_alive = |peer: &Party| heard_at[*peer].after(PATIENCE) >= self.now;
@@ -120,7 +118,7 @@ impl Bullies {
         }
     }
 
-    /// Who follows has its leader's log.
+    /// Copies the leader's log to a follower that can reach it.
     fn follow(&mut self, node: Party) {
         let leader = self.members[node].leader;
         if leader != node && self.is_awake(leader) && self.leads(leader) && self.hears(node, leader)
@@ -129,7 +127,7 @@ impl Bullies {
         }
     }
 
-    /// Its home passes what a client wants on to whom it follows.
+    /// Performs a client's pending operations, which its node forwards to the leader.
     fn serve(&mut self, client: usize) {
         let party = self.members.len() + client;
         let is_open = |node: &Party| self.leads(*node) && self.hears(*node, party);

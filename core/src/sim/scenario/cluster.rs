@@ -1,5 +1,5 @@
-//! The nodes that ship, under a script: the simulator's world without chance and without faults but
-//! those that the script bids. What must hold is checked after every step, as in any run.
+//! Runs a script on real shards: a simulated world whose only faults come from the script. As in any run,
+//! invariants are checked after every step.
 
 mod watch;
 
@@ -20,19 +20,19 @@ use crate::log::ring::Ring;
 use crate::raft::{Bounds, Raft};
 use crate::shard::{Shape, Shard};
 
-/// In this a calm cluster elects, and measures its links.
+/// Time for a healthy cluster to elect a leader and measure its links.
 const MEASURE_SPAN: Nanos = Nanos::from_millis(1_000);
 
-/// Hand-overs to node 1 before a script begins.
+/// Maximum attempts to make node 1 the leader before a script begins.
 const TRANSFER_COUNT_MAX: usize = 5;
 
-/// A probe is answered within this, or its node says nothing.
+/// Timeout for a probe: the internal client that reads one node's log.
 const PROBE_PATIENCE: Nanos = Nanos::from_millis(1_000);
 
-/// Producers of one client; their numbers follow each other.
+/// Size of each client's range of producer ids.
 const PRODUCERS_PER_CLIENT: u64 = 1_000;
 
-/// Small, so that a run costs little; nothing of it is full in a script.
+/// Small sizes keep runs cheap. No script fills them.
 const SHAPE: Shape = Shape {
     ring: Ring {
         file_count: 4,
@@ -48,24 +48,24 @@ const SHAPE: Shape = Shape {
     ..Shape::SMALL
 };
 
-/// What a script's cluster is made of.
+/// The parameters of a script's cluster.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Plan {
     pub(in super::super) node_count: usize,
     /// Clients that the script will have.
     pub(in super::super) client_count: usize,
-    /// From any party to any other.
+    /// One-way latency between any two parties.
     pub(in super::super) latency: Nanos,
     pub(in super::super) seed: u64,
 }
 
-/// A world, and what of it was told.
+/// A world, and the events that it has yet to report to the script.
 pub(in super::super) struct Cluster<'s> {
     world: World<'s>,
-    /// The term each node led when it was last looked at.
+    /// The term in which each node was leader after the last event, if any.
     led: Vec<Option<Term>>,
     paused_until: Vec<Nanos>,
-    /// Terms before node 1 led: how often its lead took another try is no part of a story.
+    /// Terms before node 1 became leader. Scripts subtract them, so that setup retries do not show.
     term_base: u64,
     news: Vec<News>,
     client_count: usize,
@@ -80,7 +80,7 @@ fn calm(plan: &Plan) -> Swarm {
     swarm.reader_count = plan.client_count;
     swarm.shape = SHAPE;
     swarm.delay = plan.latency;
-    // Without spreads a run hangs on no draw, and stays what it is when draws are added elsewhere.
+    // Without jitter, transcripts do not change when random draws are added elsewhere.
     swarm.delay_spread = Nanos(0);
     swarm.split_per_mille = 0;
     swarm.retransmit = true;
@@ -96,8 +96,8 @@ fn calm(plan: &Plan) -> Swarm {
 }
 
 impl<'s> Cluster<'s> {
-    /// A cluster whose node 1 leads, with the others behind it, after a second in which the nodes
-    /// measured their links. Its term counts as the first.
+    /// Starts a cluster, lets it measure its links, and makes node 1 the leader. The script sees that term as
+    /// term 1.
     pub(in super::super) fn new(plan: &Plan, sink: Option<Sink<'s>>) -> Self {
         Self::start(plan, World::new(calm(plan), Trace::new(sink)))
     }
@@ -122,7 +122,7 @@ impl<'s> Cluster<'s> {
             news: Vec::new(),
             client_count: 0,
         };
-        // Probes come first among the clients; they find every node, whatever is cut.
+        // The first clients are the probes, one per node. Partitions never affect them.
         for node in 0..plan.node_count {
             cluster.add_caller(Some(node));
         }
@@ -146,7 +146,7 @@ impl<'s> Cluster<'s> {
         panic!("a calm cluster follows its first node");
     }
 
-    /// The longest that any node waits for a leader's word before it calls an election.
+    /// The longest election timeout of any node, including jitter.
     pub(in super::super) fn timeout(&self) -> Nanos {
         let timeouts = shards(&self.world).map(Shard::timeouts);
         let spans = timeouts.map(|timeouts| timeouts.election.after(timeouts.spread));
@@ -167,16 +167,16 @@ impl<'s> Cluster<'s> {
         }
     }
 
-    /// Gives up a caller's connection, and binds or frees it.
+    /// Closes a caller's connection, and binds it to `home` or unbinds it.
     fn move_caller(&mut self, desk: usize, home: Option<Party>) {
         self.caller(desk).set_home(home);
         self.world.desks[desk].client.line.turn_to(0);
         self.world.wake(desk, self.world.now);
-        // What it is bid next goes to its new home.
+        // Let the move take effect before the next operation.
         self.run_for(Nanos(1));
     }
 
-    /// Place of a client among the world's.
+    /// The index of a script's client in `World::desks`.
     fn desk(&self, client: usize) -> usize {
         self.node_count() + client
     }
@@ -186,12 +186,12 @@ impl<'s> Cluster<'s> {
         process.shard.rafts().next()
     }
 
-    /// A term as the script counts.
+    /// Converts a real term to the script's numbering.
     fn story_term(&self, term: Term) -> Term {
         Term(term.0.saturating_sub(self.term_base))
     }
 
-    /// Notes what the last event changed.
+    /// Records leadership changes and client results after an event.
     fn look(&mut self) {
         for node in 0..self.node_count() {
             let term = |raft: &Raft| raft.is_leader().then(|| raft.term());
@@ -227,14 +227,14 @@ impl<'s> Cluster<'s> {
         self.world.now = end;
     }
 
-    /// Replaces a clock by one that shows `ahead` more from now on and gains `per_mille`.
+    /// Moves a node's clock forward by `ahead` and sets its drift to `per_mille`.
     fn set_clock(&mut self, node: Party, ahead: Nanos, per_mille: i64) {
         let now = self.world.now;
         if let Some(process) = &mut self.world.nodes[node].process {
             let local = process.clock.local(now).after(ahead);
             let drift = per_mille * RATE as i64 / 1000;
             process.clock = Clock::new(now, local, drift);
-            // What it planned was planned by the old clock.
+            // The next turn was scheduled by the old clock.
             self.world.plan_turn_anew(node, now);
         }
     }
@@ -258,7 +258,7 @@ impl Stage for Cluster<'_> {
     }
 
     fn wall(&mut self, from: Party, to: Party, is_up: bool) {
-        // Probes stand between the nodes and the clients of the script.
+        // Skip the probes, which are numbered between the nodes and the script's clients.
         let node_count = self.node_count();
         let place = |party: Party| {
             if party < node_count {
@@ -284,7 +284,7 @@ impl Stage for Cluster<'_> {
                     return Err("it is up already".to_owned());
                 }
                 self.world.plan(self.world.now, Event::Start { node });
-                // The probe's connection may be one that a machine without power never closed.
+                // Reconnect the probe, because a power loss leaves its connection half-open.
                 self.move_caller(node, Some(node));
             }
             Deed::Pause(span) => {

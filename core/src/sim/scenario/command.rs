@@ -1,6 +1,6 @@
-//! The commands of a script: one line of words each, read whole before anything is played.
+//! Parses the commands of a script, one per line.
 //!
-//! Knows no cluster. Nodes are numbered from 1 in scripts and from 0 everywhere else.
+//! Nodes are numbered from 1 in scripts, and from 0 in the code.
 
 use super::super::network::Party;
 use super::stage::Deed;
@@ -14,25 +14,25 @@ pub(super) enum Place {
     Client(String),
 }
 
-/// What must be true where it stands.
+/// The condition of an `expect` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expectation {
-    /// Who leads in the highest term is one of these.
+    /// The leader with the highest term is one of these.
     Leader { among: Vec<Party> },
     /// None of these leads.
     NoLeader { among: Vec<Party> },
     /// One node leads, and every other that is up follows it.
     OneLeader,
-    /// Nobody began to lead since the block began.
+    /// No leader was elected during this block of the script.
     NoNewLeader,
     /// No node is in a higher term.
     TermsUpTo(Term),
-    /// These nodes have these records decided, and no others.
+    /// These nodes have committed exactly these records.
     Log {
         nodes: Vec<Party>,
         records: Vec<String>,
     },
-    /// The last answer about an append, in its first words.
+    /// The last reply to the append of `text` starts with `answer`.
     Told {
         client: String,
         text: String,
@@ -93,7 +93,7 @@ pub(super) enum Command {
     Expect(Expectation),
 }
 
-/// From node to node where a script does not say otherwise: a room.
+/// The default one-way latency, as on a local network.
 const LATENCY: Nanos = Nanos::from_micros(100);
 
 /// Reads one command. `Err` says what is wrong with it.
@@ -234,7 +234,7 @@ fn place(word: &str) -> Result<Place, String> {
     }
 }
 
-/// One, or several as in `{1,2,c1}`.
+/// Parses one node or client, or a set such as `{1,2,c1}`.
 fn places(word: &str) -> Result<Vec<Place>, String> {
     let inner = word
         .strip_prefix('{')

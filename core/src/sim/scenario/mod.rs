@@ -1,32 +1,32 @@
-//! Stories of whole clusters: a script says what befalls them, its transcript what came of it.
+//! Scripted cluster scenarios. A script injects faults, and its transcript records the results.
 //!
-//! A script opens with its story. Then blocks: commands, `----`, what they caused, an empty line.
-//! The same words name the same things in every script:
+//! A script starts with a description in comments. Each block after that has commands, `----`, their
+//! transcript and an empty line. The commands are:
 //!
 //! ```text
-//! nodes 5 [latency 15ms]      a cluster that node 1 leads; latency is that of every way
+//! nodes 5 [latency 15ms]      a cluster that node 1 leads; the latency is one-way, for all links
 //! client c1 [at 1]            bound to a node, or free to go where the leader is
-//! move c1 to 2 | free c1      gives its connection up; free, it asks again what had no answer
-//! append c1 a b               each word a record, asked for once if bound, until it is in if free
-//! retry c1 a                  the same append again, under the number it had
-//! read c1 [any_replica]       the whole log; linearizable if nothing else is said
-//! transfer c1 to 2            asks for a hand-over
-//! cut {1,2} from {3,c1}       nothing passes, either way       cut 1 -> {2,3}    or one way
-//! heal                        all cuts are mended
-//! flap 1-2 every 80ms for 5s  the link is gone for half of each 80 ms, while time is let run
+//! move c1 to 2 | free c1      reconnects; a free client retries its unanswered requests
+//! append c1 a b               one record per word; a bound client tries once, a free one retries
+//! retry c1 a                  the same append again, with the same sequence number
+//! read c1 [any_replica]       the whole log; linearizable by default
+//! transfer c1 to 2            requests a leadership transfer
+//! cut {1,2} from {3,c1}       blocks both directions           cut 1 -> {2,3}    or one way
+//! heal                        removes all cuts
+//! flap 1-2 every 80ms for 5s  the link is down for half of each 80 ms; does not advance time
 //! crash 1 | power {1,2} | restart 1                            pause 1 for 10s
 //! clock 2 gains -50/1000      clock 2 jumps 5s                 disk 1 slower by 200ms
-//! run 300ms                   time passes                      settle            until all is well
-//! logs | leaders              as each node tells them
-//! expect leader in {3,4}      who leads in the highest term
+//! run 300ms                   time passes                      settle            until all agree
+//! logs | leaders              prints each node's view
+//! expect leader in {3,4}      the leader with the highest term
 //! expect no leader in {1,2}   expect one leader                expect no new leader (in this block)
 //! expect terms <= 2           expect log {1,2} is a b          expect told c1 a is committed
 //! ```
 //!
-//! Terms are counted from the script's beginning: node 1 leads in the first.
+//! Terms are numbered from the start of the script, where node 1 leads term 1.
 //!
-//! The story is played twice where it has a foil: by the nodes that ship, and by a bully election
-//! (`bully`), which shows what the same schedule does without quorums.
+//! A scenario with a `foil` also runs against a bully election (`bully`), to show what the same faults do to
+//! a cluster without quorums.
 
 mod bully;
 pub(super) mod cluster;
@@ -50,21 +50,21 @@ use stage::Stage;
 
 use crate::limits::VOTER_COUNT_MAX;
 
-/// All scripts are played with one seed: it decides who of several wins an election.
+/// The seed of all scripts. It determines which candidate wins an election.
 const SEED: u64 = 1;
 
-/// Above every transcript of a bully election.
+/// The heading of every bully election's transcript.
 const FOIL_TITLE: &str =
     "# The same schedule, and a bully election: no terms, no votes, no majority.";
 
-/// One story.
+/// A named scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// As the command line knows it, and the script's file.
+    /// Its name on the command line, and that of its file.
     pub name: &'static str,
     /// The script with its transcript.
     pub script: &'static str,
-    /// The transcript of a bully election under the same commands, if that is told.
+    /// The transcript of a bully election under the same commands, if there is one.
     pub foil: Option<&'static str>,
 }
 
@@ -80,7 +80,7 @@ macro_rules! scenarios {
     };
 }
 
-/// Every story, in the order in which they are best read.
+/// All scenarios, in the suggested reading order.
 #[must_use]
 pub fn list() -> &'static [Scenario] {
     scenarios! {
@@ -105,13 +105,13 @@ pub fn list() -> &'static [Scenario] {
 }
 
 impl Scenario {
-    /// The story of that name.
+    /// Finds a scenario by name.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
         list().iter().find(|scenario| scenario.name == name)
     }
 
-    /// What it tells, in one line.
+    /// Its one-line summary.
     #[must_use]
     pub fn title(&self) -> &'static str {
         let first = self.script.lines().next().unwrap_or_default();
@@ -119,10 +119,10 @@ impl Scenario {
     }
 }
 
-/// What came of a script.
+/// The result of running a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Played {
-    /// The script, with the transcript as it is now.
+    /// The script with its new transcript.
     pub text: String,
     /// Two nodes were seen to lead at once.
     pub two_leaders: bool,
@@ -132,14 +132,14 @@ pub struct Played {
     pub doubled_count: usize,
 }
 
-/// Why a script cannot be played to its end, or must not have ended so.
+/// Why a script is invalid or failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The line, from 1; 0 for the script as a whole.
     pub line: usize,
-    /// What is wrong, in words.
+    /// A description of the error.
     pub cause: String,
-    /// The script and its transcript up to there.
+    /// The script and its transcript up to the failure.
     pub told: String,
 }
 
@@ -152,11 +152,11 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Plays a script with the nodes that ship.
+/// Runs a script on real shards.
 ///
 /// # Errors
-/// If it cannot be read, an expectation is not met, an acknowledged record is lost or doubled, or
-/// anything does not hold that must hold in every run.
+/// If the script is invalid, an expectation fails, an acknowledged record is lost or duplicated, or an
+/// invariant is violated.
 pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let plan = plan(&lines)?;
@@ -174,22 +174,21 @@ pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
     Ok(played)
 }
 
-/// Plays a script's commands with a bully election. Its expectations are not asked for: they are
-/// what that cannot keep.
+/// Runs a script's commands against a bully election. Skips the expectations, which it cannot meet.
 ///
 /// # Errors
-/// If it cannot be read, or asks for what bullies do not have.
+/// If the script is invalid, or uses a command that the bully model does not support.
 pub fn play_foil(script: &str) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let node_count = plan(&lines)?.node_count;
     tell(&lines, Box::new(Bullies::new(node_count)), Telling::Foil)
 }
 
-/// What of a script is played and written.
+/// Which lines of a script are run and copied to the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Telling {
     Whole,
-    /// Commands without expectations, and without the story, which is another one.
+    /// Omits expectations and comments, which describe the Raft cluster.
     Foil,
 }
 

@@ -1,7 +1,7 @@
-//! Plays a script on a stage, command by command, and writes down what came of each.
+//! Runs a script's commands on a `Stage`, and writes the transcript.
 //!
-//! The transcript has what matters to the story: who leads, what clients are told, what logs hold.
-//! No moments: they change with every constant, and no story hangs on them.
+//! The transcript shows leaders, client results and logs. It omits times, which would change with every
+//! tuning constant.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,13 +12,13 @@ use super::command::{Command, Expectation, Place};
 use super::stage::{Deed, News, Replica, Stage, Standing};
 use crate::id::{Nanos, Term};
 
-/// A cluster that is well settles within this.
+/// Time limit for the `settle` command.
 pub(super) const SETTLE_SPAN: Nanos = Nanos::from_millis(30_000);
 
-/// How often it is asked whether it has.
+/// Polling interval of `settle`.
 const SETTLE_STEP: Nanos = Nanos::from_millis(10);
 
-/// A wall that goes up or comes down by itself.
+/// A scheduled state change of a flapping link.
 #[derive(Clone, Copy, Debug)]
 struct Toggle {
     at: Nanos,
@@ -26,27 +26,27 @@ struct Toggle {
     is_up: bool,
 }
 
-/// What went wrong with a command.
+/// A command's error message.
 type Wrong = String;
 
-/// A script under way.
+/// A script in progress.
 pub(super) struct Player<S: ?Sized> {
     pub(super) stage: Box<S>,
     has_begun: bool,
     /// Names of clients, by number.
     clients: Vec<String>,
-    /// In the order of their times.
+    /// Sorted by time.
     toggles: Vec<Toggle>,
     walls: Vec<[Party; 2]>,
     /// The last answer about each append.
     answers: BTreeMap<String, (usize, Answer)>,
     appended: Vec<String>,
-    /// Somebody began to lead in this block.
+    /// Whether a leader was elected during this block of the script.
     has_new_leader: bool,
     text: String,
     /// What the transcript has recorded since `take_news`.
     news: Vec<News>,
-    /// Two nodes led at once, as `leaders` saw it.
+    /// Whether a `leaders` command saw two leaders at once.
     has_seen_two: bool,
     lost_count: usize,
     doubled_count: usize,
@@ -71,7 +71,7 @@ impl<S: Stage + ?Sized> Player<S> {
         }
     }
 
-    /// Ends a block, and gives its transcript; what happened in it is not news to the next.
+    /// Ends a block of the script and returns its transcript.
     pub(super) fn end_block(&mut self) -> String {
         for client in 0..self.clients.len() {
             for operation in self.stage.pending(client) {
@@ -100,7 +100,7 @@ impl<S: Stage + ?Sized> Player<S> {
 
     pub(super) fn play(&mut self, command: &Command) -> Result<(), Wrong> {
         match command {
-            // The stage is made of them.
+            // The stage was already built from this command.
             Command::Nodes { .. } if !self.has_begun => self.has_begun = true,
             Command::Nodes { .. } => return Err("nodes are said once".to_owned()),
             Command::Client { name, home } => self.add_client(name, *home)?,
@@ -198,7 +198,7 @@ impl<S: Stage + ?Sized> Player<S> {
         Ok(())
     }
 
-    /// Half of each period the link is gone, then it is there.
+    /// Schedules a link to be down for the first half of each period.
     fn flap(&mut self, ends: &[Place; 2], period: Nanos, span: Nanos) -> Result<(), Wrong> {
         let ends = [self.party(&ends[0])?, self.party(&ends[1])?];
         if period.0 < 2 {
@@ -355,7 +355,7 @@ impl<S: Stage + ?Sized> Player<S> {
         replicas
     }
 
-    /// Every log, those that are the same on one line; and what of them breaks a promise.
+    /// Writes every log, grouping identical ones, and reports duplicated and lost records.
     fn write_logs(&mut self) {
         let replicas = self.replicas();
         let mut same: Vec<(Option<&Replica>, Vec<Party>)> = Vec::new();
@@ -378,7 +378,7 @@ impl<S: Stage + ?Sized> Player<S> {
                     .expect("a string grows");
             }
         }
-        // Where logs differ, somebody may still have to learn of an append.
+        // Check for loss only if all logs agree, because a lagging replica may still catch up.
         if let [(Some(replica), _)] = same.as_slice() {
             self.write_lost(&replica.records);
         }
@@ -399,7 +399,7 @@ impl<S: Stage + ?Sized> Player<S> {
     }
 
     fn expect(&mut self, expectation: &Expectation) -> Result<(), Wrong> {
-        // What happened before it must be known to it.
+        // Process pending events first, so that the check sees them.
         self.write_news();
         match expectation {
             Expectation::Leader { among } => match self.newest_leader() {
@@ -452,7 +452,7 @@ impl<S: Stage + ?Sized> Player<S> {
         }
     }
 
-    /// The term in which a node leads; of bullies, who know none, all lead in the same.
+    /// The term in which a node leads, if it does. Bully leaders all report term 0.
     fn leads(&self, node: Party) -> Option<Term> {
         match self.stage.standing(node) {
             Standing::Leads { term } => Some(term.unwrap_or_default()),
@@ -479,7 +479,7 @@ impl<S: Stage + ?Sized> Player<S> {
     }
 }
 
-/// What an operation is, in the words of a transcript.
+/// Describes an operation for the transcript.
 fn words(operation: &Operation) -> String {
     match operation {
         Operation::Append(text) => text.clone(),

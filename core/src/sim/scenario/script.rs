@@ -1,6 +1,4 @@
-//! A script's text: commands in blocks, each with its transcript behind it.
-//!
-//! Knows what stands where, and how a script reads with another transcript. Plays nothing.
+//! Reads and writes script files: blocks of commands, each followed by its transcript.
 
 use super::Failure;
 use super::command::{self, Command};
@@ -13,7 +11,7 @@ const RULE: &str = "----";
 pub(super) enum Line<'s> {
     Comment(&'s str),
     Command {
-        /// From 1, as editors count.
+        /// The line number, from 1.
         number: usize,
         text: &'s str,
         command: Command,
@@ -22,7 +20,7 @@ pub(super) enum Line<'s> {
     End,
 }
 
-/// Reads a script, without its transcript. `Err`: the first line that is no command.
+/// Parses a script, ignoring its transcript. Fails at the first invalid command.
 pub(super) fn read(script: &str) -> Result<Vec<Line<'_>>, Failure> {
     let mut lines = Vec::new();
     let mut is_transcript = false;
@@ -59,7 +57,7 @@ pub(super) fn read(script: &str) -> Result<Vec<Line<'_>>, Failure> {
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     text: String,
-    /// The present block has a line.
+    /// Whether the current block has any line.
     is_open: bool,
 }
 
@@ -70,7 +68,7 @@ impl Writer {
         self.is_open = true;
     }
 
-    /// Ends a block with what its commands caused.
+    /// Ends a block with its transcript.
     pub(super) fn end(&mut self, transcript: &str) {
         if !transcript.is_empty() {
             self.line(RULE);

@@ -1,7 +1,7 @@
-//! What a script acts on: a cluster that can be cut, stopped and asked.
+//! The interface through which a script controls a cluster.
 //!
-//! Two implement it: the nodes that ship, on the simulator's machines, and a bully election, which
-//! shows what the same schedule does to a cluster without quorums. Nodes are numbers from 0 here.
+//! It has two implementations: real shards on simulated machines, and a bully election for comparison. Nodes
+//! are numbered from 0 here.
 
 use std::fmt;
 
@@ -9,17 +9,17 @@ use super::super::caller::{Answer, Operation};
 use super::super::network::Party;
 use crate::id::{Nanos, Term};
 
-/// A command that a cluster has no counterpart of.
+/// Why a cluster cannot perform a command.
 pub(in super::super) type Refusal = String;
 
-/// Something worth telling, as it happens.
+/// An event for the transcript.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super) enum News {
-    /// A node begins to lead. A bully has no terms.
+    /// A node became leader. A bully election has no terms.
     Leads { node: Party, term: Option<Term> },
-    /// A node that led does so no more.
+    /// A node stopped being leader.
     Yields { node: Party },
-    /// A client, by its number, has an answer.
+    /// A client's operation completed.
     Told {
         client: usize,
         operation: Operation,
@@ -27,7 +27,7 @@ pub(in super::super) enum News {
     },
 }
 
-/// What a node says of its leader.
+/// A node's state and its view of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum Standing {
     Leads {
@@ -38,7 +38,7 @@ pub(in super::super) enum Standing {
     },
     /// It knows no leader.
     Waits,
-    /// Its process stands still and says nothing.
+    /// Its process is frozen.
     Paused,
     /// It has no process.
     Down,
@@ -47,9 +47,9 @@ pub(in super::super) enum Standing {
 /// One replica's log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) struct Replica {
-    /// Records that the node knows to be decided.
+    /// Records that the node knows to be committed.
     pub(in super::super) records: Vec<String>,
-    /// Records behind them.
+    /// Number of uncommitted records after them.
     pub(in super::super) undecided_count: u64,
 }
 
@@ -66,67 +66,67 @@ impl fmt::Display for Replica {
     }
 }
 
-/// What is done to one node.
+/// A fault or restart applied to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Deed {
-    /// Its process ends as by a kill.
+    /// Kills its process.
     Crash,
-    /// As that, and its machine goes, too.
+    /// Cuts its machine's power.
     LosePower,
     Restart,
-    /// Its process stands still for so long.
+    /// Freezes its process for this long.
     Pause(Nanos),
-    /// Its clock gains so many parts in a thousand from now on.
+    /// Sets its clock's drift.
     Drift {
         per_mille: i64,
     },
     /// Its clock jumps ahead.
     Jump(Nanos),
-    /// Its disk takes so much longer.
+    /// Adds this latency to each disk operation.
     SlowDisk(Nanos),
 }
 
-/// A cluster under a script.
+/// A cluster that a script controls.
 pub(in super::super) trait Stage {
-    /// Nodes it has.
+    /// The number of nodes.
     fn node_count(&self) -> usize;
 
-    /// The present moment.
+    /// The current virtual time.
     fn now(&self) -> Nanos;
 
-    /// Lets time pass.
+    /// Advances virtual time.
     fn run_for(&mut self, span: Nanos);
 
     /// What happened since the last call, in order.
     fn take_news(&mut self) -> Vec<News>;
 
-    /// Puts up or takes down a wall between two parties, which are nodes, then clients.
+    /// Blocks (`is_up`) or unblocks a directed link. Clients are numbered after the nodes.
     fn wall(&mut self, from: Party, to: Party, is_up: bool);
 
-    /// Does something to a node.
+    /// Applies a fault or restart to a node.
     fn act(&mut self, node: Party, deed: Deed) -> Result<(), Refusal>;
 
-    /// A client more; bound to its home if it has one. The first has number 0.
+    /// Adds a client, bound to `home` if given. Clients are numbered from 0.
     fn add_client(&mut self, home: Option<Party>);
 
     /// Binds a client to another node, or to none.
     fn move_client(&mut self, client: usize, home: Option<Party>);
 
-    /// Bids a client do something.
+    /// Queues an operation on a client.
     fn bid(&mut self, client: usize, operation: Operation) -> Result<(), Refusal>;
 
-    /// Operations of a client without an answer.
+    /// A client's operations that have no result yet.
     fn pending(&self, client: usize) -> Vec<Operation>;
 
-    /// What a node says of its leader.
+    /// A node's state and its view of the leader.
     fn standing(&self, node: Party) -> Standing;
 
     /// The highest term of any node that is up, where there are terms.
     fn term_max(&self) -> Option<Term>;
 
-    /// A node's log; none if it is down or says nothing.
+    /// A node's log; `None` if it is down or does not respond.
     fn replica(&mut self, node: Party) -> Option<Replica>;
 
-    /// Whether all nodes that are up hold the same, and know it.
+    /// Whether all running nodes have a leader and the same committed log.
     fn is_settled(&self) -> bool;
 }

@@ -29,7 +29,7 @@ use watcher::Watcher;
 const LATENCY_MIN: Nanos = Nanos::from_millis(5);
 /// The ceiling of the election timeout: ten round trips, which is also what a busy node measures.
 const LATENCIES_PER_TIMEOUT: u64 = 20;
-/// How often the nodes are looked at while a message travels.
+/// How often the nodes' state is sampled per network latency.
 const SLICES_PER_LATENCY: u64 = 5;
 /// The most that one call advances, apart from skipping.
 const ADVANCE_MAX: Nanos = Nanos::from_millis(1_000);

@@ -40,7 +40,7 @@ pub(super) struct Watcher {
     appends: Vec<Append>,
     events: VecDeque<Event>,
     pub(super) event_count: u64,
-    /// Events whose text is new in this chapter.
+    /// Counts events whose text was new in their chapter. They pause the skipping of quiet periods.
     pub(super) novel_count: u64,
     seen: BTreeSet<String>,
     /// The term of each node's latest append message.
@@ -194,7 +194,7 @@ impl Watcher {
             }
             Content::Vote { term, is_pre } => (vote(is_pre), Some(term.0), None),
             Content::VoteReply { is_pre, is_granted } => {
-                // A node that resumes also answers requests that are long over.
+                // A resumed node also answers obsolete requests.
                 let is_current = self.nodes[to].role == Role::PreCandidate;
                 let has_leader = self.nodes[from].leader.is_some();
                 if is_pre
