@@ -122,7 +122,7 @@ async fn unrelated_requests(fleet: &Fleet, count: usize) {
 }
 
 /// `client` sends the delayed requests, and `other_count` other leases come and go before they arrive.
-pub(crate) async fn late_requests_have_no_effect(client: &str, other_count: usize) {
+async fn late_requests_have_no_effect(client: &str, other_count: usize) {
     let fleet = Fleet::start(3, "--logs deleted,abandoned,altered");
     let delay = |args| Delayed::start(&fleet, client, args);
     for name in ["released", "taken"] {
