@@ -76,7 +76,7 @@ pub enum Prepared {
     /// Another copy was accepted.
     Decided(Outcome),
     /// Commit the action, and reply with [`verdict`] of its result.
-    Propose(Plan, Action),
+    Propose(Plan, Box<Action>),
 }
 
 /// The latest decided requests.
@@ -298,7 +298,9 @@ impl Catalog {
             }
         };
         let (plan, action) = match planned {
-            Ok(planned) if !is_guarded => return Ok(Prepared::Propose(planned.0, planned.1)),
+            Ok(planned) if !is_guarded => {
+                return Ok(Prepared::Propose(planned.0, planned.1.into()));
+            }
             Ok(planned) => planned,
             // The refusal is committed, or another copy could succeed after the caller has seen it.
             Err(refusal) if is_guarded && !bugs::is_on(Bug::RefusalNotCommitted) => {
@@ -307,14 +309,12 @@ impl Catalog {
             Err(refusal) => return Err(refusal.into()),
         };
         let (seen, action) = (guard.seen, Box::new(action));
-        Ok(Prepared::Propose(
-            plan,
-            Action::Request {
-                seen,
-                subjects,
-                action,
-            },
-        ))
+        let request = Action::Request {
+            seen,
+            subjects,
+            action,
+        };
+        Ok(Prepared::Propose(plan, request.into()))
     }
 
     /// Applies an [`Action::Request`]. `execute` performs the action inside it.

@@ -34,7 +34,7 @@ impl Control {
             let result = match prepared {
                 Ok(Prepared::Decided(outcome)) => Ok((Plan::default(), outcome)),
                 Ok(Prepared::Propose(plan, action)) => {
-                    match self.commit(by.clone(), id, action).await.map(verdict) {
+                    match self.commit(by.clone(), id, *action).await.map(verdict) {
                         Ok(None) => continue,
                         Ok(Some(result)) => result.map(|outcome| (plan, outcome)),
                         Err(error) => Err(error),

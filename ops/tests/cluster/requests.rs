@@ -193,3 +193,10 @@ async fn late_requests_are_recognised_as_repeated_or_superseded() {
 async fn late_requests_are_refused_once_their_results_are_forgotten() {
     late_requests_have_no_effect(CURRENT, 1_500).await;
 }
+
+#[tokio::test]
+async fn late_requests_of_a_0_1_1_client_have_no_effect() {
+    if let Some(client) = crate::compat::release("0.1.1") {
+        late_requests_have_no_effect(&client, 300).await;
+    }
+}

@@ -481,7 +481,7 @@ impl World {
                     !is_late,
                     "no request is proposed after its caller's timeout\n{write:?}"
                 );
-                let entry = catalog.entry(write.id, UnixSeconds(0), action);
+                let entry = catalog.entry(write.id, UnixSeconds(0), *action);
                 self.send(Event::Commit(entry));
                 let waiter = self.next_id();
                 self.nodes[node].waiters.insert(waiter, write);
