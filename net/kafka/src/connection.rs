@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Encodable;
 use ringwood_net::security::Right;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::Broker;
@@ -50,6 +50,7 @@ pub(crate) async fn serve(
     mut login: Login,
 ) {
     let ((queue, mut queued), peer) = (mpsc::channel(PIPELINE_COUNT_MAX), login.peer);
+    let (connected, mut disconnected) = oneshot::channel::<()>();
     let receive = async {
         let (queue, mut reader, mut producer) = (
             queue,
@@ -88,7 +89,7 @@ pub(crate) async fn serve(
             };
             let _ = queue.send(Box::new((header, work, memory))).await;
         }
-        drop(queue);
+        drop((queue, connected));
         // The client may have closed only its own direction.
         tokio::time::sleep(TRANSFER_TIMEOUT).await;
     };
@@ -99,7 +100,8 @@ pub(crate) async fn serve(
             let frame = match work {
                 Work::Query(_, _, denied) if denied.is_group => deny_group(&header, denied)?,
                 Work::Query(query, user, denied) => {
-                    Box::pin(answer(
+                    let is_change = is_change(&query);
+                    let frame = Box::pin(answer(
                         broker,
                         &mut fetcher,
                         peer,
@@ -107,8 +109,12 @@ pub(crate) async fn serve(
                         query,
                         &user,
                         denied,
-                    ))
-                    .await?
+                    ));
+                    tokio::select! {
+                        biased;
+                        _ = &mut disconnected, if is_change => return None,
+                        frame = frame => frame?,
+                    }
                 }
                 Work::Versions(is_supported) => encode(&header, api_versions(is_supported))?,
                 Work::Sasl(reply) => {
@@ -140,6 +146,20 @@ pub(crate) async fn serve(
         () = receive => {}
         _ = reply => {}
     }
+}
+
+/// Whether a request is abandoned once its client has disconnected. Clients do that when a request
+/// times out, and a node that was paused must not execute it after they have moved on.
+fn is_change(query: &Query) -> bool {
+    matches!(
+        query,
+        Query::CreateTopics { .. }
+            | Query::CreatePartitions { .. }
+            | Query::DeleteTopics(_)
+            | Query::AlterConfigs { .. }
+            | Query::DeleteRecords(_)
+            | Query::DeleteGroups(_)
+    )
 }
 
 /// Answers a request about a forbidden group.

@@ -1,17 +1,18 @@
 //! Catalog requests that reach a node late, after their caller has moved on.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
 use ringwood_net::client::lease::Owner;
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command};
+use crate::nodes::{CURRENT, command, eventually, unused_address};
 use crate::{PATIENCE, Served};
 
 /// A command whose first write is held back on its way to `n1`.
@@ -199,4 +200,30 @@ async fn late_requests_of_a_0_1_1_client_have_no_effect() {
     if let Some(client) = crate::compat::release("0.1.1") {
         late_requests_have_no_effect(&client, 300).await;
     }
+}
+
+#[test]
+fn a_paused_broker_drops_a_deletion_whose_kafka_client_has_gone() {
+    // DeleteTopics version 1 for topic "t", with a timeout of 10 s.
+    const REQUEST: &[u8] = b"\0\0\0\x15\0\x14\0\x01\0\0\0\x07\0\0\0\0\0\x01\0\x01t\0\0\x27\x10";
+    let (mut fleet, address) = (Fleet::init(1, "--logs t-0"), unused_address());
+    fleet.serve("n1", &format!("--kafka {address}"));
+    fleet.await_health();
+    let mut gone = None;
+    eventually("the listener accepts", || {
+        gone = TcpStream::connect(&address).ok();
+        gone.is_some()
+    });
+    let mut gone = gone.unwrap();
+    fleet.signal("n1", Signal::STOP);
+    gone.write_all(REQUEST).unwrap();
+    gone.shutdown(Shutdown::Write).unwrap();
+    fleet.signal("n1", Signal::CONT);
+    let _ = gone.read_to_end(&mut Vec::new());
+    fleet.run("log describe t-0");
+
+    let mut waiting = TcpStream::connect(&address).unwrap();
+    waiting.write_all(REQUEST).unwrap();
+    waiting.read_exact(&mut [0; 4]).unwrap();
+    fleet.fails(5, "log describe t-0", "t-0");
 }
