@@ -17,6 +17,7 @@ use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SEGMENT_WRITE_COUNT_MAX;
 use ringwood_core::shard::SegmentWriteId;
+use ringwood_core::topology::CATALOG;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
@@ -137,7 +138,9 @@ impl Packs {
             let first = index.pieces(write.segment).first();
             let start = first.map_or(write.position, |piece| piece.position);
             let end = write.position + write.buffer.len() as u64;
-            write.position > 0
+            // The catalog is rarely trimmed, and one of its writes would keep all later packs.
+            write.segment.0 != CATALOG
+                && write.position > 0
                 && write.buffer.len() < PACKED_SIZE_MAX
                 && !is_enough(write.segment, end.saturating_sub(start))
         };

@@ -9,6 +9,11 @@ use crate::disk::Access;
 
 const SECTOR: usize = 4096;
 
+/// The group of a test's log. Group 0 is the catalog, which is never packed.
+fn log(number: u32) -> GroupId {
+    GroupId(16 + number)
+}
+
 /// Packs, and what each segment must read as.
 struct Model {
     directory: Directory,
@@ -31,12 +36,12 @@ impl Model {
 
     fn store(&mut self, writes: impl Iterator<Item = (u32, usize, Vec<u8>)>) {
         let write = |(group, position, bytes): (u32, usize, Vec<u8>)| {
-            let expected = self.expected.entry((GroupId(group), 0)).or_default();
+            let expected = self.expected.entry((log(group), 0)).or_default();
             expected.truncate(position);
             expected.extend(&bytes);
             PackWrite {
                 write: SegmentWriteId(0),
-                segment: (GroupId(group), 0),
+                segment: (log(group), 0),
                 position: position as u64,
                 buffer: bytes.into(),
             }
@@ -46,7 +51,7 @@ impl Model {
     }
 
     fn end(&self, group: u32) -> usize {
-        self.expected[&(GroupId(group), 0)].len()
+        self.expected[&(log(group), 0)].len()
     }
 
     fn append(&mut self, groups: std::ops::Range<u32>, byte: u8) {
@@ -73,7 +78,7 @@ impl Model {
     }
 
     fn file_size(&self, group: u32) -> usize {
-        let path = self.directory.segment_path(GroupId(group), 0);
+        let path = self.directory.segment_path(log(group), 0);
         std::fs::metadata(path).unwrap().len() as usize
     }
 
@@ -123,7 +128,7 @@ fn reads_match_a_model_through_overwrites_merges_and_restarts() {
             model.store(writes.into_iter());
             match below(8) {
                 0 | 1 => model.restart(),
-                2 => (model.packs.unpack(&model.directory, (GroupId(0), 0))).unwrap(),
+                2 => (model.packs.unpack(&model.directory, (log(0), 0))).unwrap(),
                 _ => {}
             }
             model.check(1 + below(200_000));
@@ -136,11 +141,11 @@ fn a_replaced_segment_does_not_get_its_old_writes_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::new(dir.path(), 2);
     model.append(0..2, 2);
-    let segment = (GroupId(0), 0);
+    let segment = (log(0), 0);
     model.packs.unpack(&model.directory, segment).unwrap();
     assert_eq!(model.file_size(0), 2 * SECTOR);
     let rebuilt = vec![9; 3 * SECTOR];
-    std::fs::write(model.directory.segment_path(GroupId(0), 0), &rebuilt).unwrap();
+    std::fs::write(model.directory.segment_path(log(0), 0), &rebuilt).unwrap();
     model.expected.insert(segment, rebuilt);
     model.restart();
     model.check(usize::MAX);
@@ -152,10 +157,26 @@ fn packs_are_deleted_with_their_last_segment() {
     let mut model = Model::new(dir.path(), 2);
     (2..5).for_each(|round| model.append(0..2, round));
     for (group, count) in [(0, 3), (1, 0)] {
-        assert!(model.packs.forget(GroupId(group), 1));
+        assert!(model.packs.forget(log(group), 1));
         model.store([].into_iter());
         assert_eq!(model.pack_paths().len(), count);
     }
+}
+
+#[test]
+fn the_catalog_is_never_packed() {
+    let dir = tempfile::tempdir().unwrap();
+    let model = Model::new(dir.path(), 0);
+    for position in [0, SECTOR as u64] {
+        let write = PackWrite {
+            write: SegmentWriteId(0),
+            segment: (CATALOG, 0),
+            position,
+            buffer: vec![1; SECTOR].into(),
+        };
+        model.packs.store(&model.directory, &[write]).unwrap();
+    }
+    assert!(!model.packs.holds((CATALOG, 0)));
 }
 
 #[test]
@@ -163,15 +184,15 @@ fn a_quiet_log_does_not_keep_later_packs_for_ever() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::new(dir.path(), 3);
     model.append(0..3, 2);
-    model.directory.remove_segments(GroupId(2), 1).unwrap();
-    model.expected.remove(&(GroupId(2), 0));
+    model.directory.remove_segments(log(2), 1).unwrap();
+    model.expected.remove(&(log(2), 0));
     lock(&model.packs.index).size += SIZE_MAX;
     model.append(1..2, 3);
     assert_eq!(
         (model.file_size(0), model.pack_paths().len()),
         (2 * SECTOR, 1)
     );
-    assert!(model.directory.segments(GroupId(2)).unwrap().is_empty());
+    assert!(model.directory.segments(log(2)).unwrap().is_empty());
     model.restart();
     model.check(usize::MAX);
 }
@@ -192,7 +213,7 @@ fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
         }
         model.check(usize::MAX);
     }
-    (model.packs.unpack(&model.directory, (GroupId(0), 0))).unwrap();
+    (model.packs.unpack(&model.directory, (log(0), 0))).unwrap();
     model.check(usize::MAX);
 }
 
