@@ -1,9 +1,9 @@
 //! Gossip between real nodes: states, keys, blocked UDP, and nodes that move.
 
-use std::fs;
-use std::io::BufReader;
-use std::net::UdpSocket;
+use std::io::{self, BufReader};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::process::Stdio;
+use std::{fs, thread};
 
 use ringwood_net::Node;
 use ringwood_net::client::Client;
@@ -40,6 +40,29 @@ fn await_healthy_with(nodes: &Nodes, text: &str) {
         let status = feed(&mut nodes.client(CURRENT, "status"), b"");
         status.status.success() && String::from_utf8_lossy(&status.stdout).contains(text)
     });
+}
+
+/// Returns another address at which TCP, but not UDP, reaches `target`.
+fn forward_tcp(target: String) -> String {
+    let address = unused_address();
+    let listener = TcpListener::bind(&address).unwrap();
+    let pipe = |from: &TcpStream, to: &TcpStream| {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        to.set_nodelay(true).unwrap();
+        thread::spawn(move || {
+            let _ = io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            if let Ok(node) = TcpStream::connect(&target) {
+                pipe(&caller, &node);
+                pipe(&node, &caller);
+            }
+        }
+    });
+    address
 }
 
 #[test]
@@ -126,12 +149,8 @@ fn status_explains_broken_gossip_and_stays_healthy() {
 
     // Only TCP reaches the other node, as behind a firewall.
     let _served = [(0, 1), (1, 0)].map(|(at, other)| {
-        let args = format!(
-            "--voters n{0}={1} --dial n{0}={2}",
-            other + 1,
-            unused_address(),
-            nodes.addresses[other]
-        );
+        let relay = forward_tcp(nodes.addresses[other].clone());
+        let args = format!("--voters n{}={relay}", other + 1);
         nodes.serve(CURRENT, at, &args)
     });
     await_healthy_with(&nodes, "n1 gossip: no UDP reply from n2");

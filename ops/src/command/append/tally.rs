@@ -172,7 +172,7 @@ impl Tally {
             ),
             NotCommittedReason::DiskFull => (
                 Exit::Refused,
-                "the leader's disk is full".into(),
+                "a disk is full, on the leader or on a follower that it needs".into(),
                 "free disk space or trim a log",
             ),
             NotCommittedReason::Overloaded => (
