@@ -3,7 +3,7 @@
 use super::*;
 use crate::catalog::era_of;
 
-const STRANGER: u128 = 0xD2;
+const OTHER_CLUSTER: u128 = 0xD2;
 
 /// A client of A, B and C that has sent all three its hello.
 fn start() -> (Rig, [ConnectionId; 3]) {
@@ -18,9 +18,9 @@ fn start() -> (Rig, [ConnectionId; 3]) {
     (rig, connections)
 }
 
-fn stranger(node: NodeId) -> Welcome {
+fn other_cluster(node: NodeId) -> Welcome {
     Welcome {
-        cluster: STRANGER.to_le_bytes(),
+        cluster: OTHER_CLUSTER.to_le_bytes(),
         cluster_name: b"other".to_vec(),
         ..welcome(node)
     }
@@ -44,10 +44,10 @@ fn welcome_at(rig: &mut Rig, connection: ConnectionId, node: NodeId, revision: u
 }
 
 #[test]
-fn a_stranger_that_answers_first_is_outvoted() {
+fn another_cluster_that_answers_first_is_outvoted() {
     let mut same_id = welcome(A);
     same_id.logs[0].name = b"other".to_vec();
-    for first in [stranger(A), same_id] {
+    for first in [other_cluster(A), same_id] {
         let (mut rig, [a, b, c]) = start();
         rig.reply(a, &first);
         rig.reply(b, &welcome(B));
@@ -63,7 +63,7 @@ fn a_stranger_that_answers_first_is_outvoted() {
 #[test]
 fn a_tie_names_both_clusters_and_is_not_won_by_default() {
     let (mut rig, [a, b, c]) = start();
-    rig.reply(a, &stranger(A));
+    rig.reply(a, &other_cluster(A));
     rig.reply(b, &welcome(B));
     rig.close(c);
     let conflict = rig.client.conflict().unwrap();
@@ -94,8 +94,8 @@ fn silent_endpoints_cost_only_the_grace() {
 fn a_name_beats_a_majority() {
     let (mut rig, [a, b, c]) = start();
     rig.client.require_cluster("test".into());
-    rig.reply(a, &stranger(A));
-    rig.reply(b, &stranger(B));
+    rig.reply(a, &other_cluster(A));
+    rig.reply(b, &other_cluster(B));
     rig.reply(c, &welcome(C));
     assert_eq!(chosen(&rig), Some(CLUSTER));
     assert_eq!(rig.closed, [a, b]);
