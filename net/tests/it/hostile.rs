@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{Append, StatusRequest};
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason, ReadMode, RefusedReason};
 use ringwood_core::frame::greeting::Hello;
+use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::peer::{AppendEntries, Heartbeat};
+use ringwood_core::frame::{Lane, v2};
 use ringwood_core::id::ClusterId;
 use ringwood_core::limits::{READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::log::pins::Pins;
@@ -26,6 +27,19 @@ fn hello() -> Hello {
         version_max: 1,
         ..Hello::default()
     }
+}
+
+/// What follows a peer's hello. The zeros skip the checks of the directory and the founding logs.
+fn expect(node: u64) -> v2::Message {
+    v2::Message::Expect(v2::Expect {
+        node,
+        incarnation: 0,
+        revision: 0,
+        read_lease: 0,
+        log_count: 0,
+        logs_checksum: 0,
+        shard_count: 0,
+    })
 }
 
 fn refusal(wire: &mut Wire) -> RefusedReason {
@@ -93,8 +107,10 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     impostor.send(&Hello {
         node: 77,
         lane: Lane::Data.code(),
+        version_max: 3,
         ..hello()
     });
+    impostor.send_bytes(&expect(1).frame(ClusterTag::UNKNOWN));
     assert!(matches!(
         refusal(&mut impostor),
         RefusedReason::WrongCluster | RefusedReason::UnknownNode
@@ -295,7 +311,7 @@ fn pins(dir: &Path, identity: &Identity) -> Pins {
     Pins::newest(&file, tag).expect("it is whole").0
 }
 
-/// Connects as the stopped node that has `identity`.
+/// Connects to the first node as the stopped node that has `identity`.
 fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire {
     let mut wire = Wire::connect(endpoint);
     wire.belong_to(identity.cluster);
@@ -307,8 +323,12 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
         life: pins.life(),
         starts: vec![pins.starts[0].number],
         lane: lane.code(),
+        version_max: 3,
         ..hello()
     });
+    let (tag, node) = (ClusterTag::of(identity.cluster), identity.voters[0].id.0);
+    wire.send_bytes(&expect(node).frame(tag));
+    wire.expect_bytes(&v2::Message::Accept(v2::Accept { node }).frame(tag));
     wire
 }
 

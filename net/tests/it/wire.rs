@@ -133,6 +133,13 @@ impl Wire {
         silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
+    /// Reads a frame that `receive` does not decode.
+    pub(crate) fn expect_bytes(&mut self, expected: &[u8]) {
+        let mut found = vec![0; expected.len()];
+        self.socket.read_exact(&mut found).expect("a frame");
+        assert_eq!(found, expected);
+    }
+
     pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
         if let Some(held) = &mut self.held {
             held.extend_from_slice(bytes);
