@@ -27,7 +27,7 @@ const SHAPE: Shape = Shape {
 const JOURNAL_SIZE: usize = 4 * SHAPE.ring.file_size as usize;
 
 /// Turns within which an append must commit, a handover included.
-const PATIENCE: usize = 5_000;
+const WAIT_MAX: usize = 5_000;
 
 struct Run {
     cluster: Cluster,
@@ -51,19 +51,19 @@ impl Run {
         }
     }
 
-    fn append(&mut self, log: usize, patience: usize) -> Result<(), u8> {
+    fn append(&mut self, log: usize, wait_max: usize) -> Result<(), u8> {
         let (group, offsets) = &mut self.logs[log];
         let size = if log == 0 { 512 } else { self.record_size };
         let value = offsets.end.to_le_bytes().repeat(size / 8);
         self.cluster
-            .try_append(*group, offsets.end, &value, patience)?;
+            .try_append(*group, offsets.end, &value, wait_max)?;
         offsets.end += 1;
         Ok(())
     }
 
     fn append_to_both(&mut self, size: usize, what: &str) {
         for log in [1, 2].repeat(size / self.record_size / 2) {
-            assert_eq!(self.append(log, PATIENCE), Ok(()), "{what}");
+            assert_eq!(self.append(log, WAIT_MAX), Ok(()), "{what}");
         }
     }
 
@@ -127,7 +127,7 @@ impl Run {
     /// As the control threads do: small entries, and a trim after each snapshot.
     fn use_catalog(&mut self) {
         for number in 1..=300 {
-            assert_eq!(self.append(0, PATIENCE), Ok(()), "the catalog is stuck");
+            assert_eq!(self.append(0, WAIT_MAX), Ok(()), "the catalog is stuck");
             if number % 50 == 0 {
                 self.trim(0, self.logs[0].1.end - 1);
             }
@@ -171,7 +171,7 @@ fn play(seed: u64) {
         (0..node_count).all(|node| first_segment(it, node) != before[node])
     });
 
-    while [1, 2].map(|log| run.append(log, PATIENCE).is_ok()) != [false; 2] {}
+    while [1, 2].map(|log| run.append(log, WAIT_MAX).is_ok()) != [false; 2] {}
     let disk_full = NotCommittedReason::DiskFull.code();
     assert_eq!(
         run.append(1, 100),
@@ -189,7 +189,7 @@ fn play(seed: u64) {
     run.cluster.delete(run.logs[2].0);
     run.cluster.settle();
     for _ in 0..20 {
-        assert_eq!(run.append(1, PATIENCE), Ok(()), "a deletion frees no space");
+        assert_eq!(run.append(1, WAIT_MAX), Ok(()), "a deletion frees no space");
     }
     (0..node_count).for_each(|node| run.cluster.nodes[node].disk.capacity = usize::MAX);
     for node in 0..node_count {
