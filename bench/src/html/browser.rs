@@ -44,7 +44,7 @@ fn a_browser_draws_every_plot_and_fetches_nothing() {
         version.is_ok_and(|version| version.status.success())
     };
     let Some(name) = NAMES.into_iter().find(starts) else {
-        println!("skipped: no page is looked at, none of {NAMES:?} is on the PATH");
+        crate::skip::skip(format!("needs one of {NAMES:?}"));
         return;
     };
     let server = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -17,6 +17,7 @@ mod partition;
 mod power;
 mod processes;
 mod repaired;
+mod skip;
 mod smoke;
 mod tails;
 mod trimmed;

@@ -41,7 +41,7 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
         for victim in &victims {
             if let Err(why) = file_systems[*victim].cut_power() {
                 assert_eq!(cut_count, 0, "{why}");
-                println!("skipped: no power to cut here: {why}");
+                crate::skip::skip(format!("cannot shut down a file system: {why}"));
                 return;
             }
             cut_count += 1;
@@ -92,7 +92,7 @@ fn segment_writes_that_share_one_sync_survive_a_power_cut() {
         assert!(stored.writes.iter().all(|write| write.result.is_ok()));
         if let Err(why) = file_systems[0].cut_power() {
             assert_eq!(cycle, 0, "{why}");
-            println!("skipped: no power to cut here: {why}");
+            crate::skip::skip(format!("cannot shut down a file system: {why}"));
             return;
         }
         drop((stored.writes, directory));

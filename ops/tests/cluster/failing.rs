@@ -50,7 +50,7 @@ fn a_disk_that_fails_ends_the_node_with_code_1_and_the_files_name() {
     assert_eq!(before.status.code(), Some(0), "{}", stderr(&before));
 
     if let Err(why) = file_systems[0].cut_power() {
-        println!("skipped: no power to cut here: {why}");
+        crate::skip(format!("cannot shut down a file system: {why}"));
         served.kill().expect("it runs");
         served.wait().expect("our child");
         return;

@@ -37,6 +37,8 @@ mod retention;
 mod security;
 mod service;
 mod shards;
+#[path = "../../../net/tests/it/skip.rs"]
+mod skip;
 mod unsure;
 mod web;
 mod write_paths;
@@ -52,6 +54,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::nodes::{eventually, reserve_ports};
+use crate::skip::skip;
 
 /// Longer than anything here takes on a busy machine; only a hang gets there.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,0 +1,1 @@
+../../net/tests/it/skip.rs
