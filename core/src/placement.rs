@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use crate::id::{GroupId, ShardId};
 use crate::limits::SHARD_COUNT_MAX;
-use crate::topology::Topology;
 
 /// The shard count and the shard of each log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,13 +42,6 @@ impl Placement {
     pub fn even(shard_count: usize, log_count: usize) -> Option<Self> {
         let shards = (0..u16::try_from(shard_count).ok()?).map(ShardId).cycle();
         Self::new(shard_count, (1..).map(GroupId).zip(shards).take(log_count))
-    }
-
-    /// The current placement of a topology.
-    #[must_use]
-    pub fn of(topology: &Topology) -> Self {
-        let logs = topology.logs.iter().map(|(group, log)| (*group, log.shard));
-        Self::new(topology.shard_count.into(), logs).expect("the catalog assigns valid shards")
     }
 
     /// Number of shards per node.

@@ -18,12 +18,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupId, Index, NodeId, ShardId, Term};
 use crate::placement::Placement;
-use crate::shard::{LogName, Retention, Voter};
 
 /// The catalog's group, on shard 0. It is an ordinary log, but `Welcome` and `Status` omit it.
 pub const CATALOG: GroupId = GroupId(0);
 /// The catalog's name in messages. No user's log can have it.
 pub const CATALOG_NAME: &str = "@catalog";
+
+/// The bits of a revision above these count the recoveries from a lost quorum.
+pub(crate) const ERA_SHIFT: u32 = 32;
+
+/// How many recoveries precede a revision. Nodes of different eras have different histories.
+#[must_use]
+pub fn era_of(revision: u64) -> u64 {
+    revision >> ERA_SHIFT
+}
 
 /// The formats and rules that every node of a cluster supports. It only rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -129,6 +137,35 @@ pub struct Log {
     pub wanted: Option<u8>,
 }
 
+/// How much of a log is kept. Records are trimmed as soon as either bound allows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The oldest segment is deleted while the others hold at least this many bytes.
+    pub bytes: Option<u64>,
+    /// Records are trimmed once they are at least this old.
+    pub seconds: Option<u64>,
+}
+
+/// A voter of the cluster, as given to `init`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Voter {
+    /// Derived from the cluster name and the node name.
+    pub id: NodeId,
+    /// As given to `init`.
+    pub name: String,
+    /// `HOST:PORT`.
+    pub address: String,
+}
+
+/// A log and its Raft group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogName {
+    /// The group.
+    pub group: GroupId,
+    /// The name clients use.
+    pub name: String,
+}
+
 /// A committed configuration block with exactly the voters of an epoch, and no learners.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
@@ -182,6 +219,15 @@ impl Log {
             voters,
             ..Self::default()
         }
+    }
+}
+
+impl Placement {
+    /// The current placement of a topology.
+    #[must_use]
+    pub fn of(topology: &Topology) -> Self {
+        let logs = topology.logs.iter().map(|(group, log)| (*group, log.shard));
+        Self::new(topology.shard_count.into(), logs).expect("the catalog assigns valid shards")
     }
 }
 

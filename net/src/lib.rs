@@ -38,33 +38,42 @@
 //!
 //! # Internals
 //!
-//! `ringwood-core` holds the protocol logic. This crate performs the I/O that it requests.
+//! `ringwood-core` holds the protocol logic. This crate performs the I/O that it requests. A module imports
+//! only from rows below its own.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | [`node`] | identity, startup, shard threads and shutdown |
-//! | `event_loop` | one shard's loop: completions in, effects out |
+//! | [`node`] | settings, startup and shutdown |
 //! | `control` | the node's copy of the catalog, and requests about it |
-//! | `transport` | connections to clients and peers |
-//! | [`gossip`] | the UDP socket and thread for membership |
-//! | [`disk`] | the data directory and its files |
+//! | `shards` | starts and stops the shard threads |
+//! | `event_loop` | one shard's loop: completions in, effects out |
+//! | [`gossip`], [`failure`] | the UDP socket and thread for membership; a node's errors |
+//! | [`config`] | the identity file and the stored catalog |
+//! | [`client`], `transport`, [`disk`] | the client; connections to clients and peers; the data directory |
+//! | [`security`] | TLS and grants |
+//! | `notices`, `threading` | messages for the operator; worker threads and locks |
 //! | [`ring`], [`clock`] | io_uring or epoll, time and randomness; the only `unsafe` code |
 
 pub mod client;
 pub mod clock;
+pub mod config;
 mod control;
 pub mod disk;
 mod event_loop;
+pub mod failure;
 pub mod gossip;
 pub mod node;
+mod notices;
 pub mod ring;
 pub mod security;
+mod shards;
+mod threading;
 mod transport;
 
+pub use config::{JoinError, Layout, VoterAddress, init, init_sharded, join};
 pub use control::leadership::{Leadership, LeadershipWatch};
+pub use failure::{NodeFailure, StartError};
 pub use node::cluster::{self, Cluster, ClusterOptions};
-pub use node::config::{self, JoinError, Layout, VoterAddress, init, init_sharded, join};
-pub use node::failure::{self, NodeFailure, StartError};
 pub use node::memory::MemoryLock;
 pub use node::unpin::unpin;
 pub use node::{Node, NodeBuilder};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{Grant, Verifier};
 use crate::id::NodeId;
 use crate::limits::NAME_SIZE_MAX;
-use crate::shard::Retention;
+use crate::topology::Retention;
 
 /// A change to a cluster. A node is given by its name, or by its id where two share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use super::request::{Stale, Subject};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::shard::Retention;
+use crate::topology::Retention;
 use crate::topology::{Level, Settled};
 
 /// One record of the catalog log.

@@ -48,6 +48,7 @@ pub use self::wait::{Obstacle, Wait};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
+pub use crate::topology::era_of;
 use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Node, Topology, is_default};
 
 /// Nodes of a cluster, including those that wait to be added.
@@ -56,14 +57,6 @@ pub const NODE_COUNT_MAX: usize = 4096;
 const HISTORY_COUNT_MAX: usize = 1024;
 /// Results kept at [`Level::V1`], so that a retried request is answered and not repeated.
 const RESULT_COUNT_MAX: usize = 256;
-/// The bits of a revision above these count the recoveries from a lost quorum.
-const ERA_SHIFT: u32 = 32;
-
-/// How many recoveries precede a revision. Nodes of different eras have different histories.
-#[must_use]
-pub fn era_of(revision: u64) -> u64 {
-    revision >> ERA_SHIFT
-}
 
 /// The state of the catalog. Its JSON form is the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

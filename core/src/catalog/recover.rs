@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::request::Decisions;
-use super::{Catalog, Check, ERA_SHIFT, OperationState, Refusal};
+use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, Level};
+use crate::topology::{CATALOG, ERA_SHIFT, Level};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
 const GROUP_GAP: u32 = 1 << 20;

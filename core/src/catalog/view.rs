@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, Disk, Wait};
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::shard::Retention;
+use crate::topology::Retention;
 use crate::topology::{CATALOG, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.

@@ -4,8 +4,8 @@ use super::asks::FetchRequest;
 use super::produce::Identity;
 use super::records::Records;
 use super::session::LinkFault;
-use super::survey::Wish;
 use crate::frame::Frame;
+use crate::frame::status_request::Wish;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
 /// A client's configuration.

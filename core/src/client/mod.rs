@@ -38,6 +38,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::frame::status_request::Wish;
 pub use crate::log::block::message::Message;
 pub use append_error::{AppendError, check_batch};
 pub use asks::{AskError, FetchRequest};
@@ -54,7 +55,7 @@ pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
 pub use records::{RecordTooLarge, Records, RecordsBuilder};
 pub use session::{ADDRESS_COUNT_MAX, Cluster, LinkFault, LogInfo, NodeInfo};
-pub use survey::{NodeReport, Wish};
+pub use survey::NodeReport;
 
 use crate::frame::Frame;
 use crate::frame::assembler::TagPolicy;

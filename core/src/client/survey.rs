@@ -6,8 +6,8 @@ use super::effects::{Effect, Effects};
 use super::post::{Asked, Post};
 use super::session::{LinkFault, Session};
 use crate::frame::client::{AcceptLoss, ScrubRequest, Status, StatusRequest};
-use crate::frame::message::Message;
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId};
+use crate::frame::status_request::Wish;
+use crate::id::{ConnectionId, Nanos, NodeId, ShardId};
 
 /// One node's status, or why it is unavailable.
 #[derive(Clone, Debug)]
@@ -39,32 +39,6 @@ pub(super) struct Survey {
     deadline: Nanos,
     wish: Wish,
     targets: Vec<Target>,
-}
-
-/// An action that nodes perform in addition to reporting their status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// Nothing.
-    Status,
-    /// Start a scrub, which verifies all stored data.
-    Scrub,
-    /// Resume a log without the records that only unsure replicas may hold.
-    AcceptLoss(GroupId),
-}
-
-impl Wish {
-    /// The request number and wish of a message that is answered with a status.
-    pub(crate) fn of(message: &Message<'_>) -> Option<(u64, Self)> {
-        match message {
-            Message::StatusRequest(body) => Some((body.request.to_native(), Self::Status)),
-            Message::ScrubRequest(body) => Some((body.request.to_native(), Self::Scrub)),
-            Message::AcceptLoss(body) => {
-                let group = GroupId(body.group.to_native());
-                Some((body.request.to_native(), Self::AcceptLoss(group)))
-            }
-            _ => None,
-        }
-    }
 }
 
 impl Survey {

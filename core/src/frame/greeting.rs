@@ -5,6 +5,10 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// Starts the text of every denial by access control.
+#[doc(hidden)]
+pub const DENIED_PREFIX: &str = "not authorised: ";
+
 /// First frame of every connection: who calls, and what the connection is for.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[rkyv(derive(Debug))]

@@ -16,6 +16,7 @@ pub mod message;
 pub mod payload;
 pub mod peer;
 pub mod refusal;
+pub(crate) mod status_request;
 pub mod sum;
 #[doc(hidden)]
 pub mod v2;

@@ -11,10 +11,10 @@ mod status;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::client::Wish;
 use crate::frame::client::{FetchReply, Status};
 use crate::frame::code::RefusedReason;
 use crate::frame::message::Message;
+use crate::frame::status_request::Wish;
 use crate::frame::{Frame, Gate, Lane, OwnedFrame, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, ShardId};
 use crate::limits::{SHARD_COUNT_MAX, SHARD_QUEUE_SIZE_MAX};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::Wish;
 use crate::frame::client::Status;
+use crate::frame::status_request::Wish;
 use crate::id::{ConnectionId, ShardId};
 use crate::limits::SURVEY_COUNT_MAX;
 use crate::shard::limit_alarms;

@@ -1,29 +1,10 @@
-//! A shard's identity, voters and logs.
+//! A shard's fixed configuration, and the tags that mark its files.
 
 use std::collections::BTreeMap;
 
 use crate::frame::sum::crc32c;
 use crate::id::{ClusterId, GroupId, Incarnation, NodeId, ShardId};
-
-/// A voter of the cluster, as given to `init`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Voter {
-    /// Derived from the cluster name and the node name.
-    pub id: NodeId,
-    /// As given to `init`.
-    pub name: String,
-    /// `HOST:PORT`.
-    pub address: String,
-}
-
-/// A log and its Raft group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogName {
-    /// The group.
-    pub group: GroupId,
-    /// The name clients use.
-    pub name: String,
-}
+use crate::topology::{LogName, Retention, Voter};
 
 /// The configuration of a shard, fixed at startup.
 #[derive(Clone, Debug)]
@@ -54,8 +35,6 @@ pub struct Config {
     pub storage: String,
 }
 
-impl Config {}
-
 /// The tag in a directory's files. It includes the incarnation, so that a client's record cannot
 /// pass for a journal flush.
 #[must_use]
@@ -78,15 +57,6 @@ pub(super) fn node_tag(config: &Config) -> u32 {
         directory_tag(config.cluster, config.me, config.incarnation),
         config.shard,
     )
-}
-
-/// How much of a log is kept. Records are trimmed as soon as either bound allows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Retention {
-    /// The oldest segment is deleted while the others hold at least this many bytes.
-    pub bytes: Option<u64>,
-    /// Records are trimmed once they are at least this old.
-    pub seconds: Option<u64>,
 }
 
 /// The wire version that every node and client speaks.

@@ -10,7 +10,7 @@ use super::requests::RequestKind;
 use super::transfer::Incoming;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
-use crate::client::Wish;
+use crate::frame::status_request::Wish;
 
 use crate::frame::code::NotCommittedReason;
 use crate::frame::message::Message;

@@ -47,9 +47,11 @@ mod topology;
 mod transfer;
 mod turn;
 
+#[doc(inline)]
+pub use crate::topology::{LogName, Retention, Voter};
 #[doc(hidden)]
 pub use config::shard_tag;
-pub use config::{Config, LogName, Retention, Voter, WIRE_VERSION, directory_tag};
+pub use config::{Config, WIRE_VERSION, directory_tag};
 pub use effects::{Effect, Effects, LoadId, Outgoing, Read, SegmentWriteId, Source};
 pub use input::{Input, Shortage};
 pub use open::OpenError;

@@ -25,3 +25,4 @@ mod scenarios;
 mod seeds;
 mod shard;
 mod storage_faults;
+mod structure;

@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
 use super::nanos;
-use super::queue::lock;
 use crate::clock;
 use crate::security::Tls;
+use crate::threading::lock;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes in progress. With many more, they would push each other out of the catalog's window of

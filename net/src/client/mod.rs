@@ -30,6 +30,7 @@ mod error;
 mod fetch_set;
 pub mod lease;
 mod link;
+pub(crate) mod loopback;
 mod pending;
 mod queue;
 mod search;
@@ -57,7 +58,6 @@ pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
 pub use fetch_set::FetchSet;
 pub use pending::Pending;
-pub(crate) use queue::lock;
 pub use ringwood_core::client::{
     AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
 };

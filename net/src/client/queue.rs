@@ -26,14 +26,10 @@ use super::error::Failed;
 use super::lease::Keeper;
 use super::pending::{Fate, Pending};
 use crate::clock;
+use crate::threading::lock;
 
 /// Overhead charged per submission, so that empty records also count against the queue limit.
 const RECORD_COST: usize = 60;
-
-/// Locks a mutex and ignores poisoning: no panic under these locks leaves inconsistent state.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A batch that still accepts records. They are sent together and share one outcome.
 #[derive(Debug)]

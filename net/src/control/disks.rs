@@ -11,9 +11,9 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
 use super::Control;
-use crate::client::lock;
+use crate::disk::disk_space;
 use crate::gossip::MemberState;
-use crate::node::observe::disk_space;
+use crate::threading::lock;
 
 /// How long a request waits for the figures. Those that come later serve the next request.
 const WAIT_MAX: Duration = Duration::from_millis(300);

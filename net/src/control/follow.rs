@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
 use crate::client::{FetchError, Record};
-use crate::node::config::catalog_file;
-use crate::{NodeFailure, clock};
+use crate::clock;
+use crate::config::catalog_file;
+use crate::failure::NodeFailure;
 
 /// How often a node compares with others while it cannot read the log.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use ringwood_core::id::{GroupId, Term};
 use tokio::sync::watch;
 
-use crate::client::lock;
+use crate::threading::lock;
 
 /// A node has started or stopped leading a log.
 ///

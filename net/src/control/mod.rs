@@ -40,14 +40,15 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
 use self::leadership::Leaderships;
-use crate::client::Client;
+use crate::client::{Client, loopback};
 use crate::clock;
+use crate::config::{Addresses, Identity};
+use crate::event_loop::ShardEvent;
 use crate::gossip::MemberState;
-use crate::node::config::{Addresses, Identity};
-use crate::node::notices::Notices;
-use crate::node::secure;
-use crate::node::shards::{AbortOnPanic, ShardEvent, Shards};
+use crate::notices::Notices;
 use crate::security::Security;
+use crate::shards::Shards;
+use crate::threading::AbortOnPanic;
 
 /// How long the catalog or another node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -302,14 +303,14 @@ impl Control {
 
     /// Where this process reaches its own node.
     fn own_address(&self) -> String {
-        secure::own_address(self.setup.listening)
+        loopback::own_address(self.setup.listening)
     }
 
     /// The client of the catalog log. It learns of the other nodes from this one.
     async fn client(&self) -> &Client {
         let connect = || async {
             let builder =
-                secure::own_client(self.setup.listening, &self.setup.security).with_catalog();
+                loopback::own_client(self.setup.listening, &self.setup.security).with_catalog();
             loop {
                 match builder
                     .clone()

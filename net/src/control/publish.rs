@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
-use crate::node::config::{self, catalog_file};
-use crate::node::shards::Shards;
+use crate::config::{self, catalog_file};
+use crate::shards::Shards;
 
 /// Reports in one entry, which must fit in a record.
 const SETTLED_COUNT_MAX: usize = 4096;

@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use super::survey::PARALLEL_COUNT_MAX;
 use super::{Control, TIMEOUT};
 use crate::clock;
+use crate::event_loop::Caller;
 use crate::gossip::MemberState;
-use crate::node::shards::Caller;
 
 /// How long a request for an operation's progress waits for its end.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
+use crate::event_loop::Elections;
 use crate::gossip::MemberState;
-use crate::node::observe::Elections;
 use crate::security::Tls;
 
 /// Nodes that are asked at a time.

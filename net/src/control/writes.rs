@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::{Control, TIMEOUT};
 use crate::clock;
-use crate::node::config;
+use crate::config;
 
 /// How often a change is planned again because another one came first.
 const REPLAN_COUNT_MAX: usize = 16;

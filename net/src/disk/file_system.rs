@@ -143,3 +143,9 @@ pub(super) fn check_direct(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {
     }
     Ok(())
 }
+
+/// The available and total bytes of a directory's file system, unless it does not report them.
+pub(crate) fn disk_space(dir: &Path) -> Option<(u64, u64)> {
+    let it = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+    Some((it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
+}

@@ -1,7 +1,7 @@
 //! One shard's open files, and the worker threads that create, rebuild and delete segments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,9 +15,8 @@ use crate::disk::linker::{Done, LinkRequest, Linker};
 use crate::disk::packs::queue::PackQueue;
 use crate::disk::segment_reader::SegmentReader;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
-use crate::event_loop::worker::Worker;
-use crate::node::failure::{NodeFailure, StartError};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
+use crate::threading::Worker;
 
 /// A marker file that shows the journal was created.
 const JOURNAL_MADE: &str = "journal.made";
@@ -120,6 +119,16 @@ struct Segment {
     is_linked: bool,
 }
 
+/// Why a shard's files could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// A worker thread could not be started.
+    #[error(transparent)]
+    Thread(std::io::Error),
+}
+
 impl Files {
     /// Opens a shard's files, creating the journal on first start. The workers use `waker` to wake
     /// the event loop.
@@ -127,7 +136,7 @@ impl Files {
         directory: Directory,
         calibration: &Calibration,
         waker: Waker,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, OpenError> {
         // Create the journal only once. Replacing a lost journal with an empty one would forget
         // votes and acknowledged records.
         match directory.read_small(JOURNAL_MADE, JOURNAL_MADE_SIZE_MAX) {
@@ -151,7 +160,7 @@ impl Files {
         journal: Vec<File>,
         mode: WriteMode,
         waker: Waker,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, OpenError> {
         let pins = directory.open_pins()?;
         let persist = directory.open_persist()?;
         directory.discard_unfinished()?;
@@ -164,14 +173,14 @@ impl Files {
         let remover = start_remover(Arc::clone(&directory), waker);
         Ok(Self {
             directory,
-            writer: writer.map_err(StartError::Thread)?,
+            writer: writer.map_err(OpenError::Thread)?,
             next_batch: Vec::new(),
             is_storing: false,
-            linker: linker.map_err(StartError::Thread)?,
-            packer: packer.map_err(StartError::Thread)?,
-            reader: reader.map_err(StartError::Thread)?,
-            rebuilder: rebuilder.map_err(StartError::Thread)?,
-            remover: remover.map_err(StartError::Thread)?,
+            linker: linker.map_err(OpenError::Thread)?,
+            packer: packer.map_err(OpenError::Thread)?,
+            reader: reader.map_err(OpenError::Thread)?,
+            rebuilder: rebuilder.map_err(OpenError::Thread)?,
+            remover: remover.map_err(OpenError::Thread)?,
             to_remove: BTreeMap::new(),
             is_removing: false,
             deleted: BTreeSet::new(),
@@ -523,13 +532,12 @@ impl Files {
         self.open_error.take()
     }
 
-    /// Syncs all journal files, blocking.
-    pub(crate) fn sync_journal(&self) -> Result<(), NodeFailure> {
+    /// Syncs all journal files, blocking. An error names the file that failed.
+    pub(crate) fn sync_journal(&self) -> Result<(), (PathBuf, IoError)> {
         for (slot, file) in (0..).zip(&self.journal) {
-            rustix::fs::fdatasync(file).map_err(|errno| NodeFailure::Disk {
-                doing: "a sync of",
-                path: self.path().join(disk::journal_name(slot)),
-                error: IoError::of(Family::File, errno.raw_os_error()),
+            rustix::fs::fdatasync(file).map_err(|errno| {
+                let path = self.path().join(disk::journal_name(slot));
+                (path, IoError::of(Family::File, errno.raw_os_error()))
             })?;
         }
         Ok(())

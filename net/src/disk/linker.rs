@@ -9,8 +9,8 @@ use ringwood_core::log::Store;
 use ringwood_core::shard::{JournalLink, SegmentWriteId};
 
 use super::{Directory, DiskError};
-use crate::event_loop::worker::Worker;
 use crate::ring::{File, Waker};
+use crate::threading::Worker;
 
 /// Delay before a journal file's replacement is retried after a resource shortage.
 const RETRY_DELAY: Nanos = Nanos::from_millis(20);

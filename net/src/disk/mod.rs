@@ -50,6 +50,7 @@ use owner::Owner;
 pub use batch::{SegmentStored, SegmentWrite, StoredTogether};
 pub use calibration::Calibration;
 pub use error::DiskError;
+pub(crate) use file_system::disk_space;
 #[doc(hidden)]
 pub use file_system::{StorageWarning, storage_warning};
 #[doc(hidden)]

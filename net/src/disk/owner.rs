@@ -5,7 +5,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Gid, Uid};
 
 use super::journal_name;
-use crate::node::config::IDENTITY_FILE;
+
+/// Name of the identity file.
+pub const IDENTITY_FILE: &str = "node.toml";
 
 /// The account that receives files created by root. Empty if this process is not root, or root owns
 /// the node.

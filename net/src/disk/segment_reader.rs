@@ -10,8 +10,8 @@ use ringwood_core::shard::LoadId;
 use super::Packs;
 use super::link::read_through_link;
 use super::split_read::read_around_errors;
-use crate::event_loop::worker::Worker;
 use crate::ring::{File, IoError, Waker};
+use crate::threading::Worker;
 
 /// A read of one segment.
 #[derive(Debug)]

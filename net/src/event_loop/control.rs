@@ -9,13 +9,12 @@ use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
-use ringwood_core::shard::observe::Election;
+use ringwood_core::shard::observe::{Election, Observation};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use super::EventLoop;
-use crate::node::observe::{Elections, ShardObservation};
 use crate::transport::conn;
 
 /// Unanswered calls of one connection.
@@ -56,6 +55,18 @@ pub(crate) enum ShardEvent {
     /// From the live page instead: fetch the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
+
+/// The state of a shard and its event loop.
+#[derive(Clone, Debug)]
+pub struct ShardObservation {
+    /// The shard's own report.
+    pub state: Observation,
+    /// Open client connections.
+    pub client_count: usize,
+}
+
+/// Each node's recent elections, for the nodes that answered.
+pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 
 /// Where the replies to one call go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

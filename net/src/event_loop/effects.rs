@@ -8,7 +8,7 @@ use super::reads::Read;
 use super::{EventLoop, Job, Write};
 use crate::disk::files::{RebuildRequest, RebuildStep};
 use crate::disk::split_read::SplitRead;
-use crate::node::failure::NodeFailure;
+use crate::failure::NodeFailure;
 use crate::transport::stream;
 
 impl EventLoop {

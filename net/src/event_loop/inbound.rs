@@ -7,8 +7,9 @@ use ringwood_core::shard::Input;
 use rustix::process::{Resource, getrlimit};
 
 use super::EventLoop;
+use super::route::{Greeted, Routes};
 use crate::ring::{IoError, Lease, Outcome};
-use crate::transport::conn::{self, Greeted, Recipient};
+use crate::transport::conn;
 use crate::transport::timeouts::{self, Overdue, SWEEP_INTERVAL};
 
 /// Delay before accepting again after an error.
@@ -99,14 +100,18 @@ impl EventLoop {
             effects,
             ..
         } = self;
-        let recipient = Recipient {
+        let routes = Routes {
             board: &self.board,
             control: &mut self.control,
             router,
             shard,
-            effects,
         };
-        match self.connections.on_received(now, id, lease, recipient) {
+        let routed =
+            self.connections
+                .on_received(id, lease, effects, |connection, guard, effects| {
+                    routes.deliver(now, id, connection, guard, effects)
+                });
+        match routed.unwrap_or(Ok(None)) {
             Ok(None) => {}
             Ok(Some(Greeted::Client)) => self.on_client(now, id),
             // A peer that reaches this node is probably reachable, even if the last dial failed.

@@ -7,24 +7,13 @@ use crossbeam::queue::{ArrayQueue, SegQueue};
 use ringwood_core::id::ShardId;
 use ringwood_core::limits::{SHARD_COUNT_MAX, SHARD_QUEUE_SIZE_MAX, STRANGER_COUNT_MAX};
 use ringwood_core::router::Envelope;
-use ringwood_core::router::guard::Credential;
 
 use super::Command;
-use crate::ring::{Socket, Waker};
-use crate::security::Session;
+use crate::ring::Waker;
+use crate::security::acceptor::Handover;
 
 /// Envelopes in one queue: more than a busy shard forwards in one turn.
 const ENVELOPE_COUNT_MAX: usize = 1024;
-
-/// A connection on its way from the TLS thread, or to the shard that its hello names.
-#[derive(Debug)]
-pub(crate) struct Handover {
-    pub(crate) socket: Socket,
-    /// All plaintext read from the socket so far, starting with the hello.
-    pub(crate) received: Vec<u8>,
-    pub(crate) tls: Option<Session>,
-    pub(crate) credential: Credential,
-}
 
 #[derive(Debug)]
 struct Inbox {

@@ -6,7 +6,7 @@ mod effects;
 mod inbound;
 pub(super) mod mesh;
 mod reads;
-pub(super) mod worker;
+mod route;
 mod writes;
 
 use std::sync::Arc;
@@ -22,14 +22,15 @@ use ringwood_core::router::Router;
 use ringwood_core::shard::{Effects, Input, LoadId, SegmentWriteId, Shard, Shortage};
 
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
+pub use self::control::{Elections, ShardObservation};
 use self::mesh::Mesh;
 use self::reads::Reads;
 use crate::clock;
 use crate::disk;
 use crate::disk::files::Files;
+use crate::failure::NodeFailure;
 use crate::gossip::board::Board;
-use crate::node::failure::NodeFailure;
-use crate::node::notices::Notices;
+use crate::notices::Notices;
 use crate::ring::{Completion, IoError, Outcome, Ring, Socket, Token};
 use crate::security::Security;
 use crate::transport::conn::Connections;

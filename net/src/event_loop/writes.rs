@@ -10,7 +10,7 @@ use super::{EventLoop, Job, Write};
 use crate::disk::linker::LinkRequest;
 use crate::disk::packs::PackWrite;
 use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
-use crate::node::failure::NodeFailure;
+use crate::failure::NodeFailure;
 use crate::ring::{IoError, WriteMode};
 
 /// A smaller write to a segment shares its sync with others.
@@ -96,7 +96,13 @@ impl EventLoop {
         };
         if store.opens_life {
             // What recovery read may still be in the drive's cache only.
-            self.files.sync_journal()?;
+            self.files
+                .sync_journal()
+                .map_err(|(path, error)| NodeFailure::Disk {
+                    doing: "a sync of",
+                    path,
+                    error,
+                })?;
         }
         if let Some(why) = self.ring.register(self.shard.memory()) {
             let text = format!("io_uring: RegisteredBuffers is not used for all writes: {why}");

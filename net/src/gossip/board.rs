@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use ringwood_core::id::NodeId;
 use ringwood_core::topology::Topology;
 
 use super::Member;
+use crate::threading::lock;
 
 /// The voters whose gossiped address is not a configured one.
 pub(crate) type Moved = BTreeMap<NodeId, SocketAddr>;
@@ -34,11 +35,6 @@ pub(crate) struct Board {
     moved_version: AtomicU64,
     roster: Mutex<Roster>,
     roster_changed: Condvar,
-}
-
-/// Values are replaced whole, so they stay valid after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Board {

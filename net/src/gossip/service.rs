@@ -18,8 +18,8 @@ use super::Member;
 use super::board::Board;
 use super::seeds::Seeds;
 use crate::clock;
-use crate::node::config::Identity;
-use crate::node::notices::Notices;
+use crate::config::Identity;
+use crate::notices::Notices;
 
 /// How often a failed bind and the lookups of absent voters are repeated.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(1_000);

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use ringwood_core::limits::VOTER_COUNT_MAX;
 
-use super::config::{
+use crate::config::{
     self, ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, Layout, VoterAddress,
 };
-use super::failure::{NodeFailure, StartError};
+use crate::failure::{NodeFailure, StartError};
 use crate::node::{Node, NodeBuilder, cores_for, listen_on};
 
 /// Settings for an in-process [`Cluster`].

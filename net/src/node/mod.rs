@@ -6,26 +6,19 @@
 #[doc(hidden)]
 pub mod backend;
 pub mod cluster;
-pub mod config;
-mod cores;
-pub mod failure;
-mod launch;
 pub(super) mod memory;
-pub(super) mod notices;
 #[doc(hidden)]
 pub mod observe;
 #[doc(hidden)]
 pub mod recover;
-pub(crate) mod secure;
-pub(crate) mod shards;
-mod threads;
-mod timing;
+mod secure;
 pub(super) mod unpin;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crossbeam::channel::Receiver;
 use ringwood_core::frame::header::ClusterTag;
@@ -36,27 +29,28 @@ use ringwood_core::shard::{Config, Retention, Shape};
 use ringwood_core::topology::Topology;
 use rustix::process::Resource;
 
-use self::config::{ConfigError, Identity, VoterAddress};
-use self::failure::{NodeFailure, StartError};
 use self::memory::MemoryLock;
-use self::notices::Notices;
+use crate::config::{ConfigError, Founding, Identity, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
 use crate::control::{ControlThread, Setup};
 use crate::disk::{Access, Directory};
+use crate::failure::{NodeFailure, StartError};
 use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
-use crate::node::config::{Founding, catalog_file};
+use crate::notices::Notices;
 use crate::ring::{IoBackend, IoError, RingOptions, Socket};
 use crate::security::acceptor::{self, Acceptor};
 use crate::security::{Security, Tls, TlsMode};
-use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 #[doc(hidden)]
-pub use cores::{core_count, cores_for};
-use threads::Threads;
+pub use crate::shards::cores::{core_count, cores_for};
+use crate::shards::threads::Threads;
+use crate::shards::{cores, launch, timing};
+use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
+pub use crate::{config, failure};
 
 /// How long to wait for a killed process's port to be released.
-const BIND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configures and starts a [`Node`].
 #[derive(Clone, Debug)]
@@ -368,6 +362,31 @@ impl NodeBuilder {
         self
     }
 
+    /// The shortest election timeout, whatever is measured: from 30 ms, the default, to 3 s.
+    #[must_use]
+    pub fn election_timeout_min(mut self, timeout: Duration) -> Self {
+        self.timing.election_min = timeout;
+        self
+    }
+
+    /// The longest election timeout, whatever is measured: from 30 ms to 3 s, the default. No leader is
+    /// stable if it is less than a few round trips.
+    #[must_use]
+    pub fn election_timeout_max(mut self, timeout: Duration) -> Self {
+        self.timing.election_max = timeout;
+        self
+    }
+
+    /// Enables [lease reads](crate::client::ClientBuilder::lease_reads), with leases of 10 ms to 10 s.
+    /// Set it on every node. Zero, the default, disables them.
+    ///
+    /// After a linearizable read, and after a start, this node helps elect no leader for that long.
+    #[must_use]
+    pub fn read_lease(mut self, lease: Duration) -> Self {
+        self.timing.read_lease = lease;
+        self
+    }
+
     /// Recovers the journal, starts listening and connects to the peers.
     ///
     /// # Errors
@@ -480,10 +499,11 @@ impl NodeBuilder {
         };
         let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
         let acceptor = tls_listener.map(|listener| {
+            let shards = threads.shards.clone();
             Acceptor::start(acceptor::Plan {
                 listener,
                 security: security.clone(),
-                shards: threads.shards.clone(),
+                hand_over: Arc::new(move |connection| shards.hand_over(connection)),
                 shards_stopping: threads.stopping.clone(),
                 client_memory: self.client_memory,
             })
@@ -667,7 +687,7 @@ pub(crate) fn listen_on(address: SocketAddr) -> Result<Socket, StartError> {
         match Socket::listen(address) {
             Ok(socket) => return Ok(socket),
             Err(IoError::AddressInUse) if begun.elapsed() < BIND_TIMEOUT => {
-                std::thread::sleep(std::time::Duration::from_millis(20));
+                std::thread::sleep(Duration::from_millis(20));
             }
             Err(IoError::AddressInUse) => return Err(StartError::PortInUse { address }),
             Err(error) => return Err(StartError::Listen { address, error }),

@@ -1,23 +1,21 @@
 //! What a node reports for metrics and the live page. Nothing is collected until somebody asks.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::{Members, Message, Received};
 use ringwood_core::id::NodeId;
-use ringwood_core::shard::observe::{Election, Observation};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::Node;
-use super::config::read_topology;
-use super::shards::{ShardEvent, Shards};
+use crate::config::read_topology;
 use crate::control::Shared;
-use crate::event_loop::Command;
+use crate::disk::disk_space;
+use crate::event_loop::ShardEvent;
+pub use crate::event_loop::{Elections, ShardObservation};
+use crate::shards::Shards;
 
 /// A handle for other threads. It does not keep the node alive.
 #[derive(Clone, Debug)]
@@ -44,18 +42,6 @@ pub struct NodeObservation {
     /// The available and total bytes of the data directory's file system.
     pub disk: Option<(u64, u64)>,
 }
-
-/// The state of a shard and its event loop.
-#[derive(Clone, Debug)]
-pub struct ShardObservation {
-    /// The shard's own report.
-    pub state: Observation,
-    /// Open client connections.
-    pub client_count: usize,
-}
-
-/// Each node's recent elections, for the nodes that answered.
-pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 
 impl Node {
     /// A handle for metrics and health checks.
@@ -111,37 +97,5 @@ impl Observer {
         let request = ShardEvent::AskElections(nodes, reply);
         let _ = self.shards.0.upgrade().map(|it| it.events.send(request));
         replied.await.unwrap_or_default()
-    }
-}
-
-/// The available and total bytes of a directory's file system, unless it does not report them.
-pub(crate) fn disk_space(dir: &Path) -> Option<(u64, u64)> {
-    let it = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
-    Some((it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
-}
-
-impl Shards {
-    /// The state of every shard.
-    pub(crate) async fn observations(&self) -> Vec<ShardObservation> {
-        self.collect(Command::Observe).await
-    }
-
-    /// The elections that this node has won recently.
-    pub(crate) async fn elections(&self) -> Vec<Election> {
-        self.collect(Command::Elections).await.concat()
-    }
-
-    /// Sends a command to all shards, and gathers the replies.
-    async fn collect<T>(&self, command: impl Fn(UnboundedSender<T>) -> Command) -> Vec<T> {
-        let (sender, mut replies) = unbounded_channel();
-        if let Some(running) = self.0.upgrade() {
-            running.mesh.command_all(|| command(sender.clone()));
-        }
-        drop(sender);
-        let mut all = Vec::new();
-        while let Some(reply) = replies.recv().await {
-            all.push(reply);
-        }
-        all
     }
 }

@@ -9,11 +9,11 @@ use ringwood_core::id::NodeId;
 use ringwood_core::shard::Voter;
 use tokio::task::JoinSet;
 
-use super::config::{self, ConfigError, Founding, Identity, catalog_file};
-use super::failure::StartError;
 use crate::client::channel::Channel;
 use crate::clock;
+use crate::config::{self, ConfigError, Founding, Identity, catalog_file};
 use crate::disk::{Access, Directory};
+use crate::failure::StartError;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

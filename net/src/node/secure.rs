@@ -1,10 +1,9 @@
 //! A node's TLS settings, and the credentials that it lends to listeners beside it.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-
-use super::config::ConfigError;
 use super::{Node, NodeBuilder};
-use crate::client::{Client, ClientBuilder};
+use crate::client::ClientBuilder;
+use crate::client::loopback::own_client;
+use crate::config::ConfigError;
 use crate::security::{Security, Tls, TlsMode};
 
 impl NodeBuilder {
@@ -49,23 +48,4 @@ impl Node {
     pub fn security(&self) -> Security {
         self.security.clone()
     }
-}
-
-/// Where a process reaches its own listener.
-pub(crate) fn own_address(mut listening: SocketAddr) -> String {
-    match listening {
-        _ if !listening.ip().is_unspecified() => {}
-        SocketAddr::V4(_) => listening.set_ip(Ipv4Addr::LOCALHOST.into()),
-        SocketAddr::V6(_) => listening.set_ip(Ipv6Addr::LOCALHOST.into()),
-    }
-    listening.to_string()
-}
-
-pub(crate) fn own_client(listening: SocketAddr, security: &Security) -> ClientBuilder {
-    let builder = Client::builder().endpoints([own_address(listening)]);
-    security
-        .dialling()
-        .cloned()
-        .into_iter()
-        .fold(builder, ClientBuilder::tls)
 }

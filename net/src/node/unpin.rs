@@ -7,10 +7,10 @@ use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::pins::{PINS_FILE_SIZE_MAX, PinsFile};
 use ringwood_core::shard::{OpenError, directory_tag, shard_tag};
 
-use super::config::{Founding, Identity, shard_directory};
-use super::failure::StartError;
-use super::launch::created_count;
+use crate::config::{Founding, Identity, shard_directory};
 use crate::disk::{self, Access, Directory, DiskError};
+use crate::failure::StartError;
+use crate::shards::launch::created_count;
 
 /// Removes the recorded identity of voter `name` from a stopped node's directory. Returns false if
 /// there was none. The caller is responsible for deciding that this is safe.

@@ -26,9 +26,8 @@ use tokio_rustls::TlsAcceptor;
 use super::tls::RELOAD_INTERVAL;
 use super::{Security, Session, Tls, explain};
 use crate::clock;
-use crate::event_loop::mesh::Handover;
-use crate::node::shards::{AbortOnPanic, Shards};
 use crate::ring::Socket;
+use crate::threading::AbortOnPanic;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most that one handshake holds: rustls buffers a message of up to 64 KiB.
@@ -42,11 +41,22 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
+/// A connection on its way from the TLS thread, or to the shard that its hello names.
+#[derive(Debug)]
+pub(crate) struct Handover {
+    pub(crate) socket: Socket,
+    /// All plaintext read from the socket so far, starting with the hello.
+    pub(crate) received: Vec<u8>,
+    pub(crate) tls: Option<Session>,
+    pub(crate) credential: Credential,
+}
+
 /// What the thread starts from.
 pub(crate) struct Plan {
     pub(crate) listener: Socket,
     pub(crate) security: Security,
-    pub(crate) shards: Shards,
+    /// Passes a connection to shard 0.
+    pub(crate) hand_over: Arc<dyn Fn(Handover) + Send + Sync>,
     pub(crate) shards_stopping: Arc<AtomicBool>,
     pub(crate) client_memory: usize,
 }
@@ -128,12 +138,12 @@ async fn accept(listener: TcpListener, plan: &Plan) {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (security, shards) = (plan.security.clone(), plan.shards.clone());
+        let (security, hand_over) = (plan.security.clone(), Arc::clone(&plan.hand_over));
         let task = tokio::spawn(async move {
             if let Ok(Ok(handover)) =
                 timeout(HANDSHAKE_TIMEOUT, handshake(stream, from.ip(), &security)).await
             {
-                shards.hand_over(handover);
+                hand_over(handover);
             }
         });
         pending.push_back(task.abort_handle());

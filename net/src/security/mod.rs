@@ -39,8 +39,8 @@ pub use self::explain::handshake_failure;
 #[doc(hidden)]
 pub use self::session::Session;
 pub use self::tls::{Tls, TlsError};
-use crate::client::lock;
-use crate::node::notices::Notices;
+use crate::notices::Notices;
+use crate::threading::lock;
 
 /// At most one refused connection is reported in this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

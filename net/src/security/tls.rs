@@ -16,7 +16,7 @@ use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, 
 
 use super::verifier::NodeVerifier;
 use super::{NODE_UNIT, Session, certificate, explain, pem};
-use crate::client::lock;
+use crate::threading::lock;
 
 /// How often the files are read again.
 pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Accepted connections: assembles received frames for the shard and queues its replies.
+//! Accepted connections: assembles received frames and queues replies.
 
 mod budget;
 
@@ -8,25 +8,19 @@ use bytes::Bytes;
 use ringwood_core::InlineVec;
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
-use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
-use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::{Refusal, Stranger};
-use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::frame::{Frame, Gate, Lane};
-use ringwood_core::id::{ConnectionId, Nanos, ShardId};
+use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CONNECTION_QUEUE_SIZE_MAX, READER_PATIENCE, STRANGER_COUNT_MAX};
-use ringwood_core::router::Router;
-use ringwood_core::router::guard::{Credential, Guard, Remote, Verdict};
-use ringwood_core::shard::{Effect, Effects, Input, Outgoing, Shard};
+use ringwood_core::router::guard::{Credential, Guard, Remote};
+use ringwood_core::shard::{Effect, Effects, Outgoing};
 
 use super::stream::Outbox;
 use super::timeouts::{Overdue, Phase, Timeouts};
-use crate::event_loop::ControlLink;
-use crate::event_loop::mesh::Handover;
-use crate::gossip::board::Board;
-use crate::ring::{Lease, Socket};
+use crate::ring::{Lease, Socket, Token};
 use crate::security::Session;
+use crate::security::acceptor::Handover;
 use budget::{Account, SMALL_SIZE};
 pub(crate) use budget::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 
@@ -44,33 +38,17 @@ pub(crate) struct Connection {
     pub(crate) socket: Socket,
     pub(crate) outbox: Outbox,
     pub(crate) tls: Option<Session>,
-    remote: Remote,
-    assembler: Assembler<Lease>,
+    pub(crate) remote: Remote,
+    pub(crate) assembler: Assembler<Lease>,
+    receive_token: Token,
     timeouts: Timeouts,
     /// Already reported as a slow reader.
     is_slow: bool,
     /// Its hello offered wire version 2.
-    reads_v2: bool,
+    pub(crate) reads_v2: bool,
     /// When its hello arrived.
-    greeted_at: Nanos,
-    account: Account,
-}
-
-/// Where received frames go.
-pub(crate) struct Recipient<'a> {
-    pub(crate) router: &'a mut Router,
-    pub(crate) shard: &'a mut Shard,
-    pub(crate) effects: &'a mut Effects,
-    pub(crate) board: &'a Board,
-    pub(crate) control: &'a mut ControlLink,
-}
-
-/// The outcome of a handshake.
-pub(crate) enum Greeted {
-    Client,
-    Peer,
-    /// The connection belongs to that shard.
-    Elsewhere(ShardId),
+    pub(crate) greeted_at: Nanos,
+    pub(crate) account: Account,
 }
 
 /// All accepted connections of a shard.
@@ -88,11 +66,17 @@ pub(crate) struct Connections {
     next: u64,
     tag: ClusterTag,
     budget: Budget,
+    /// The token with which a connection's receives complete.
+    receive_token: fn(ConnectionId) -> Token,
     pub(crate) guard: Guard,
 }
 
 impl Connections {
-    pub(crate) fn new(tag: ClusterTag, budget: Budget) -> Self {
+    pub(crate) fn new(
+        tag: ClusterTag,
+        budget: Budget,
+        receive_token: fn(ConnectionId) -> Token,
+    ) -> Self {
         Self {
             list: BTreeMap::new(),
             handshaking: BTreeSet::new(),
@@ -102,6 +86,7 @@ impl Connections {
             next: 1,
             tag,
             budget,
+            receive_token,
             guard: Guard::new(tag),
         }
     }
@@ -117,6 +102,7 @@ impl Connections {
             tls: None,
             remote: Remote::new(Credential::Accepted(Principal::Anonymous)),
             assembler,
+            receive_token: (self.receive_token)(id),
             timeouts: Timeouts::new(now),
             is_slow: false,
             reads_v2: false,
@@ -149,20 +135,16 @@ impl Connections {
             .inspect(|connection| self.budget.release(connection))
     }
 
-    /// Passes every complete frame to the shard. Returns the handshake's outcome when it completes.
-    ///
-    /// # Errors
-    /// If the bytes are invalid. The stream cannot be read further.
-    pub(crate) fn on_received(
+    /// Adds received bytes to a connection's assembler, and lets `route` take the complete frames.
+    /// Returns `None` if the connection is closing.
+    pub(crate) fn on_received<T>(
         &mut self,
-        now: Nanos,
         id: ConnectionId,
         lease: Option<Lease>,
-        recipient: Recipient<'_>,
-    ) -> Result<Option<Greeted>, Refusal> {
-        let Some(connection) = self.list.get_mut(&id).filter(|it| !it.is_closing()) else {
-            return Ok(None);
-        };
+        effects: &mut Effects,
+        route: impl FnOnce(&mut Connection, &Guard, &mut Effects) -> T,
+    ) -> Option<T> {
+        let connection = self.list.get_mut(&id).filter(|it| !it.is_closing())?;
         let Connection { tls, assembler, .. } = connection;
         match (tls, lease) {
             (None, Some(lease)) => assembler.push(lease),
@@ -175,18 +157,18 @@ impl Connections {
                     .is_err()
                 {
                     assembler.abandon();
-                    recipient.effects.list.push(Effect::Close(id));
+                    effects.list.push(Effect::Close(id));
                 }
             }
         }
-        let result = connection.step_frames(now, id, &self.guard, recipient);
+        let result = route(connection, &self.guard, effects);
         self.budget.reserve(connection);
         let phase = connection.timeouts.phase();
         let is_known_now = phase != Phase::Handshake && self.handshaking.remove(&id);
         if is_known_now && phase == Phase::Client {
             self.clients.insert(id);
         }
-        result
+        Some(result)
     }
 
     /// Queues a reply, or `or_busy` if the reply would exceed a limit. Does nothing on a closing
@@ -353,99 +335,6 @@ impl Connection {
         self.timeouts.phase() == Phase::Closing
     }
 
-    fn step_frames(
-        &mut self,
-        now: Nanos,
-        id: ConnectionId,
-        guard: &Guard,
-        recipient: Recipient<'_>,
-    ) -> Result<Option<Greeted>, Refusal> {
-        let Recipient {
-            board,
-            control,
-            router,
-            shard,
-            effects,
-        } = recipient;
-        let (mut frame_count, mut greeted) = (0, None);
-        while let Some(received) = self.assembler.next_any()? {
-            let is_greeting = self.timeouts.phase() == Phase::Handshake;
-            match guard.check(&mut self.remote, is_greeting, &received) {
-                Verdict::Allow => {}
-                Verdict::Reply(frame) => {
-                    effects.list.push(reply(id, frame));
-                    frame_count += 1;
-                    continue;
-                }
-                Verdict::Close(frame) => {
-                    effects.list.extend([reply(id, frame), Effect::Close(id)]);
-                    self.assembler.abandon();
-                    break;
-                }
-            }
-            match received {
-                Received::V1(ref frame) => {
-                    if is_greeting && let Some(owner) = router.owner(frame) {
-                        self.assembler.hold_back();
-                        return Ok(Some(Greeted::Elsewhere(owner)));
-                    }
-                    if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
-                        self.reads_v2 = hello.version_max >= v2::VERSION;
-                        self.greeted_at = now;
-                    }
-                    self.account.has_completed_large |= frame.payload().size() > SMALL_SIZE;
-                    router.step(
-                        now,
-                        Input::Frame {
-                            connection: id,
-                            frame,
-                        },
-                        shard,
-                        effects,
-                    );
-                }
-                Received::V2(v2::Message::MembersRequest(_)) => {
-                    effects.list.push(reply(id, board.members_frame()))
-                }
-                Received::V2(v2::Message::Call(call)) => {
-                    let Credential::Accepted(principal) = &self.remote.credential else {
-                        unreachable!("the guard refuses all other connections")
-                    };
-                    if let Err(detail) =
-                        control.forward(id, self.greeted_at, principal.clone(), call)
-                    {
-                        let input = Input::ConnectionRefused {
-                            connection: id,
-                            reason: RefusedReason::Overloaded,
-                            detail,
-                        };
-                        shard.step(now, input, effects);
-                    }
-                }
-                Received::V2(message) => shard.step_v2(now, id, &message, effects),
-            }
-            frame_count += 1;
-            if is_greeting {
-                match shard.gate(id) {
-                    Some(Gate::Lane(lane)) => greeted = Some(self.admit(now, lane)),
-                    // A peer's handshake has a second frame.
-                    Some(_) => {}
-                    // It is refused, so whatever followed its hello is ignored.
-                    None => self.assembler.abandon(),
-                }
-            }
-        }
-        if self.reads_v2 && matches!(greeted, Some(Greeted::Client)) {
-            effects
-                .list
-                .extend(board.addresses_frame().map(|frame| reply(id, frame)));
-        }
-        self.outbox.may_pack = self.assembler.has_read_batch();
-        let is_within_frame = self.assembler.is_within_frame();
-        self.timeouts.on_received(now, frame_count, is_within_frame);
-        Ok(greeted)
-    }
-
     pub(crate) fn into_handover(self) -> Handover {
         Handover {
             received: self.assembler.unconsumed(),
@@ -460,14 +349,25 @@ impl Connection {
         self.assembler.cut()
     }
 
-    fn admit(&mut self, now: Nanos, lane: Lane) -> Greeted {
+    pub(crate) fn is_handshaking(&self) -> bool {
+        self.timeouts.phase() == Phase::Handshake
+    }
+
+    /// Completes the handshake. From here on only the frames of this lane are accepted.
+    pub(crate) fn admit(&mut self, now: Nanos, lane: Lane) {
         self.assembler.set_gate(Gate::Lane(lane));
-        let (phase, greeted) = match lane {
-            Lane::Client => (Phase::Client, Greeted::Client),
-            Lane::Control | Lane::Data | Lane::Bulk => (Phase::Peer, Greeted::Peer),
+        let phase = match lane {
+            Lane::Client => Phase::Client,
+            Lane::Control | Lane::Data | Lane::Bulk => Phase::Peer,
         };
         self.timeouts.enter(now, phase);
-        greeted
+    }
+
+    /// Updates the timeouts after `frame_count` frames were taken from the assembler.
+    pub(crate) fn on_frames_taken(&mut self, now: Nanos, frame_count: u32) {
+        self.outbox.may_pack = self.assembler.has_read_batch();
+        let is_within_frame = self.assembler.is_within_frame();
+        self.timeouts.on_received(now, frame_count, is_within_frame);
     }
 }
 
@@ -511,10 +411,14 @@ mod tests {
         }
     }
 
+    fn connections() -> Connections {
+        let budget = Budget::new(CLIENT_MEMORY_DEFAULT, 1);
+        Connections::new(ClusterTag::UNKNOWN, budget, |id| Token(id.0))
+    }
+
     /// A connection whose queue is at its limit.
     fn full() -> (Connections, ConnectionId) {
-        let mut connections =
-            Connections::new(ClusterTag::UNKNOWN, Budget::new(CLIENT_MEMORY_DEFAULT, 1));
+        let mut connections = connections();
         let (own, _) = UnixStream::pair().expect("two descriptors");
         let id = connections.open(BEGIN, Socket::from(OwnedFd::from(own)));
         assert!(!answer(
@@ -559,8 +463,7 @@ mod tests {
 
     #[test]
     fn unread_bytes_prevent_timeout_and_eviction() {
-        let mut connections =
-            Connections::new(ClusterTag::UNKNOWN, Budget::new(CLIENT_MEMORY_DEFAULT, 1));
+        let mut connections = connections();
         let mut open = || {
             let (own, other) = UnixStream::pair().expect("two descriptors");
             let id = connections.open(BEGIN, Socket::from(OwnedFd::from(own)));

@@ -18,8 +18,7 @@ use ringwood_core::topology::Topology;
 
 use super::resolver::Resolver;
 use super::stream::Outbox;
-use crate::gossip::board::Moved;
-use crate::node::notices::Notices;
+use crate::notices::Notices;
 use crate::ring::{IoError, Lease, Socket};
 use crate::security::Session;
 
@@ -459,7 +458,7 @@ impl Peers {
         }
     }
 
-    pub(crate) fn set_gossiped(&mut self, moved: &Moved) {
+    pub(crate) fn set_gossiped(&mut self, moved: &BTreeMap<NodeId, SocketAddr>) {
         for link in self
             .links
             .iter_mut()

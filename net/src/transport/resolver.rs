@@ -6,8 +6,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use ringwood_core::id::{Nanos, NodeId};
 
-use crate::event_loop::worker::Worker;
 use crate::ring::Waker;
+use crate::threading::Worker;
 
 /// How often a name is looked up while its node cannot be reached.
 const LOOK_UP_INTERVAL: Nanos = Nanos::from_millis(1_000);

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::grant::{Grant, Resource, Right};
 use super::{Check, Refusal};
+pub use crate::frame::greeting::DENIED_PREFIX;
 use crate::topology::CATALOG_NAME;
 
 /// Users of a cluster. Every node keeps them in memory.
@@ -27,8 +28,6 @@ pub const FIRST_ADMIN: &str = "admin";
 pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
 /// Starts the names of the Kafka listeners' leases.
 pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
-/// Starts the text of every denial.
-pub const DENIED_PREFIX: &str = "not authorised: ";
 /// Marks a node in the history.
 const NODE_PREFIX: &str = "node:";
 

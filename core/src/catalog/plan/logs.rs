@@ -10,8 +10,8 @@ use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, LogOptions, Refusal};
 use crate::id::GroupId;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::shard::Retention;
 use crate::topology::Level;
+use crate::topology::Retention;
 
 impl Planner<'_> {
     pub(super) fn create_logs(

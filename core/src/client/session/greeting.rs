@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::catalog::access::DENIED_PREFIX;
 use crate::frame::Kind;
 use crate::frame::code::RefusedReason;
+use crate::frame::greeting::DENIED_PREFIX;
 use crate::frame::greeting::{Refused, Welcome};
 use crate::frame::header::VERSION;
 use crate::frame::refusal::Refusal;

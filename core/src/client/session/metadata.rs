@@ -1,11 +1,11 @@
 //! Keeps a client's list of nodes and logs up to date while the cluster changes.
 
 use super::{Cluster, LinkFault, Place, Session, State, wrong_cluster};
-use crate::catalog::era_of;
 use crate::client::effects::{Effect, Effects};
 use crate::frame::header::ClusterTag;
 use crate::frame::v2::{Message, MetadataRequest};
 use crate::id::{ConnectionId, Nanos};
+use crate::topology::era_of;
 
 /// The pause between two requests for metadata, and between two dials of an idle client.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);

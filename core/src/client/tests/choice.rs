@@ -1,7 +1,7 @@
 //! Which cluster, and which of its states, a client chooses at its start.
 
 use super::*;
-use crate::catalog::era_of;
+use crate::topology::era_of;
 
 const OTHER_CLUSTER: u128 = 0xD2;
 

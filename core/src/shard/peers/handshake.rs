@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
-use crate::catalog::era_of;
 use crate::frame::Lane;
 use crate::frame::code::RefusedReason;
 use crate::frame::greeting::Hello;
@@ -24,6 +23,7 @@ use crate::raft::Membership;
 use crate::shard::common::Context;
 use crate::shard::{Config, WIRE_VERSION};
 use crate::topology::Level;
+use crate::topology::era_of;
 
 /// A mismatch is reported for this long. A refused peer that still runs redials much sooner.
 const MISMATCH_TTL: Nanos = Nanos::from_millis(2_000);

@@ -29,7 +29,6 @@ mod scrub;
 mod sealed;
 mod small;
 mod stall;
-mod structure;
 mod stuck;
 mod trimmed;
 mod unsure;

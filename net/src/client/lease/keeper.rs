@@ -11,8 +11,9 @@ use tokio::sync::watch;
 
 use super::{Lease, hedge};
 use crate::client::nanos;
-use crate::client::queue::{Shared, lock};
+use crate::client::queue::Shared;
 use crate::clock;
+use crate::threading::lock;
 
 /// Renewal times are rounded down to this fraction of the TTL, so that they coincide.
 const SLOTS_PER_TTL: u64 = 32;

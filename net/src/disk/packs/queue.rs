@@ -9,8 +9,8 @@ use ringwood_core::shard::SegmentWriteId;
 use super::format::{PACKED_SIZE_MAX, Segment};
 use super::{PackWrite, Packs};
 use crate::disk::{Directory, DiskError};
-use crate::event_loop::worker::Worker;
 use crate::ring::Waker;
+use crate::threading::Worker;
 
 /// A pack is written once it has this many writes, or its first has waited this long. No
 /// acknowledgement waits for it.

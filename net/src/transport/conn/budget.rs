@@ -18,7 +18,6 @@ use ringwood_core::limits::{BLOCK_SIZE_MAX, READER_PATIENCE};
 use ringwood_core::router::Router;
 
 use super::{Connection, Connections};
-use crate::event_loop::Job;
 use crate::ring::{OperationId, Ring};
 use crate::transport::timeouts::Phase;
 
@@ -146,16 +145,23 @@ impl Budget {
 
 /// One connection's share of the budget.
 #[derive(Debug, Default)]
-pub(super) struct Account {
+pub(crate) struct Account {
     charged: usize,
     /// Receive buffers that a peer's incomplete frame holds.
     buffer_count: usize,
     /// Its incomplete frame has no reservation yet.
     is_waiting: bool,
-    pub(super) has_completed_large: bool,
+    has_completed_large: bool,
     /// The multishot receive in flight, if any.
     multishot: Option<OperationId>,
     is_paused: bool,
+}
+
+impl Account {
+    /// Records that a frame with this much payload has arrived whole.
+    pub(crate) fn on_frame(&mut self, payload_size: usize) {
+        self.has_completed_large |= payload_size > SMALL_SIZE;
+    }
 }
 
 impl Connection {
@@ -173,8 +179,8 @@ impl Connection {
 
     /// A multishot receive reads all that the socket holds. That is too much while memory is tight,
     /// and before the handshake, when the socket may still move to another ring.
-    fn start_receive(&mut self, id: ConnectionId, budget: &Budget, ring: &mut Ring) {
-        let (token, phase) = (Job::Receive(id).token(), self.timeouts.phase());
+    fn start_receive(&mut self, budget: &Budget, ring: &mut Ring) {
+        let (token, phase) = (self.receive_token, self.timeouts.phase());
         if phase == Phase::Handshake
             || phase == Phase::Client && (budget.is_tight() || budget.was_tight)
         {
@@ -202,7 +208,7 @@ impl Connections {
             is_in_flight,
         ) {
             (false, true) => {}
-            (false, false) => connection.start_receive(id, &self.budget, ring),
+            (false, false) => connection.start_receive(&self.budget, ring),
             (true, true) => connection.cancel_multishot(ring),
             (true, false) => {
                 connection.account.is_paused = true;
@@ -238,7 +244,7 @@ impl Connections {
             connection.timeouts.restart(now);
             connection.account.is_paused = connection.must_pause(*id, budget, router);
             if !connection.account.is_paused {
-                connection.start_receive(*id, budget, ring);
+                connection.start_receive(budget, ring);
             }
             connection.account.is_paused
         };

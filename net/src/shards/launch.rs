@@ -10,18 +10,18 @@ use ringwood_core::router::Router;
 use ringwood_core::shard::{Config, Shape, Shard};
 use ringwood_core::topology::Topology;
 
-use super::config::shard_directory;
 use super::cores::{self, core_count};
-use super::failure::StartError;
-use super::notices::Notices;
 use super::timing::Timing;
 use crate::clock;
+use crate::config::shard_directory;
 use crate::disk::files::Files;
 use crate::disk::read_retry::ReadRetry;
 use crate::disk::{Calibration, Directory, DiskError, journal_name};
 use crate::event_loop::mesh::Mesh;
-use crate::event_loop::{ControlLink, EventLoop, Network};
+use crate::event_loop::{ControlLink, EventLoop, Job, Network};
+use crate::failure::StartError;
 use crate::gossip::board::Board;
+use crate::notices::Notices;
 use crate::ring::{IoBackend, Ring, RingOptions, Socket, SpinMode};
 use crate::security::Security;
 use crate::transport::conn::{Budget, Connections};
@@ -37,24 +37,24 @@ const SHARDS_FILE: &str = "shards";
 
 /// What all shards of a node start from.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Each shard sets its own `shard`, `start` and `seed`.
-    pub(super) config: Config,
-    pub(super) founding: Placement,
-    pub(super) shape: Shape,
-    pub(super) timing: Timing,
-    pub(super) balances_leaders: bool,
-    pub(super) root: Directory,
-    pub(super) calibration: Calibration,
-    pub(super) ring: RingOptions,
-    pub(super) io_backend: IoBackend,
-    pub(super) cpus: Vec<usize>,
+    pub(crate) config: Config,
+    pub(crate) founding: Placement,
+    pub(crate) shape: Shape,
+    pub(crate) timing: Timing,
+    pub(crate) balances_leaders: bool,
+    pub(crate) root: Directory,
+    pub(crate) calibration: Calibration,
+    pub(crate) ring: RingOptions,
+    pub(crate) io_backend: IoBackend,
+    pub(crate) cpus: Vec<usize>,
     /// Peers that are dialled only at these addresses.
-    pub(super) relayed: BTreeMap<NodeId, String>,
-    pub(super) board: Arc<Board>,
-    pub(super) security: Security,
-    pub(super) budget: Budget,
-    pub(super) notices: Notices,
+    pub(crate) relayed: BTreeMap<NodeId, String>,
+    pub(crate) board: Arc<Board>,
+    pub(crate) security: Security,
+    pub(crate) budget: Budget,
+    pub(crate) notices: Notices,
 }
 
 /// What differs between shards.
@@ -160,6 +160,7 @@ impl Plan {
             connections: Connections::new(
                 ClusterTag::of(self.config.cluster),
                 self.budget.clone().with_buffers(options.buffer_count),
+                |id| Job::Receive(id).token(),
             ),
             peers: Peers::new(self.relayed.clone(), names),
             router: Router::new(id, Placement::of(&topology)),
@@ -175,7 +176,7 @@ impl Plan {
 }
 
 /// How many shards must have a journal. A damaged record only weakens the check, and is rewritten.
-pub(super) fn created_count(root: &Directory, founding: &Placement) -> Result<u16, DiskError> {
+pub(crate) fn created_count(root: &Directory, founding: &Placement) -> Result<u16, DiskError> {
     let recorded = match root.read_small(SHARDS_FILE, 8) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0),
         Err(DiskError::Missing { .. } | DiskError::Size { .. }) => 0,

@@ -9,7 +9,7 @@ pub fn core_count() -> usize {
 }
 
 /// The CPUs in the calling thread's affinity mask.
-pub(super) fn allowed() -> Vec<usize> {
+pub(crate) fn allowed() -> Vec<usize> {
     let mask = sched_getaffinity(None).unwrap_or_default();
     (0..CpuSet::MAX_CPU)
         .filter(|cpu| mask.is_set(*cpu))

@@ -1,7 +1,7 @@
 //! The shard threads of a node. They start together, and when one fails, all stop.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,13 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 use ringwood_core::topology::Topology;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use super::failure::{NodeFailure, StartError};
 use super::launch::Plan;
-use super::shards::{Running, ShardEvent, Shards};
+use super::{Running, Shards};
+use crate::event_loop::ShardEvent;
 use crate::event_loop::mesh::Mesh;
+use crate::failure::{NodeFailure, StartError};
 use crate::ring::Socket;
+use crate::threading::lock;
 
 /// How long a stop may take: 1 s for pending replies, 2 s for the last writes, 5 s for the kernel
 /// to cancel operations, and a margin. A stalled disk does not delay it further.
@@ -21,19 +23,19 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running threads. Dropping them stops them and waits.
 #[derive(Debug)]
-pub(super) struct Threads {
+pub(crate) struct Threads {
     handles: Arc<Mutex<Vec<JoinHandle<()>>>>,
-    pub(super) shards: Shards,
-    pub(super) stopping: Arc<AtomicBool>,
+    pub(crate) shards: Shards,
+    pub(crate) stopping: Arc<AtomicBool>,
     /// Disconnects when all threads have ended.
     failures: Receiver<NodeFailure>,
     /// The io_uring features in use.
-    pub(super) uring: String,
+    pub(crate) uring: String,
 }
 
 impl Threads {
     /// Starts all shards. Their events end when the last of them has stopped.
-    pub(super) fn start(
+    pub(crate) fn start(
         node_name: &str,
         plan: Plan,
         topology: &Arc<Topology>,
@@ -66,28 +68,24 @@ impl Threads {
         Ok((threads, received))
     }
 
-    fn handles(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.handles).len()
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.handles().len()
-    }
-
-    pub(super) fn are_running(&self) -> bool {
-        !self.handles().iter().any(JoinHandle::is_finished)
+    pub(crate) fn are_running(&self) -> bool {
+        !lock(&self.handles).iter().any(JoinHandle::is_finished)
     }
 
     /// Blocks until all threads have ended, and returns the first failure.
-    pub(super) fn wait(&self) -> NodeFailure {
+    pub(crate) fn wait(&self) -> NodeFailure {
         self.failures
             .iter()
             .reduce(|first, _| first)
             .unwrap_or(NodeFailure::Vanished)
     }
 
-    pub(super) fn stop(&mut self) -> Result<(), NodeFailure> {
-        let handles = std::mem::take(&mut *self.handles());
+    pub(crate) fn stop(&mut self) -> Result<(), NodeFailure> {
+        let handles = std::mem::take(&mut *lock(&self.handles));
         if handles.is_empty() {
             return Ok(());
         }

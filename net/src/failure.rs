@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use ringwood_core::shard::OpenError;
 
-use super::config::ConfigError;
-use crate::disk::DiskError;
+use crate::config::ConfigError;
+use crate::disk::{DiskError, files};
 use crate::ring::{IoError, RingError};
 
 /// Why a node failed to start. Its logs are unchanged.
@@ -80,6 +80,15 @@ pub enum StartError {
     /// The shard's thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
+}
+
+impl From<files::OpenError> for StartError {
+    fn from(error: files::OpenError) -> Self {
+        match error {
+            files::OpenError::Disk(error) => Self::Disk(error),
+            files::OpenError::Thread(error) => Self::Thread(error),
+        }
+    }
 }
 
 /// A fatal error in a running node.

@@ -175,8 +175,8 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::tests::layout;
-    use crate::node::config::{IdentityFile, init};
+    use crate::config::tests::layout;
+    use crate::config::{IdentityFile, init};
 
     #[test]
     fn either_identity_file_restores_the_other() {

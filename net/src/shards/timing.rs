@@ -5,7 +5,6 @@ use std::time::Duration;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::Shard;
 
-use super::NodeBuilder;
 use crate::disk::{Directory, DiskError};
 
 /// Holds the read lease that the last process granted, in nanoseconds.
@@ -16,47 +15,20 @@ const ELECTION_MIN: Duration = Duration::from_nanos(Shard::ELECTION_TIMEOUTS.0.0
 const ELECTION_MAX: Duration = Duration::from_nanos(Shard::ELECTION_TIMEOUTS.1.0);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timing {
-    election_min: Duration,
-    election_max: Duration,
-    read_lease: Duration,
-}
-
-impl NodeBuilder {
-    /// The shortest election timeout, whatever is measured: from 30 ms, the default, to 3 s.
-    #[must_use]
-    pub fn election_timeout_min(mut self, timeout: Duration) -> Self {
-        self.timing.election_min = timeout;
-        self
-    }
-
-    /// The longest election timeout, whatever is measured: from 30 ms to 3 s, the default. No leader is
-    /// stable if it is less than a few round trips.
-    #[must_use]
-    pub fn election_timeout_max(mut self, timeout: Duration) -> Self {
-        self.timing.election_max = timeout;
-        self
-    }
-
-    /// Enables [lease reads](crate::client::ClientBuilder::lease_reads), with leases of 10 ms to 10 s.
-    /// Set it on every node. Zero, the default, disables them.
-    ///
-    /// After a linearizable read, and after a start, this node helps elect no leader for that long.
-    #[must_use]
-    pub fn read_lease(mut self, lease: Duration) -> Self {
-        self.timing.read_lease = lease;
-        self
-    }
+pub(crate) struct Timing {
+    pub(crate) election_min: Duration,
+    pub(crate) election_max: Duration,
+    pub(crate) read_lease: Duration,
 }
 
 impl Timing {
-    pub(super) const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         election_min: ELECTION_MIN,
         election_max: ELECTION_MAX,
         read_lease: Duration::ZERO,
     };
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let Self {
             election_min: min,
             election_max: max,

@@ -24,6 +24,7 @@ mod restore;
 mod shards;
 mod stored;
 
+pub use crate::disk::owner::IDENTITY_FILE;
 #[doc(hidden)]
 pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files};
 pub use join::{JoinError, join};
@@ -34,10 +35,7 @@ pub use shards::shard_directory;
 pub use stored::read_topology;
 pub(crate) use stored::{Addresses, Founding, raise_format};
 
-/// Name of the identity file.
-pub const IDENTITY_FILE: &str = "node.toml";
-
-/// Name of its backup copy.
+/// Name of the identity file's backup copy.
 pub const IDENTITY_COPY_FILE: &str = "node.toml.copy";
 
 const HEADING: &str = "# Who this node is. Written once by `ringwood init`; addresses may be edited while the\n\

@@ -1,41 +1,48 @@
-//! The handle by which other threads reach a node's shards.
+//! A node's shard threads, and the handle by which other threads reach them.
+
+pub(crate) mod cores;
+pub(crate) mod launch;
+pub(crate) mod threads;
+pub(crate) mod timing;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Sender, bounded};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2;
 use ringwood_core::id::ShardId;
+use ringwood_core::shard::observe::Election;
 use ringwood_core::topology::{ReplicaSummary, Topology};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::failure::{NodeFailure, StartError};
-use super::launch::{Plan, ShardPlan};
-use crate::event_loop::mesh::{Handover, Mesh};
-pub(crate) use crate::event_loop::{Caller, ShardEvent};
-use crate::event_loop::{Command, ControlLink};
+use self::launch::{Plan, ShardPlan};
+use crate::event_loop::mesh::Mesh;
+use crate::event_loop::{Caller, Command, ControlLink, ShardEvent, ShardObservation};
+use crate::failure::{NodeFailure, StartError};
 use crate::gossip::Member;
 use crate::ring::Socket;
+use crate::security::acceptor::Handover;
+use crate::threading::{AbortOnPanic, lock};
 
 /// Shared by the shard threads, and dropped with the last of them. That unlocks the directory and
 /// disconnects the channels.
 #[derive(Debug)]
-pub(super) struct Running {
-    pub(super) plan: Plan,
-    pub(super) node_name: String,
-    pub(super) mesh: Mesh,
-    pub(super) stopping: Arc<AtomicBool>,
-    pub(super) handles: Arc<Mutex<Vec<JoinHandle<()>>>>,
-    pub(super) events: UnboundedSender<ShardEvent>,
-    pub(super) failures: Sender<NodeFailure>,
+pub(crate) struct Running {
+    pub(crate) plan: Plan,
+    node_name: String,
+    mesh: Mesh,
+    stopping: Arc<AtomicBool>,
+    handles: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    pub(crate) events: UnboundedSender<ShardEvent>,
+    failures: Sender<NodeFailure>,
 }
 
 impl Running {
     /// Opens the topology's missing shards in parallel. None runs unless all have opened. Returns the
     /// io_uring features in use.
-    pub(super) fn start_shards(
+    fn start_shards(
         self: &Arc<Self>,
         topology: &Arc<Topology>,
         mut listener: Option<Socket>,
@@ -72,10 +79,7 @@ impl Running {
                 .name(format!("shard-{id} {}", self.node_name))
                 .spawn(run)
                 .map_err(StartError::Thread)?;
-            self.handles
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(handle);
+            lock(&self.handles).push(handle);
             starting.push((id, opened, release));
         }
         let reports: Vec<_> = starting
@@ -104,7 +108,7 @@ impl Running {
         self.stop();
     }
 
-    pub(super) fn stop(&self) {
+    fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         self.mesh.wake_all();
     }
@@ -112,7 +116,7 @@ impl Running {
 
 /// Does not keep the node alive. Once the shards have stopped, its methods do nothing.
 #[derive(Clone, Debug)]
-pub(crate) struct Shards(pub(super) Weak<Running>);
+pub(crate) struct Shards(pub(crate) Weak<Running>);
 
 impl Shards {
     /// Passes a durable topology to the shards and to gossip. Blocks while it creates new shards.
@@ -149,11 +153,26 @@ impl Shards {
 
     /// The state of every replica on this node.
     pub(crate) async fn summaries(&self) -> Vec<ReplicaSummary> {
+        self.collect(Command::Summarize).await.concat()
+    }
+
+    /// The state of every shard.
+    pub(crate) async fn observations(&self) -> Vec<ShardObservation> {
+        self.collect(Command::Observe).await
+    }
+
+    /// The elections that this node has won recently.
+    pub(crate) async fn elections(&self) -> Vec<Election> {
+        self.collect(Command::Elections).await.concat()
+    }
+
+    /// Sends a command to all shards, and gathers the replies.
+    async fn collect<T>(&self, command: impl Fn(UnboundedSender<T>) -> Command) -> Vec<T> {
         let (sender, mut replies) = unbounded_channel();
-        self.command_all(move || Command::Summarize(sender.clone()));
+        self.command_all(move || command(sender.clone()));
         let mut all = Vec::new();
-        while let Some(summaries) = replies.recv().await {
-            all.extend(summaries);
+        while let Some(reply) = replies.recv().await {
+            all.push(reply);
         }
         all
     }
@@ -187,16 +206,5 @@ impl Shards {
     /// Keeps the directory locked while the result lives. `None` if the node has stopped.
     pub(crate) fn hold(&self) -> Option<impl Sized + use<>> {
         self.0.upgrade()
-    }
-}
-
-/// Aborts the process when its thread panics: the shard's state can no longer be trusted.
-pub(crate) struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            std::process::abort();
-        }
     }
 }

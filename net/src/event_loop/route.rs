@@ -1,0 +1,136 @@
+//! Routes each frame of an accepted connection to the shard, the control thread or gossip.
+
+use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::message::Message;
+use ringwood_core::frame::refusal::Refusal;
+use ringwood_core::frame::v2::{self, Received};
+use ringwood_core::frame::{Gate, Lane};
+use ringwood_core::id::{ConnectionId, Nanos, ShardId};
+use ringwood_core::router::Router;
+use ringwood_core::router::guard::{Credential, Guard, Verdict};
+use ringwood_core::shard::{Effect, Effects, Input, Shard};
+
+use super::ControlLink;
+use crate::gossip::board::Board;
+use crate::transport::conn::{Connection, reply};
+
+/// The destinations of received frames.
+pub(super) struct Routes<'a> {
+    pub(super) router: &'a mut Router,
+    pub(super) shard: &'a mut Shard,
+    pub(super) board: &'a Board,
+    pub(super) control: &'a mut ControlLink,
+}
+
+/// The outcome of a handshake.
+pub(super) enum Greeted {
+    Client,
+    Peer,
+    /// The connection belongs to that shard.
+    Elsewhere(ShardId),
+}
+
+impl Routes<'_> {
+    /// Delivers every complete frame that `guard` allows. Returns the handshake's outcome when it
+    /// completes.
+    ///
+    /// # Errors
+    /// If the bytes are invalid. The stream cannot be read further.
+    pub(super) fn deliver(
+        self,
+        now: Nanos,
+        id: ConnectionId,
+        connection: &mut Connection,
+        guard: &Guard,
+        effects: &mut Effects,
+    ) -> Result<Option<Greeted>, Refusal> {
+        let Self {
+            board,
+            control,
+            router,
+            shard,
+        } = self;
+        let (mut frame_count, mut greeted) = (0, None);
+        let mut is_greeting = connection.is_handshaking();
+        while let Some(received) = connection.assembler.next_any()? {
+            match guard.check(&mut connection.remote, is_greeting, &received) {
+                Verdict::Allow => {}
+                Verdict::Reply(frame) => {
+                    effects.list.push(reply(id, frame));
+                    frame_count += 1;
+                    continue;
+                }
+                Verdict::Close(frame) => {
+                    effects.list.extend([reply(id, frame), Effect::Close(id)]);
+                    connection.assembler.abandon();
+                    break;
+                }
+            }
+            match received {
+                Received::V1(ref frame) => {
+                    if is_greeting && let Some(owner) = router.owner(frame) {
+                        connection.assembler.hold_back();
+                        return Ok(Some(Greeted::Elsewhere(owner)));
+                    }
+                    if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
+                        connection.reads_v2 = hello.version_max >= v2::VERSION;
+                        connection.greeted_at = now;
+                    }
+                    connection.account.on_frame(frame.payload().size());
+                    router.step(
+                        now,
+                        Input::Frame {
+                            connection: id,
+                            frame,
+                        },
+                        shard,
+                        effects,
+                    );
+                }
+                Received::V2(v2::Message::MembersRequest(_)) => {
+                    effects.list.push(reply(id, board.members_frame()))
+                }
+                Received::V2(v2::Message::Call(call)) => {
+                    let Credential::Accepted(principal) = &connection.remote.credential else {
+                        unreachable!("the guard refuses all other connections")
+                    };
+                    if let Err(detail) =
+                        control.forward(id, connection.greeted_at, principal.clone(), call)
+                    {
+                        let input = Input::ConnectionRefused {
+                            connection: id,
+                            reason: RefusedReason::Overloaded,
+                            detail,
+                        };
+                        shard.step(now, input, effects);
+                    }
+                }
+                Received::V2(message) => shard.step_v2(now, id, &message, effects),
+            }
+            frame_count += 1;
+            if is_greeting {
+                match shard.gate(id) {
+                    Some(Gate::Lane(lane)) => {
+                        connection.admit(now, lane);
+                        is_greeting = false;
+                        greeted = Some(match lane {
+                            Lane::Client => Greeted::Client,
+                            Lane::Control | Lane::Data | Lane::Bulk => Greeted::Peer,
+                        });
+                    }
+                    // A peer's handshake has a second frame.
+                    Some(_) => {}
+                    // It is refused, so whatever followed its hello is ignored.
+                    None => connection.assembler.abandon(),
+                }
+            }
+        }
+        if connection.reads_v2 && matches!(greeted, Some(Greeted::Client)) {
+            effects
+                .list
+                .extend(board.addresses_frame().map(|frame| reply(id, frame)));
+        }
+        connection.on_frames_taken(now, frame_count);
+        Ok(greeted)
+    }
+}
