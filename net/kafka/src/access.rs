@@ -107,10 +107,6 @@ impl User {
             |it: &str| self.on_topic(Right::Admin, it),
         );
         let topic = |name| Item::topic(name, Vec::new());
-        let group = |name| Item {
-            code: Code::GroupAuthorizationFailed.code(),
-            ..topic(name)
-        };
         let resource = |kind, name| match kind {
             RESOURCE_TOPIC => topic(name),
             _ => Item {
@@ -120,16 +116,11 @@ impl User {
             },
         };
         let mut is_group = false;
-        let mut is_member = |name: &str| {
-            is_group = !self.on_group(Right::Read, name);
-            !is_group
-        };
         let mut items = match query {
             // They reveal only the brokers. Lists of all topics, offsets or groups are filtered later.
             Query::ApiVersions { .. }
             | Query::InitProducerId { .. }
             | Query::FindCoordinator { .. }
-            | Query::ListGroups { .. }
             | Query::Metadata { topics: None, .. } => Vec::new(),
             Query::Metadata {
                 topics: Some(names),
@@ -164,33 +155,7 @@ impl User {
                 },
                 |(kind, name, _)| resource(kind, name),
             ),
-            Query::JoinGroup(caller, _)
-            | Query::SyncGroup(caller, _)
-            | Query::Heartbeat(caller) => {
-                is_member(&caller.group);
-                Vec::new()
-            }
-            Query::LeaveGroup(name, _) => {
-                is_member(name);
-                Vec::new()
-            }
-            Query::OffsetCommit(caller, topics) => {
-                let is_member = is_member(&caller.group);
-                take_partitions(topics, |it| is_member && reads(it))
-            }
-            Query::OffsetFetch(name, topics) => {
-                let is_member = is_member(name);
-                let take = |topics| {
-                    take(
-                        topics,
-                        |(name, _): &(String, _)| is_member && reads(name),
-                        |(name, all)| Item::topic(name, all),
-                    )
-                };
-                topics.as_mut().map(take).unwrap_or_default()
-            }
-            Query::DescribeGroups(names) => take(names, |it| self.on_group(Right::Read, it), group),
-            Query::DeleteGroups(names) => take(names, |it| self.on_group(Right::Admin, it), group),
+            Query::Group(_) => Vec::new(),
         };
         for item in items.iter_mut().filter(|_| is_group) {
             item.code = Code::GroupAuthorizationFailed.code();
@@ -288,161 +253,5 @@ impl Deniable for DeleteTopicsResponse {
                 .with_name(Some(text(&item.name)))
                 .with_error_code(item.code),
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use bytes::Bytes;
-    use kafka_protocol::messages::ApiKey;
-    use serde_json::json;
-
-    use super::*;
-    use crate::wire::request::{Caller, Fetch, Join, NewTopic, Sasl, VERSIONS};
-
-    const ROLES: &str = "stranger reader appender owner admin";
-
-    fn partition<T>(name: &str, value: T) -> ByPartition<T> {
-        vec![(name.into(), vec![(0, value)])]
-    }
-
-    /// A request about the topic and group `name`, and who may send it if their grants cover that.
-    fn rule(key: ApiKey, name: &str) -> (Request, &'static str) {
-        let (readers, members, owners) = (
-            "reader owner admin",
-            "reader appender owner admin",
-            "owner admin",
-        );
-        let (names, is_dry_run, wait) = (vec![name.to_owned()], false, Duration::ZERO);
-        let caller = Caller {
-            group: name.into(),
-            ..Caller::default()
-        };
-        let topics = vec![NewTopic {
-            name: name.into(),
-            ..NewTopic::default()
-        }];
-        let (query, roles) = match key {
-            ApiKey::Produce => {
-                return (
-                    Request::Produce {
-                        acks: 1,
-                        topics: partition(name, Bytes::new()),
-                    },
-                    "appender owner admin",
-                );
-            }
-            ApiKey::SaslHandshake => return (Request::Sasl(Sasl::Handshake(name.into())), ROLES),
-            ApiKey::SaslAuthenticate => {
-                return (Request::Sasl(Sasl::Authenticate(Bytes::new())), ROLES);
-            }
-            ApiKey::ApiVersions => (Query::ApiVersions { is_supported: true }, ROLES),
-            ApiKey::InitProducerId => (
-                Query::InitProducerId {
-                    is_transactional: false,
-                },
-                ROLES,
-            ),
-            ApiKey::FindCoordinator => (Query::FindCoordinator { is_for_group: true }, ROLES),
-            ApiKey::ListGroups => (Query::ListGroups { states: Vec::new() }, ROLES),
-            ApiKey::Metadata => (
-                Query::Metadata {
-                    topics: Some(names),
-                    may_create: true,
-                },
-                members,
-            ),
-            ApiKey::Fetch => (
-                Query::Fetch(Fetch {
-                    wait,
-                    size_min: 0,
-                    size_max: 0,
-                    session: 0,
-                    topics: partition(name, (0, 0)),
-                }),
-                readers,
-            ),
-            ApiKey::ListOffsets => (Query::ListOffsets(partition(name, 0)), readers),
-            ApiKey::DeleteRecords => (Query::DeleteRecords(partition(name, 0)), owners),
-            ApiKey::CreateTopics => (Query::CreateTopics { topics, is_dry_run }, owners),
-            ApiKey::CreatePartitions => (Query::CreatePartitions { topics, is_dry_run }, owners),
-            ApiKey::DeleteTopics => (Query::DeleteTopics(names), owners),
-            ApiKey::DescribeConfigs => (
-                Query::DescribeConfigs(vec![(RESOURCE_TOPIC, name.into(), Vec::new())]),
-                members,
-            ),
-            ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => (
-                Query::AlterConfigs {
-                    resources: vec![(RESOURCE_TOPIC, name.into(), Vec::new())],
-                    is_dry_run,
-                },
-                owners,
-            ),
-            ApiKey::JoinGroup => (
-                Query::JoinGroup(
-                    caller,
-                    Join {
-                        session_timeout: wait,
-                        rebalance_timeout: wait,
-                        protocol_type: String::new(),
-                        protocols: Vec::new(),
-                    },
-                ),
-                members,
-            ),
-            ApiKey::SyncGroup => (Query::SyncGroup(caller, Vec::new()), members),
-            ApiKey::Heartbeat => (Query::Heartbeat(caller), members),
-            ApiKey::LeaveGroup => (Query::LeaveGroup(name.into(), Vec::new()), members),
-            ApiKey::OffsetCommit => (
-                Query::OffsetCommit(caller, partition(name, (0, String::new()))),
-                readers,
-            ),
-            ApiKey::OffsetFetch => (
-                Query::OffsetFetch(name.into(), Some(vec![(name.into(), vec![0])])),
-                readers,
-            ),
-            ApiKey::DescribeGroups => (Query::DescribeGroups(names), members),
-            ApiKey::DeleteGroups => (Query::DeleteGroups(names), owners),
-            _ => panic!("{key:?} has no rule"),
-        };
-        (Request::Other(query), roles)
-    }
-
-    #[test]
-    fn every_api_has_a_rule_for_every_role() {
-        let on = |right| json!({"grants": (["log", "group"].map(|it| json!({"resource": it, "prefix": "app", "right": right})))});
-        let admin = json!({"grants": [{"resource": "cluster", "prefix": "", "right": "admin"}]});
-        let policy = json!({"reader": on("read"), "appender": on("append"), "owner": on("admin"), "admin": admin});
-        let policy: Arc<Policy> = serde_json::from_value(policy).unwrap();
-        for &(key, ..) in VERSIONS {
-            let roles = rule(key, "").1;
-            for (name, expected) in [
-                ("app", roles),
-                ("ap", if roles == ROLES { ROLES } else { "admin" }),
-            ] {
-                let is_allowed = |role: &&str| {
-                    let user = User {
-                        principal: Rc::new(Principal::User((*role).into())),
-                        policy: Arc::clone(&policy),
-                    };
-                    let mut request = rule(key, name).0;
-                    let denied = user.restrict(&mut request);
-                    // Nothing forbidden is left in a request that runs.
-                    assert!(denied.is_group || user.restrict(&mut request).is_empty());
-                    denied.is_empty()
-                };
-                assert_eq!(
-                    ROLES
-                        .split(' ')
-                        .filter(is_allowed)
-                        .collect::<Vec<_>>()
-                        .join(" "),
-                    expected,
-                    "{key:?} on {name}"
-                );
-            }
-        }
     }
 }

@@ -21,8 +21,8 @@ use crate::access::{Denied, User};
 use crate::fetch::Fetcher;
 use crate::login::{Login, Reply};
 use crate::produce::{self, Producer, Submitted};
-use crate::wire::Code;
 use crate::wire::request::{self, Header, Query, Request, VERSIONS};
+use crate::wire::{Code, encode};
 
 const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// Requests up to this size need no share of the common budget, so that heartbeats always get through.
@@ -98,7 +98,6 @@ pub(crate) async fn serve(
         while is_open {
             let (header, work, _memory) = *timeout(IDLE_TIMEOUT, queued.recv()).await.ok()??;
             let frame = match work {
-                Work::Query(_, _, denied) if denied.is_group => deny_group(&header, denied)?,
                 Work::Query(query, user, denied) => {
                     let is_change = is_change(&query);
                     let frame = Box::pin(answer(
@@ -158,28 +157,8 @@ fn is_change(query: &Query) -> bool {
             | Query::DeleteTopics(_)
             | Query::AlterConfigs { .. }
             | Query::DeleteRecords(_)
-            | Query::DeleteGroups(_)
+            | Query::Group(crate::group::wire::Request::DeleteGroups(_))
     )
-}
-
-/// Answers a request about a forbidden group.
-fn deny_group(header: &Header, denied: Denied) -> Option<Vec<u8>> {
-    let code = Code::GroupAuthorizationFailed.code();
-    match header.key {
-        ApiKey::JoinGroup => encode(header, JoinGroupResponse::default().with_error_code(code)),
-        ApiKey::SyncGroup => encode(header, SyncGroupResponse::default().with_error_code(code)),
-        ApiKey::Heartbeat => encode(header, HeartbeatResponse::default().with_error_code(code)),
-        ApiKey::LeaveGroup => encode(header, LeaveGroupResponse::default().with_error_code(code)),
-        ApiKey::OffsetCommit => encode(header, denied.add_to(OffsetCommitResponse::default())),
-        ApiKey::OffsetFetch => {
-            let code = if header.version >= 2 { code } else { 0 };
-            encode(
-                header,
-                denied.add_to(OffsetFetchResponse::default().with_error_code(code)),
-            )
-        }
-        _ => None,
-    }
 }
 
 /// The buffer grows with the bytes that arrive, not with the size that is claimed.
@@ -210,21 +189,6 @@ async fn read_request<'a>(
         Some((bytes.into(), memory))
     };
     timeout(TRANSFER_TIMEOUT, read).await.ok()?
-}
-
-fn encode(header: &Header, response: impl Encodable) -> Option<Vec<u8>> {
-    let mut frame = vec![0; 4];
-    let prefix = ResponseHeader::default().with_correlation_id(header.correlation);
-    prefix
-        .encode(
-            &mut frame,
-            header.key.response_header_version(header.version),
-        )
-        .ok()?;
-    response.encode(&mut frame, header.version).ok()?;
-    let size = i32::try_from(frame.len() - 4).ok()?;
-    frame[..4].copy_from_slice(&size.to_be_bytes());
-    Some(frame)
 }
 
 async fn answer(
@@ -287,41 +251,7 @@ async fn answer(
         Query::FindCoordinator { is_for_group } => {
             encode(header, broker.find_coordinator(is_for_group).await)
         }
-        Query::JoinGroup(caller, join) => {
-            encode(header, broker.join_group(header, peer, caller, join).await)
-        }
-        Query::SyncGroup(caller, assignments) => {
-            encode(header, broker.sync_group(&caller, assignments).await)
-        }
-        Query::Heartbeat(caller) => encode(header, broker.heartbeat(&caller).await),
-        Query::LeaveGroup(group, members) => encode(
-            header,
-            broker.leave_group(header.version, &group, members).await,
-        ),
-        Query::OffsetCommit(caller, topics) => encode(
-            header,
-            denied.add_to(broker.commit_offsets(&caller, topics).await),
-        ),
-        Query::OffsetFetch(group, topics) => {
-            let mut response = broker.fetch_offsets(header.version, &group, topics).await;
-            response
-                .topics
-                .retain(|it| user.on_topic(Right::Read, &it.name));
-            encode(header, denied.add_to(response))
-        }
-        Query::ListGroups { states } => {
-            let mut response = broker.list_groups(&states).await;
-            response
-                .groups
-                .retain(|it| user.on_group(Right::Read, &it.group_id));
-            encode(header, response)
-        }
-        Query::DescribeGroups(names) => {
-            encode(header, denied.add_to(broker.describe_groups(names).await))
-        }
-        Query::DeleteGroups(names) => {
-            encode(header, denied.add_to(broker.delete_groups(names).await))
-        }
+        Query::Group(request) => broker.answer_group(header, peer, request, user).await,
     }
 }
 
@@ -339,5 +269,11 @@ fn api_versions(is_supported: bool) -> ApiVersionsResponse {
     };
     ApiVersionsResponse::default()
         .with_error_code(code)
-        .with_api_keys(VERSIONS.iter().map(range).collect())
+        .with_api_keys(
+            VERSIONS
+                .iter()
+                .chain(crate::group::wire::VERSIONS)
+                .map(range)
+                .collect(),
+        )
 }

@@ -86,6 +86,8 @@ struct Settings {
     advertised: String,
     auto_create: bool,
     partitions: u16,
+    initial_rebalance_delay: Duration,
+    offset_retention: Option<Duration>,
 }
 
 /// A running listener. Dropping it closes its connections; drop it before its node.
@@ -117,6 +119,8 @@ impl Listener {
             advertised: socket.local_addr()?.to_string(),
             auto_create: false,
             partitions: 1,
+            initial_rebalance_delay: Duration::from_secs(3),
+            offset_retention: None,
         };
         Ok(ListenerBuilder { socket, settings })
     }
@@ -144,6 +148,19 @@ impl ListenerBuilder {
     /// The partitions of a topic whose creator gives no count. The default is 1.
     pub fn partitions(mut self, count: u16) -> Self {
         self.settings.partitions = count.max(1);
+        self
+    }
+
+    /// How long a new consumer group waits for more members before it assigns partitions. The default
+    /// is 3 s, as in Kafka.
+    pub fn initial_rebalance_delay(mut self, delay: Duration) -> Self {
+        self.settings.initial_rebalance_delay = delay;
+        self
+    }
+
+    /// How long the offsets of a group without members are kept. The default, `None`, keeps them for good.
+    pub fn offset_retention(mut self, retention: Option<Duration>) -> Self {
+        self.settings.offset_retention = retention;
         self
     }
 

@@ -118,7 +118,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         for (node, address) in cluster.nodes().iter().flatten().zip(&brokers) {
             let builder = kafka::bind(address.parse().expect("a loopback address"))?;
             listeners.push(kafka::start(
-                builder.auto_create(true).partitions(args.kafka_partitions),
+                builder
+                    .auto_create(true)
+                    .partitions(args.kafka_partitions)
+                    .initial_rebalance_delay(Duration::ZERO),
                 node,
             )?);
         }
@@ -205,6 +208,7 @@ impl Nodes {
                 vec![
                     format!("--kafka={address}"),
                     "--kafka-auto-create".into(),
+                    "--kafka-initial-rebalance-delay=0".into(),
                     format!("--kafka-partitions={}", args.kafka_partitions),
                 ]
             };

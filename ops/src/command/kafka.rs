@@ -1,6 +1,7 @@
 //! The Kafka flags of `serve` and `dev`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_kafka::{Listener, ListenerBuilder};
@@ -9,6 +10,7 @@ use ringwood_net::Node;
 use super::serve::parse_listen;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::parse_address;
+use crate::cli::units::{parse_age, parse_duration};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kafka")]
@@ -25,6 +27,19 @@ pub(crate) struct Flags {
     /// Partitions of a topic whose creator gives no count
     #[arg(long, requires = "kafka", value_name = "N", default_value_t = 1, value_parser = parse_partitions)]
     kafka_partitions: u16,
+    /// How long a new consumer group waits for more members; 0 for no wait [default: 3s]
+    #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_delay)]
+    kafka_initial_rebalance_delay: Option<Duration>,
+    /// Delete the offsets of a consumer group that has had no members for this long, such as 7d [default: never]
+    #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_age)]
+    kafka_offset_retention: Option<Duration>,
+}
+
+fn parse_delay(text: &str) -> Result<Duration, String> {
+    match text.trim() {
+        "0" => Ok(Duration::ZERO),
+        text => parse_duration(text),
+    }
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
@@ -52,9 +67,13 @@ impl Flags {
             )
             .fix("add --kafka-advertise with this machine's HOST:PORT"));
         }
-        let builder = bind(address)?
+        let mut builder = bind(address)?
             .auto_create(self.kafka_auto_create)
-            .partitions(self.kafka_partitions);
+            .partitions(self.kafka_partitions)
+            .offset_retention(self.kafka_offset_retention);
+        if let Some(delay) = self.kafka_initial_rebalance_delay {
+            builder = builder.initial_rebalance_delay(delay);
+        }
         Ok(Some(
             self.kafka_advertise
                 .into_iter()

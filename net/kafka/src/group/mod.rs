@@ -10,6 +10,7 @@ mod requests;
 mod store;
 #[cfg(test)]
 mod tests;
+pub(crate) mod wire;
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

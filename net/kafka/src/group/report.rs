@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ringwood_net::client::{Client, FetchError};
 
 use super::store::Groups;
+use super::wire::assigned_partitions;
 use crate::metadata::log_name;
-use crate::wire::request::assigned_partitions;
 
 /// A consumer group, as of its last completed rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]

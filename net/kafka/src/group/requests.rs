@@ -24,15 +24,59 @@ use ringwood_net::clock;
 
 use super::rebalance::{Membership, Reply, State};
 use super::store::Committed;
+use super::wire::{Caller, Join, Request};
 use crate::Broker;
+use crate::access::User;
 use crate::metadata::log_name;
-use crate::wire::request::{ByPartition, Caller, Header, Join};
-use crate::wire::{Code, code, text};
+use crate::wire::request::{ByPartition, Header};
+use crate::wire::{Code, Frame, code, encode, text};
+use ringwood_net::security::Right;
 
 /// Kafka's default limit for the text that is committed with an offset.
 const METADATA_SIZE_MAX: usize = 4096;
 
 impl Broker {
+    pub(crate) async fn answer_group(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        request: Request,
+        user: &User,
+    ) -> Option<Frame> {
+        match request {
+            Request::JoinGroup(caller, join) => {
+                encode(header, self.join_group(header, peer, caller, join).await)
+            }
+            Request::SyncGroup(caller, assignments) => {
+                encode(header, self.sync_group(&caller, assignments).await)
+            }
+            Request::Heartbeat(caller) => encode(header, self.heartbeat(&caller).await),
+            Request::LeaveGroup(group, members) => encode(
+                header,
+                self.leave_group(header.version, &group, members).await,
+            ),
+            Request::OffsetCommit(caller, topics) => {
+                encode(header, (self.commit_offsets(&caller, topics).await))
+            }
+            Request::OffsetFetch(group, topics) => {
+                let mut response = self.fetch_offsets(header.version, &group, topics).await;
+                response
+                    .topics
+                    .retain(|it| user.on_topic(Right::Read, &it.name));
+                encode(header, (response))
+            }
+            Request::ListGroups { states } => {
+                let mut response = self.list_groups(&states).await;
+                response
+                    .groups
+                    .retain(|it| user.on_group(Right::Read, &it.group_id));
+                encode(header, response)
+            }
+            Request::DescribeGroups(names) => encode(header, (self.describe_groups(names).await)),
+            Request::DeleteGroups(names) => encode(header, (self.delete_groups(names).await)),
+        }
+    }
+
     async fn in_group<T>(
         &self,
         name: &str,

@@ -2,8 +2,8 @@ use ringwood_core::id::GroupId;
 
 use super::rebalance::{Joined, Reply, State};
 use super::store::Committed;
+use super::wire::{Caller, Join};
 use super::*;
-use crate::wire::request::{Caller, Join};
 
 fn caller(member: &str, generation: i32) -> Caller {
     Caller {

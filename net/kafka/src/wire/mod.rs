@@ -2,14 +2,15 @@
 
 pub(crate) mod batch;
 mod compression;
-mod reader;
+pub(crate) mod reader;
 pub(crate) mod request;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 pub(crate) use kafka_protocol::ResponseError as Code;
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::messages::ResponseHeader;
+use kafka_protocol::protocol::{Encodable, StrBytes};
 
 /// An error code, and an explanation for the API versions that carry one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +48,24 @@ pub(crate) fn status<T>(result: &Result<T, Error>) -> (i16, Option<StrBytes>) {
 
 pub(crate) fn code<T>(result: &Result<T, Code>) -> i16 {
     result.as_ref().err().map_or(0, Code::code)
+}
+
+/// A response with its size and header.
+pub(crate) type Frame = Vec<u8>;
+
+pub(crate) fn encode(header: &request::Header, response: impl Encodable) -> Option<Frame> {
+    let mut frame = vec![0; 4];
+    let prefix = ResponseHeader::default().with_correlation_id(header.correlation);
+    prefix
+        .encode(
+            &mut frame,
+            header.key.response_header_version(header.version),
+        )
+        .ok()?;
+    response.encode(&mut frame, header.version).ok()?;
+    let size = i32::try_from(frame.len() - 4).ok()?;
+    frame[..4].copy_from_slice(&size.to_be_bytes());
+    Some(frame)
 }
 
 /// A string field of a response.

@@ -6,16 +6,16 @@ use bytes::{Buf, Bytes};
 const ELEMENT_COUNT_MAX: usize = 100_000;
 
 #[derive(Debug)]
-pub(super) struct Reader {
-    pub(super) bytes: Bytes,
-    pub(super) version: i16,
+pub(crate) struct Reader {
+    pub(crate) bytes: Bytes,
+    pub(crate) version: i16,
     /// Lengths are varints, and structures end with tagged fields.
-    pub(super) is_flexible: bool,
+    pub(crate) is_flexible: bool,
     elements_left: usize,
 }
 
 impl Reader {
-    pub(super) fn new(bytes: Bytes) -> Self {
+    pub(crate) fn new(bytes: Bytes) -> Self {
         Self {
             bytes,
             version: 0,
@@ -24,23 +24,23 @@ impl Reader {
         }
     }
 
-    pub(super) fn i8(&mut self) -> Option<i8> {
+    pub(crate) fn i8(&mut self) -> Option<i8> {
         self.bytes.try_get_i8().ok()
     }
 
-    pub(super) fn bool(&mut self) -> Option<bool> {
+    pub(crate) fn bool(&mut self) -> Option<bool> {
         Some(self.i8()? != 0)
     }
 
-    pub(super) fn i16(&mut self) -> Option<i16> {
+    pub(crate) fn i16(&mut self) -> Option<i16> {
         self.bytes.try_get_i16().ok()
     }
 
-    pub(super) fn i32(&mut self) -> Option<i32> {
+    pub(crate) fn i32(&mut self) -> Option<i32> {
         self.bytes.try_get_i32().ok()
     }
 
-    pub(super) fn i64(&mut self) -> Option<i64> {
+    pub(crate) fn i64(&mut self) -> Option<i64> {
         self.bytes.try_get_i64().ok()
     }
 
@@ -57,13 +57,13 @@ impl Reader {
     }
 
     /// Zigzag encoded.
-    pub(super) fn varint(&mut self) -> Option<i64> {
+    pub(crate) fn varint(&mut self) -> Option<i64> {
         let value = self.unsigned_varint()?;
         Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
     }
 
     /// The next `size` bytes, or null for a size of -1.
-    pub(super) fn take(&mut self, size: i64) -> Option<Option<Bytes>> {
+    pub(crate) fn take(&mut self, size: i64) -> Option<Option<Bytes>> {
         if size == -1 {
             return Some(None);
         }
@@ -81,12 +81,12 @@ impl Reader {
     }
 
     /// Null counts as empty.
-    pub(super) fn bytes(&mut self) -> Option<Bytes> {
+    pub(crate) fn bytes(&mut self) -> Option<Bytes> {
         let size = self.length(Self::i32)?;
         Some(self.take(size)?.unwrap_or_default())
     }
 
-    pub(super) fn nullable_string(&mut self) -> Option<Option<String>> {
+    pub(crate) fn nullable_string(&mut self) -> Option<Option<String>> {
         let size = self
             .length(Self::i16)
             .filter(|size| *size <= i16::MAX.into())?;
@@ -97,12 +97,12 @@ impl Reader {
     }
 
     /// Null counts as empty.
-    pub(super) fn string(&mut self) -> Option<String> {
+    pub(crate) fn string(&mut self) -> Option<String> {
         Some(self.nullable_string()?.unwrap_or_default())
     }
 
     /// A field that exists from `version` on.
-    pub(super) fn since<T: Default>(
+    pub(crate) fn since<T: Default>(
         &mut self,
         version: i16,
         read: impl FnOnce(&mut Self) -> Option<T>,
@@ -130,11 +130,11 @@ impl Reader {
     }
 
     /// An array of primitive values. Null counts as empty.
-    pub(super) fn array<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn array<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         Some(self.nullable_array(read)?.unwrap_or_default())
     }
 
-    pub(super) fn nullable_structs<T>(
+    pub(crate) fn nullable_structs<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Option<T>,
     ) -> Option<Option<Vec<T>>> {
@@ -142,11 +142,11 @@ impl Reader {
     }
 
     /// An array of structures. Null counts as empty.
-    pub(super) fn structs<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn structs<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         Some(self.nullable_structs(read)?.unwrap_or_default())
     }
 
-    pub(super) fn skip_tags(&mut self) -> Option<()> {
+    pub(crate) fn skip_tags(&mut self) -> Option<()> {
         for _ in 0..if self.is_flexible {
             self.unsigned_varint()?
         } else {

@@ -14,15 +14,7 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::Fetch, 4, 12),
     (ApiKey::ListOffsets, 1, 6),
     (ApiKey::Metadata, 0, 9),
-    (ApiKey::OffsetCommit, 2, 8),
-    (ApiKey::OffsetFetch, 1, 7),
     (ApiKey::FindCoordinator, 0, 3),
-    (ApiKey::JoinGroup, 0, 7),
-    (ApiKey::Heartbeat, 0, 4),
-    (ApiKey::LeaveGroup, 0, 4),
-    (ApiKey::SyncGroup, 0, 5),
-    (ApiKey::DescribeGroups, 0, 5),
-    (ApiKey::ListGroups, 0, 4),
     (ApiKey::ApiVersions, 0, 3),
     (ApiKey::CreateTopics, 2, 6),
     (ApiKey::DeleteTopics, 1, 5),
@@ -31,7 +23,6 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::DescribeConfigs, 1, 4),
     (ApiKey::AlterConfigs, 0, 2),
     (ApiKey::CreatePartitions, 0, 3),
-    (ApiKey::DeleteGroups, 0, 2),
     (ApiKey::IncrementalAlterConfigs, 0, 1),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
     (ApiKey::SaslHandshake, 0, 1),
@@ -104,18 +95,7 @@ pub(crate) enum Query {
     FindCoordinator {
         is_for_group: bool,
     },
-    JoinGroup(Caller, Join),
-    SyncGroup(Caller, Vec<(String, Bytes)>),
-    Heartbeat(Caller),
-    /// The group, and each member's id and instance id.
-    LeaveGroup(String, Vec<(String, Option<String>)>),
-    OffsetCommit(Caller, ByPartition<(i64, String)>),
-    OffsetFetch(String, Option<Vec<(String, Vec<i32>)>>),
-    ListGroups {
-        states: Vec<String>,
-    },
-    DescribeGroups(Vec<String>),
-    DeleteGroups(Vec<String>),
+    Group(crate::group::wire::Request),
 }
 
 #[derive(Debug)]
@@ -137,28 +117,14 @@ pub(crate) struct NewTopic {
     pub(crate) settings: Vec<Setting>,
 }
 
-/// The member of a group that sends a request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Caller {
-    pub(crate) group: String,
-    pub(crate) generation: i32,
-    pub(crate) member: String,
-    pub(crate) instance: Option<String>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Join {
-    pub(crate) session_timeout: Duration,
-    pub(crate) rebalance_timeout: Duration,
-    pub(crate) protocol_type: String,
-    pub(crate) protocols: Vec<(String, Vec<u8>)>,
-}
-
 /// `None` if the request is malformed or not supported. The protocol has no reply for that.
 pub(crate) fn decode(bytes: Bytes) -> Option<(Header, Request)> {
     let r = &mut Reader::new(bytes);
     let (key, version, correlation) = (r.i16()?, r.i16()?, r.i32()?);
-    let &(key, min, max) = VERSIONS.iter().find(|(known, ..)| *known as i16 == key)?;
+    let &(key, min, max) = VERSIONS
+        .iter()
+        .chain(crate::group::wire::VERSIONS)
+        .find(|(known, ..)| *known as i16 == key)?;
     if !(min..=max).contains(&version) {
         // The client picks another version from the reply, which has version 0.
         let header = Header {
@@ -290,94 +256,21 @@ fn group_query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::FindCoordinator => Query::FindCoordinator {
             is_for_group: r.string().and(r.since(1, Reader::i8))? == 0,
         },
-        ApiKey::JoinGroup => {
-            let (group, session_timeout) = (r.string()?, millis(r)?);
-            let rebalance_timeout = if r.version == 0 {
-                session_timeout
-            } else {
-                millis(r)?
-            };
-            let caller = Caller {
-                group,
-                generation: -1,
-                member: r.string()?,
-                instance: r.since(5, Reader::nullable_string)?,
-            };
-            let (protocol_type, protocols) = (
-                r.string()?,
-                r.structs(|r| Some((r.string()?, r.bytes()?.to_vec())))?,
-            );
-            Query::JoinGroup(
-                caller,
-                Join {
-                    session_timeout,
-                    rebalance_timeout,
-                    protocol_type,
-                    protocols,
-                },
-            )
-        }
-        ApiKey::SyncGroup => {
-            let (caller, _protocol) = (caller(r, 3)?, r.since(5, |r| r.string().zip(r.string()))?);
-            Query::SyncGroup(caller, r.structs(|r| r.string().zip(r.bytes()))?)
-        }
-        ApiKey::Heartbeat => Query::Heartbeat(caller(r, 3)?),
-        ApiKey::LeaveGroup if r.version < 3 => {
-            Query::LeaveGroup(r.string()?, vec![(r.string()?, None)])
-        }
-        ApiKey::LeaveGroup => Query::LeaveGroup(
-            r.string()?,
-            r.structs(|r| r.string().zip(r.nullable_string()))?,
-        ),
-        ApiKey::OffsetCommit => {
-            let (caller, _retention) = (caller(r, 7)?, if r.version <= 4 { r.i64()? } else { 0 });
-            Query::OffsetCommit(
-                caller,
-                by_partition(r, |r| {
-                    Some((r.i64()?, r.since(6, Reader::i32).and(r.string())?))
-                })?,
-            )
-        }
-        ApiKey::OffsetFetch => Query::OffsetFetch(
-            r.string()?,
-            r.nullable_structs(|r| r.string().zip(r.array(Reader::i32)))?,
-        ),
-        ApiKey::ListGroups => Query::ListGroups {
-            states: r.since(4, |r| r.array(Reader::string))?,
-        },
-        ApiKey::DescribeGroups => Query::DescribeGroups(r.array(Reader::string)?),
-        ApiKey::DeleteGroups => Query::DeleteGroups(r.array(Reader::string)?),
-        _ => return None,
+        _ => Query::Group(crate::group::wire::decode(key, r)?),
     })
 }
 
-fn by_partition<T>(
+pub(crate) fn by_partition<T>(
     r: &mut Reader,
     read: impl Fn(&mut Reader) -> Option<T>,
 ) -> Option<ByPartition<T>> {
     r.structs(|r| Some((r.string()?, r.structs(|r| Some((r.i32()?, read(r)?)))?)))
 }
 
-fn caller(r: &mut Reader, instance_since: i16) -> Option<Caller> {
-    Some(Caller {
-        group: r.string()?,
-        generation: r.i32()?,
-        member: r.string()?,
-        instance: r.since(instance_since, Reader::nullable_string)?,
-    })
-}
-
 fn size(r: &mut Reader) -> Option<usize> {
     Some(r.i32()?.try_into().unwrap_or(0))
 }
 
-fn millis(r: &mut Reader) -> Option<Duration> {
+pub(crate) fn millis(r: &mut Reader) -> Option<Duration> {
     Some(Duration::from_millis(size(r)? as u64))
-}
-
-/// The topics and partitions in an assignment of the `consumer` protocol.
-pub(crate) fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<i32>)>> {
-    let mut r = Reader::new(Bytes::copy_from_slice(assignment));
-    let _version = r.i16()?;
-    r.structs(|r| r.string().zip(r.array(Reader::i32)))
 }

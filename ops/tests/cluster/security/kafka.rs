@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{await_log, log_of, secure_fleet};
-use crate::kafka::has_clients;
+use crate::kafka::python::has_clients;
 use crate::nodes::{command, eventually, succeed, unused_address};
 use crate::{feed, stderr};
 

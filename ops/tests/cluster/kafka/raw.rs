@@ -1,0 +1,182 @@
+//! A blocking Kafka client that sends requests exactly as a test builds them.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{
+    CreateTopicsRequest, FetchRequest, ProduceRequest, RequestHeader, ResponseHeader,
+};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use kafka_protocol::records::{
+    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::PATIENCE;
+
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
+pub(crate) struct Raw(Box<dyn Stream>);
+
+/// A string field of a request.
+pub(crate) fn text<T: From<StrBytes>>(text: &str) -> T {
+    StrBytes::from_string(text.to_owned()).into()
+}
+
+fn open(address: &str) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream
+}
+
+impl Raw {
+    pub(crate) fn connect(address: &str) -> Self {
+        Self(Box::new(open(address)))
+    }
+
+    /// Connects with the certificate of `user` in the folder `certs`.
+    pub(crate) fn connect_as(address: &str, certs: &Path, user: &str) -> Self {
+        let certificate = |name| CertificateDer::from_pem_file(certs.join(format!("{name}.crt")));
+        let key = PrivateKeyDer::from_pem_file(certs.join(format!("{user}.key"))).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate("ca").unwrap()).unwrap();
+        let config = ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate(user).unwrap()], key)
+            .unwrap();
+        let tls = ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
+        Self(Box::new(StreamOwned::new(tls.unwrap(), open(address))))
+    }
+
+    #[track_caller]
+    pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+        self.send(version, request);
+        self.receive::<R>(version).expect("a reply")
+    }
+
+    pub(crate) fn send<R: Request>(&mut self, version: i16, request: &R) {
+        let mut body = Vec::new();
+        request.encode(&mut body, version).unwrap();
+        self.send_body::<R>(version, &body);
+    }
+
+    /// For versions that the protocol crate cannot encode.
+    pub(crate) fn send_body<R: Request>(&mut self, version: i16, body: &[u8]) {
+        let mut frame = Vec::new();
+        RequestHeader::default()
+            .with_request_api_key(R::KEY)
+            .with_request_api_version(version)
+            .with_client_id(Some(text("test")))
+            .encode(&mut frame, R::header_version(version))
+            .unwrap();
+        frame.extend(body);
+        self.write(&[&(frame.len() as u32).to_be_bytes()[..], &frame].concat());
+    }
+
+    /// A closed connection shows at the next read.
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
+        let _ = self.0.write_all(bytes);
+    }
+
+    /// Fails if the listener has closed the connection.
+    #[track_caller]
+    pub(crate) fn receive<R: Request>(&mut self, version: i16) -> io::Result<R::Response> {
+        let mut body = self.receive_body::<R>(version)?;
+        Ok(R::Response::decode(&mut body, version).unwrap())
+    }
+
+    pub(crate) fn receive_body<R: Request>(&mut self, version: i16) -> io::Result<Bytes> {
+        let mut size = [0; 4];
+        self.0.read_exact(&mut size)?;
+        let mut frame = vec![0; u32::from_be_bytes(size) as usize];
+        self.0.read_exact(&mut frame)?;
+        let mut frame = Bytes::from(frame);
+        ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
+        Ok(frame)
+    }
+}
+
+pub(crate) fn create_topic(
+    name: &str,
+    partitions: i32,
+    replicas: i16,
+    settings: &[(&str, &str)],
+) -> CreateTopicsRequest {
+    let settings = settings.iter().map(|(name, value)| {
+        CreatableTopicConfig::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+    });
+    let topic = CreatableTopic::default()
+        .with_name(text(name))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replicas)
+        .with_configs(settings.collect());
+    CreateTopicsRequest::default().with_topics(vec![topic])
+}
+
+/// A record without a producer id.
+pub(crate) fn record(value: impl Into<Bytes>) -> Record {
+    Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: -1,
+        timestamp: 1000,
+        key: None,
+        value: Some(value.into()),
+        headers: <_>::default(),
+    }
+}
+
+/// A request with a batch of one record.
+pub(crate) fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
+    let options = RecordEncodeOptions {
+        version: 2,
+        compression: Compression::None,
+    };
+    let mut batch = bytes::BytesMut::new();
+    RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
+    let partition = PartitionProduceData::default()
+        .with_index(partition)
+        .with_records(Some(batch.freeze()));
+    let topic = TopicProduceData::default()
+        .with_name(text(topic))
+        .with_partition_data(vec![partition]);
+    ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(30_000)
+        .with_topic_data(vec![topic])
+}
+
+/// Reads partitions 0, 1, ... from these offsets, and waits until there is a record.
+pub(crate) fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> FetchRequest {
+    let partitions = (0..).zip(offsets).map(|(index, offset)| {
+        FetchPartition::default()
+            .with_partition(index)
+            .with_fetch_offset(*offset)
+            .with_partition_max_bytes(partition_size_max)
+    });
+    let topic = FetchTopic::default()
+        .with_topic(text(topic))
+        .with_partitions(partitions.collect());
+    FetchRequest::default()
+        .with_max_wait_ms(30_000)
+        .with_min_bytes(1)
+        .with_topics(vec![topic])
+}
