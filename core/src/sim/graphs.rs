@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::caller::{Answer, Operation};
-use super::network::Party;
-use super::scenario::cluster::{Cluster, Plan};
-use super::scenario::stage::{News, Stage};
 use crate::id::Nanos;
 use crate::raft::quorum;
+use crate::sim::clients::caller::{Answer, Operation};
+use crate::sim::scenario::backend::{News, Stage};
+use crate::sim::scenario::cluster::{Cluster, Plan};
+use crate::sim::world::network::Party;
 
 /// A cluster that can make progress must do so within this many election timeouts.
 pub const TIMEOUT_COUNT_MAX: u64 = 10;

@@ -6,89 +6,49 @@
 //! of any node, and a violation ends the run with a [`Failure`]. All randomness comes from one seed, so
 //! failures replay exactly.
 //!
-//! | files | purpose |
+//! | module | purpose |
 //! | --- | --- |
-//! | `swarm`, `shown`, `schedule` | a seed's options, their display, and its fault schedule |
-//! | `faults`, `cuts`, `damage` | process and clock faults, network faults, disk corruption |
-//! | `relay`, `full_disk` | disk corruption between two partitions; a disk that stays full |
-//! | `world`, `turn`, `wire`, `desks` | the event queue; effects of nodes, connections and clients |
-//! | `operator` | changes of logs and members, through the catalog |
+//! | this one | the phases of a run: faults, recovery, a fault-free period and the final audit |
+//! | `plan` | a seed's options and fault schedule, and their minimisation |
+//! | `world` | the event queue, and models of the machines and the network |
+//! | `faults` | process, network and disk faults; an operator who changes logs and members |
+//! | `clients` | producers and readers |
+//! | `check` | the invariants |
+//! | `report` | failures, coverage counters and the trace |
 //! | `requests` | the catalog's request path, in a cluster of its own |
-//! | `misroute`, `sharded` | wrong addresses; several shards per node |
-//! | `node`, `link`, `clock`, `disk`, `network` | models of the machines and the network |
-//! | `client`, `producer`, `reader`, `caller` | model clients |
-//! | `oracle`, `ledger`, `runs`, `trims` | invariants of logs, disks and trimming |
-//! | `history`, `linear` | checks of client replies, including linearizability |
-//! | `calm`, `patience` | checks of fault-free periods; recovery deadlines |
 //! | `scenario`, `graphs` | scripted scenarios; all connectivity graphs of small clusters |
-//! | `tap` | messages and blocks, for the interactive simulator |
-//! | `chance`, `marks`, `trace` | random generator; coverage counters; event trace and digest |
-//! | `failure`, `shrink` | a failed run, and its minimisation |
 
-mod caller;
-mod calm;
-mod chance;
-mod client;
-mod clock;
-mod cuts;
-mod damage;
-mod desks;
-mod disk;
-#[cfg(test)]
-mod elections;
-mod failure;
+mod check;
+mod clients;
 mod faults;
-mod full_disk;
 pub mod graphs;
-mod history;
-mod ledger;
-mod linear;
-mod link;
-mod marks;
-mod misroute;
-mod network;
-mod node;
-mod operator;
-mod oracle;
-mod patience;
-mod producer;
-mod reader;
-mod relay;
+mod plan;
+mod report;
 mod requests;
-mod runs;
+mod rng;
 pub mod scenario;
-mod schedule;
-mod sharded;
-mod shown;
-mod shrink;
-mod swarm;
-mod tap;
-mod tokens;
-mod trace;
-#[cfg(test)]
-mod trial;
-mod trims;
-mod turn;
-mod wire;
 mod world;
 
-pub use failure::Failure;
-pub use marks::Marks;
-pub use shrink::{Shrunk, shrink};
-pub use swarm::{Choice, Fault, Swarm};
-pub use trace::{Lane, Record, Sink, Standing};
+pub use plan::shrink::{Shrunk, shrink};
+pub use plan::swarm::{Choice, Fault, Swarm};
+pub use report::failure::Failure;
+pub use report::marks::Marks;
+pub use report::trace::{Lane, Record, Sink, Standing};
 #[doc(hidden)]
-pub use {sharded::run_sharded, shrink::shrink_sharded};
+pub use {plan::shrink::shrink_sharded, world::sharded::run_sharded};
 
-use calm::Calm;
-use client::Role;
-use failure::{Broken, caught};
-use faults::STOP_PATIENCE;
-use patience::Patience;
-use reader::Reader;
-use swarm::PATIENCE_MAX;
-use trace::Trace;
+use check::liveness::Patience;
+use check::quiet_period::Calm;
+use clients::model::Role;
+use clients::producer::Producer;
+use clients::reader::Reader;
+use faults::{STOP_PATIENCE, full_disk};
+use plan::schedule;
+use plan::swarm::PATIENCE_MAX;
+use report::failure::{Broken, caught};
+use report::trace::Trace;
 use world::World;
+use world::node::Node;
 
 use crate::id::Nanos;
 use crate::raft::Raft;
@@ -300,7 +260,7 @@ fn rest(world: &mut World<'_>) {
 /// no append with an unknown outcome, and hand over to a leader that stays.
 fn stop_in_peace(world: &mut World<'_>) {
     let node_count = world.swarm.node_count;
-    let is_in = |machine: &node::Node| !machine.is_out && !machine.is_damaged;
+    let is_in = |machine: &Node| !machine.is_out && !machine.is_damaged;
     // Skip if the remaining nodes might not form a majority.
     if node_count == 2 || !world.nodes.iter().all(is_in) {
         return;
@@ -347,7 +307,7 @@ fn be_quiet(world: &mut World<'_>, until: Nanos) {
 /// Corrupts every disk. Each node must detect its loss or have lost nothing. A single node refuses to start.
 fn ruin(world: &mut World<'_>) {
     world.ruin();
-    let is_judged = |node: &node::Node| node.is_out || node.process.is_some();
+    let is_judged = |node: &Node| node.is_out || node.process.is_some();
     while !world.nodes.iter().all(is_judged) {
         next(world);
     }
@@ -442,9 +402,9 @@ impl Phase {
     fn is_over(self, world: &World<'_>) -> bool {
         match self {
             Self::Changes => world.are_changes_done(),
-            Self::Acks => producers(world).all(producer::Producer::has_fresh_ack),
+            Self::Acks => producers(world).all(Producer::has_fresh_ack),
             Self::Quota(count) => world.marks.acked >= count,
-            Self::Answers => producers(world).all(producer::Producer::is_idle),
+            Self::Answers => producers(world).all(Producer::is_idle),
             Self::Convergence => {
                 let expected = world.nodes.iter().filter(|node| !node.is_out).count();
                 world.oracle.has_converged(shards(world), expected)
@@ -461,7 +421,7 @@ impl Phase {
     }
 }
 
-fn producers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w producer::Producer> {
+fn producers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Producer> {
     world
         .desks
         .iter()

@@ -9,8 +9,6 @@ mod history;
 use std::collections::BTreeMap;
 
 use self::history::{Ending, Operation, Verb, is_linearizable};
-use super::chance::Chance;
-use super::node;
 use crate::catalog::call::CallError;
 use crate::catalog::caller::{Caller, Failure, Fault, Next};
 use crate::catalog::request::{Guard, Intent, Prepared, Stamp, verdict};
@@ -19,6 +17,8 @@ use crate::catalog::{Action, Catalog, Change, Check, Entry, Health, LogOptions, 
 use crate::id::{Nanos, UnixSeconds};
 use crate::lease::{Answer, Command, NAMED_CLAIM, Owner};
 use crate::placement::Placement;
+use crate::sim::rng::Chance;
+use crate::sim::world::node;
 use crate::topology::Topology;
 
 const NODE_COUNT: usize = 3;
@@ -526,9 +526,9 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use super::super::failure::caught;
     use super::run;
     use crate::bugs::{Bug, inject};
+    use crate::sim::report::failure::caught;
 
     #[test]
     fn requests_are_linearizable_and_make_progress() {

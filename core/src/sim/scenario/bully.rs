@@ -5,11 +5,11 @@
 //! node's whole log. There are no terms, votes or quorums, so a partition creates two leaders, and the
 //! records that one acknowledged are lost when it heals.
 
-use super::super::caller::{Answer, Operation};
-use super::super::network::Party;
+use super::backend::{Deed, News, Refusal, Replica, Stage, Standing};
 use super::live::{Entry, NodeView, Role, Status, Watched};
-use super::stage::{Deed, News, Refusal, Replica, Stage, Standing};
 use crate::id::{Nanos, Term};
+use crate::sim::clients::caller::{Answer, Operation};
+use crate::sim::world::network::Party;
 
 /// Heartbeat interval.
 const BEAT: Nanos = Nanos::from_millis(10);

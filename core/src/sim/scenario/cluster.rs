@@ -3,22 +3,22 @@
 
 mod watch;
 
-use super::super::caller::{Answer, Caller, Operation};
-use super::super::client::Role;
-use super::super::clock::{Clock, RATE};
-use super::super::network::Party;
-use super::super::node::party_of;
-use super::super::shards;
-use super::super::swarm::Swarm;
-use super::super::tap::Tap;
-use super::super::trace::{Sink, Trace};
-use super::super::world::{Event, World};
-use super::stage::{Deed, News, Refusal, Replica, Stage, Standing};
+use super::backend::{Deed, News, Refusal, Replica, Stage, Standing};
 use crate::frame::code::ReadMode;
 use crate::id::{Index, Nanos, Term};
 use crate::log::ring::Ring;
 use crate::raft::{Bounds, Raft};
 use crate::shard::{Shape, Shard};
+use crate::sim::clients::caller::{Answer, Caller, Operation};
+use crate::sim::clients::model::Role;
+use crate::sim::plan::swarm::Swarm;
+use crate::sim::report::tap::Tap;
+use crate::sim::report::trace::{Sink, Trace};
+use crate::sim::shards;
+use crate::sim::world::clock::{Clock, RATE};
+use crate::sim::world::network::Party;
+use crate::sim::world::node::party_of;
+use crate::sim::world::{Event, World};
 
 /// Time for a healthy cluster to elect a leader and measure its links.
 const MEASURE_SPAN: Nanos = Nanos::from_millis(1_000);
@@ -50,17 +50,17 @@ const SHAPE: Shape = Shape {
 
 /// The parameters of a script's cluster.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Plan {
-    pub(in super::super) node_count: usize,
+pub(crate) struct Plan {
+    pub(crate) node_count: usize,
     /// Clients that the script will have.
-    pub(in super::super) client_count: usize,
+    pub(crate) client_count: usize,
     /// One-way latency between any two parties.
-    pub(in super::super) latency: Nanos,
-    pub(in super::super) seed: u64,
+    pub(crate) latency: Nanos,
+    pub(crate) seed: u64,
 }
 
 /// A world, and the events that it has yet to report to the script.
-pub(in super::super) struct Cluster<'s> {
+pub(crate) struct Cluster<'s> {
     world: World<'s>,
     /// The term in which each node was leader after the last event, if any.
     led: Vec<Option<Term>>,
@@ -98,7 +98,7 @@ fn calm(plan: &Plan) -> Swarm {
 impl<'s> Cluster<'s> {
     /// Starts a cluster, lets it measure its links, and makes node 1 the leader. The script sees that term as
     /// term 1.
-    pub(in super::super) fn new(plan: &Plan, sink: Option<Sink<'s>>) -> Self {
+    pub(crate) fn new(plan: &Plan, sink: Option<Sink<'s>>) -> Self {
         Self::start(plan, World::new(calm(plan), Trace::new(sink)))
     }
 
@@ -147,7 +147,7 @@ impl<'s> Cluster<'s> {
     }
 
     /// The longest election timeout of any node, including jitter.
-    pub(in super::super) fn timeout(&self) -> Nanos {
+    pub(crate) fn timeout(&self) -> Nanos {
         let timeouts = shards(&self.world).map(Shard::timeouts);
         let spans = timeouts.map(|timeouts| timeouts.election.after(timeouts.spread));
         spans.max().expect("a node is up")

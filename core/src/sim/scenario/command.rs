@@ -2,10 +2,10 @@
 //!
 //! Nodes are numbered from 1 in scripts, and from 0 in the code.
 
-use super::super::network::Party;
-use super::stage::Deed;
+use super::backend::Deed;
 use crate::frame::code::ReadMode;
 use crate::id::{Nanos, Term};
+use crate::sim::world::network::Party;
 
 /// A node by its number, or a client by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]

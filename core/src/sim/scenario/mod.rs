@@ -28,25 +28,25 @@
 //! A scenario with a `foil` also runs against a bully election (`bully`), to show what the same faults do to
 //! a cluster without quorums.
 
+pub(super) mod backend;
 mod bully;
 pub(super) mod cluster;
 mod command;
 #[doc(hidden)]
 pub mod live;
-mod player;
+mod runner;
 mod script;
-pub(super) mod stage;
 
 use std::fmt;
 
-use super::failure::{Broken, caught};
-use super::trace::Sink;
+use crate::sim::report::failure::{Broken, caught};
+use crate::sim::report::trace::Sink;
+use backend::Stage;
 use bully::Bullies;
 use cluster::{Cluster, Plan};
 use command::Command;
-use player::Player;
+use runner::Player;
 use script::{Line, Writer};
-use stage::Stage;
 
 use crate::limits::VOTER_COUNT_MAX;
 

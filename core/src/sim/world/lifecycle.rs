@@ -2,18 +2,18 @@
 
 use std::ops::Range;
 
+use super::clock::Clock;
+use super::network::{Party, Way};
+use super::node::{Process, config};
+use super::sharded::Export;
 use super::{Ending, Event, Moment, World, all_groups};
 use crate::id::Nanos;
 use crate::log::recovery::DiskFault;
 use crate::router::Router;
 use crate::shard::{OpenError, Shard, Source};
-use crate::sim::chance::mixed;
-use crate::sim::clock::Clock;
-use crate::sim::network::{Party, Way};
-use crate::sim::node::{Process, config};
-use crate::sim::sharded::Export;
-use crate::sim::trace::Lane;
-use crate::sim::trims;
+use crate::sim::check::trims;
+use crate::sim::report::trace::Lane;
+use crate::sim::rng::mixed;
 use crate::topology::Topology;
 
 /// `EIO`.
@@ -21,7 +21,7 @@ const IO_ERROR: DiskFault = DiskFault { errno: 5 };
 
 impl World<'_> {
     /// Starts a node's process, which recovers from its disk.
-    pub(in crate::sim) fn start(&mut self, node: Party) {
+    pub(crate) fn start(&mut self, node: Party) {
         let machine = &mut self.nodes[node];
         if machine.process.is_some() || machine.is_out {
             return;
@@ -153,7 +153,7 @@ impl World<'_> {
     }
 
     /// Kills a node's process and schedules a restart. With `power`, the machine also loses power.
-    pub(in crate::sim) fn crash(&mut self, node: Party, power: bool) {
+    pub(crate) fn crash(&mut self, node: Party, power: bool) {
         if self.stop(node, power) {
             let restart = self.chance.about(self.swarm.restart_span);
             self.plan(self.now.after(restart), Event::Start { node });
@@ -161,7 +161,7 @@ impl World<'_> {
     }
 
     /// Like [`World::crash`], but without a restart. Returns false if no process was running.
-    pub(in crate::sim) fn stop(&mut self, node: Party, power: bool) -> bool {
+    pub(crate) fn stop(&mut self, node: Party, power: bool) -> bool {
         let Some(process) = &self.nodes[node].process else {
             return false;
         };
@@ -181,7 +181,7 @@ impl World<'_> {
     }
 
     /// Removes a node's process, applies the crash to its disk, and closes its connections.
-    pub(in crate::sim) fn end_process(&mut self, node: Party, ending: Ending) {
+    pub(crate) fn end_process(&mut self, node: Party, ending: Ending) {
         let machine = &mut self.nodes[node];
         let process = machine.process.take().expect("there was one");
         // Transient read errors leave no corrupt segments for the next process.

@@ -3,10 +3,10 @@
 use super::Cluster;
 use crate::id::Index;
 use crate::raft::{self, Raft};
-use crate::sim::network::Party;
-use crate::sim::node::party_of;
+use crate::sim::report::tap::{Content, Sent};
 use crate::sim::scenario::live::{Entry, NodeView, Role, Status, Timer, Watched};
-use crate::sim::tap::{Content, Sent};
+use crate::sim::world::network::Party;
+use crate::sim::world::node::party_of;
 
 impl Cluster<'_> {
     fn entries(&self, raft: &Raft) -> Vec<Entry> {

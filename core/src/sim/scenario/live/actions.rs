@@ -5,9 +5,9 @@ use serde::Deserialize;
 use super::Session;
 use super::view::{Role, Status};
 use crate::id::Nanos;
-use crate::sim::network::Party;
+use crate::sim::scenario::backend::Deed;
 use crate::sim::scenario::command::{Command, Place};
-use crate::sim::scenario::stage::Deed;
+use crate::sim::world::network::Party;
 
 const APPEND_COUNT_MAX: usize = 200;
 

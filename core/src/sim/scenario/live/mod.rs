@@ -22,7 +22,7 @@ use super::command::Command;
 use super::{SEED, Scenario, script};
 use crate::id::Nanos;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::sim::failure::caught;
+use crate::sim::report::failure::caught;
 use story::{Story, Wait};
 use watcher::Watcher;
 

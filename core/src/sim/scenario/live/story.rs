@@ -6,7 +6,7 @@ use super::view::StoryView;
 use super::{Session, words};
 use crate::id::Nanos;
 use crate::sim::scenario::command::Command;
-use crate::sim::scenario::player::SETTLE_SPAN;
+use crate::sim::scenario::runner::SETTLE_SPAN;
 use crate::sim::scenario::script::Line;
 
 /// A command that takes time.

@@ -1,5 +1,5 @@
 use super::*;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 /// Plays a story to its end, and returns the view after each chapter.
 fn chapters(name: &str, span: Nanos) -> Vec<View> {

@@ -5,12 +5,12 @@ use std::collections::{BTreeSet, VecDeque};
 use super::view::{Append, ClusterView, Event, Message, NodeView, Outcome, Role, Side, Status};
 use super::words;
 use crate::id::{Nanos, Term};
-use crate::sim::caller::{Answer, Operation};
-use crate::sim::network::Party;
+use crate::sim::clients::caller::{Answer, Operation};
+use crate::sim::report::tap::{Content, Sent};
+use crate::sim::scenario::backend::{News, Stage};
 use crate::sim::scenario::command::Command;
-use crate::sim::scenario::player::Player;
-use crate::sim::scenario::stage::{News, Stage};
-use crate::sim::tap::{Content, Sent};
+use crate::sim::scenario::runner::Player;
+use crate::sim::world::network::Party;
 
 const EVENT_COUNT_MAX: usize = 60;
 const MESSAGE_COUNT_MAX: usize = 200;

@@ -2,10 +2,10 @@
 
 use super::view::{NodeView, Role, Status};
 use crate::id::Nanos;
-use crate::sim::caller::{Answer, Operation};
-use crate::sim::network::Party;
+use crate::sim::clients::caller::{Answer, Operation};
+use crate::sim::scenario::backend::Deed;
 use crate::sim::scenario::command::{Command, Expectation, Place};
-use crate::sim::scenario::stage::Deed;
+use crate::sim::world::network::Party;
 
 /// An event's kind and text.
 type Line = (&'static str, String);

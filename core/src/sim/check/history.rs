@@ -1,0 +1,433 @@
+//! Records what clients sent and received, and checks that it is consistent with a single log.
+//!
+//! Each record encodes its producer and sequence number, so it can be verified alone. The committed blocks
+//! come from the oracle.
+
+use std::collections::BTreeMap;
+
+use super::linear::Linear;
+use super::oracle::{Committed, Oracle};
+use crate::log::block::BlockKind;
+use crate::log::block::{Append, AppendHeader, Block, records};
+use crate::sim::clients::tokens::Tokens;
+use crate::sim::rng::mixed;
+
+/// Size of the identifying prefix of every record.
+pub(crate) const RECORD_SIZE_MIN: usize = 24;
+
+/// A producer id and epoch.
+pub(crate) type Life = (u64, u32);
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    record_count: u32,
+    /// How often the append with this sequence number was replaced after a refusal.
+    version: u32,
+    /// The offset of the first record, once acknowledged.
+    offset: Option<u64>,
+    asked_at: u64,
+    token: u64,
+    /// It was refused for its token, which covers every attempt.
+    is_stale: bool,
+}
+
+/// The requests and replies of all clients.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// For each producer epoch: its appends, by first sequence number.
+    lives: BTreeMap<Life, BTreeMap<u64, Sent>>,
+    /// By group: the highest committed end offset that any client has seen.
+    known_ends: Vec<u64>,
+    /// By group: the highest start offset that a trim reply has reported.
+    known_starts: Vec<u64>,
+    /// By group: the linearizability constraints.
+    linear: Vec<Linear>,
+    /// A logical clock, advanced by requests and replies.
+    moment: u64,
+    /// Present if the producers use fencing tokens.
+    pub(crate) tokens: Option<Tokens>,
+}
+
+/// Replaces the contents of `bytes` with the record that the other arguments determine.
+pub(crate) fn put_record(
+    bytes: &mut Vec<u8>,
+    life: Life,
+    version: u32,
+    sequence: u64,
+    size: usize,
+) {
+    bytes.clear();
+    bytes.extend_from_slice(&life.0.to_le_bytes());
+    bytes.extend_from_slice(&life.1.to_le_bytes());
+    bytes.extend_from_slice(&version.to_le_bytes());
+    bytes.extend_from_slice(&sequence.to_le_bytes());
+    let mut word = mixed(life.0 ^ sequence << 20 ^ u64::from(version) << 50);
+    while bytes.len() < size {
+        let left = (size - bytes.len()).min(8);
+        bytes.extend_from_slice(&word.to_le_bytes()[..left]);
+        word = word.rotate_left(9) ^ 0x9e37_79b9_7f4a_7c15;
+    }
+}
+
+impl History {
+    pub(crate) fn new(group_count: usize) -> Self {
+        Self {
+            known_ends: vec![0; group_count],
+            known_starts: vec![0; group_count],
+            linear: vec![Linear::new(); group_count],
+            ..Self::default()
+        }
+    }
+
+    /// Returns a new, unique logical time.
+    pub(crate) fn moment(&mut self) -> u64 {
+        self.moment += 1;
+        self.moment
+    }
+
+    /// Records a new append, or the replacement of a refused one.
+    pub(crate) fn on_made(&mut self, life: Life, sequence: u64, record_count: u32, version: u32) {
+        let sent = Sent {
+            record_count,
+            version,
+            offset: None,
+            asked_at: self.moment(),
+            token: self.token_of(life.0),
+            is_stale: false,
+        };
+        let before = self.lives.entry(life).or_default().insert(sequence, sent);
+        if let Some(before) = before {
+            assert!(
+                before.offset.is_none(),
+                "a producer replaces what was acknowledged"
+            );
+        }
+    }
+
+    /// The token for a producer's next append.
+    pub(crate) fn token_of(&self, producer: u64) -> u64 {
+        self.tokens.as_ref().map_or(0, |it| it.of(producer))
+    }
+
+    /// An append was refused as fenced.
+    pub(crate) fn on_stale(&mut self, life: Life, sequence: u64) {
+        let sent = self
+            .lives
+            .get_mut(&life)
+            .and_then(|it| it.get_mut(&sequence))
+            .expect("it was sent");
+        assert!(
+            self.tokens
+                .as_ref()
+                .is_some_and(|it| sent.token < it.newest()),
+            "the newest life of a producer is fenced"
+        );
+        sent.is_stale = true;
+    }
+
+    /// Checks and records an acknowledgement. Returns true if it is a duplicate.
+    pub(crate) fn on_acked(
+        &mut self,
+        group: usize,
+        life: Life,
+        sequence: u64,
+        offset: u64,
+        committed: &[Committed],
+    ) -> bool {
+        let told_at = self.moment();
+        let sent = self
+            .lives
+            .get_mut(&life)
+            .and_then(|sent| sent.get_mut(&sequence));
+        let sent = sent.expect("only what was sent is acknowledged");
+        let end = offset + u64::from(sent.record_count);
+        let committed_end = committed.last().map_or(0, |last| last.end_offset);
+        assert!(
+            end <= committed_end,
+            "acknowledged at {offset} and not committed"
+        );
+        if let Some(before) = sent.offset {
+            assert!(
+                before == offset,
+                "{life:?} {sequence} is at {before} and at {offset}"
+            );
+            return true;
+        }
+        sent.offset = Some(offset);
+        let count = u64::from(sent.record_count);
+        self.linear[group].on_told(offset, count, told_at);
+        self.known_ends[group] = self.known_ends[group].max(end);
+        false
+    }
+
+    /// The lowest end offset that a linearizable read starting now may return.
+    pub(crate) fn known_end(&self, group: usize) -> u64 {
+        self.known_ends[group]
+    }
+
+    /// The lowest offset from which a linearizable read starting now may return records.
+    pub(crate) fn known_start(&self, group: usize) -> u64 {
+        self.known_starts[group]
+    }
+
+    /// Records an acknowledged trim.
+    pub(crate) fn on_trimmed(&mut self, group: usize, start: u64) {
+        self.known_starts[group] = self.known_starts[group].max(start);
+    }
+
+    /// Checks and records the end offset that any read returned.
+    pub(crate) fn on_end_seen(&mut self, group: usize, end: u64, committed: &[Committed]) {
+        let committed_end = committed.last().map_or(0, |last| last.end_offset);
+        assert!(
+            end <= committed_end,
+            "a reader is told of {end}, committed is {committed_end}"
+        );
+        self.known_ends[group] = self.known_ends[group].max(end);
+        if let Some(last) = end.checked_sub(1) {
+            let told_at = self.moment();
+            self.linear[group].on_told(last, 1, told_at);
+        }
+    }
+
+    /// Records the end offset that a linearizable read returned.
+    pub(crate) fn on_end(&mut self, group: usize, end: u64, asked_at: u64) {
+        let told_at = self.moment();
+        self.linear[group].on_end(end, asked_at, told_at);
+    }
+}
+
+/// Checks that the blocks read at offset `from` are contiguous and committed. Returns their end offset.
+pub(crate) fn judge_blocks(group: u32, from: u64, payload: &[u8], committed: &[Committed]) -> u64 {
+    let mut next: Option<(u64, u64)> = None;
+    let mut at = 0;
+    while at < payload.len() {
+        let block = Block::check(&payload[at..]).expect("a reader gets whole blocks");
+        let header = block.header();
+        assert!(header.group.0 == group, "a block of another log");
+        if let Some((index, offset)) = next {
+            assert!(header.index.0 == index, "blocks come without gaps");
+            assert!(header.first_offset.0 == offset, "offsets come without gaps");
+        } else {
+            assert!(
+                header.first_offset.0 <= from,
+                "the first block begins behind what was asked"
+            );
+        }
+        let known = committed.get(header.index.0 as usize - 1);
+        let is_true = known.is_some_and(|known| known.sum == header.sum);
+        assert!(
+            is_true,
+            "a reader gets a block at {} that is not committed",
+            header.index
+        );
+        next = Some((header.index.0 + 1, header.next_offset().0));
+        at += block.bytes().len();
+    }
+    let end = next.map_or(from, |(_, offset)| offset);
+    assert!(at == 0 || end > from, "blocks hold what was asked");
+    end
+}
+
+/// Verifies one replica's whole log against the history.
+#[derive(Debug)]
+pub(crate) struct Audit {
+    group: usize,
+    next_index: u64,
+    next_offset: u64,
+    /// The start offset that the replica reported.
+    start: u64,
+    /// Each producer's epoch and next sequence number at this point of the log.
+    producers: BTreeMap<u64, (u32, u64)>,
+    ends: BTreeMap<Life, u64>,
+    /// The highest fencing token so far.
+    token: u64,
+    /// For each append in the log: its offset, record count and request time.
+    asked: Vec<(u64, u32, u64)>,
+    /// A reusable buffer for the expected record.
+    expected: Vec<u8>,
+}
+
+impl Audit {
+    pub(crate) fn new(group: usize) -> Self {
+        Self {
+            group,
+            next_index: 1,
+            next_offset: 0,
+            start: 0,
+            producers: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            token: 0,
+            asked: Vec::new(),
+            expected: Vec::new(),
+        }
+    }
+
+    /// Offset of the first record that is neither read nor trimmed.
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.next_offset.max(self.start)
+    }
+
+    /// Records a new start offset, which may leave the log empty.
+    pub(crate) fn on_start(&mut self, start: u64, oracle: &Oracle, history: &History) {
+        assert!(start > self.next_offset(), "told of what it did not ask");
+        self.start = start;
+        if start == oracle.end_offset(self.group) {
+            self.skip_to(start, oracle, history);
+        }
+    }
+
+    /// Skips the trimmed records below `offset`, checking their appends from the oracle's record instead.
+    fn skip_to(&mut self, offset: u64, oracle: &Oracle, history: &History) {
+        for (first, append) in oracle.past(self.group).between(self.next_offset, offset) {
+            let life = (append.producer, append.epoch);
+            let sent = self.on_append(life, append.sequence, append.record_count, history);
+            self.asked
+                .push((*first, append.record_count, sent.asked_at));
+        }
+        self.next_offset = offset;
+    }
+
+    /// Checks the next blocks.
+    pub(crate) fn on_blocks(&mut self, payload: &[u8], oracle: &Oracle, history: &History) {
+        let committed = oracle.committed(self.group);
+        let mut at = 0;
+        let mut follower = None;
+        while at < payload.len() {
+            let block = Block::check(&payload[at..]).expect("a reader gets whole blocks");
+            at += block.bytes().len();
+            let header = block.header();
+            let is_next = follower.replace(header.index.next());
+            assert!(
+                is_next.is_none_or(|index| header.index == index),
+                "blocks come without gaps"
+            );
+            // No-op blocks have no offset to request, so they may be skipped between replies.
+            assert!(header.index.0 >= self.next_index, "indexes go on");
+            let begin = header.first_offset.0;
+            if (self.next_offset + 1..=self.start).contains(&begin) {
+                self.skip_to(begin, oracle, history);
+            }
+            assert!(
+                header.first_offset.0 == self.next_offset,
+                "offsets are dense"
+            );
+            let sum = committed
+                .get(header.index.0 as usize - 1)
+                .map(|known| known.sum);
+            assert!(
+                sum == Some(header.sum),
+                "a replica has another block at {}",
+                header.index
+            );
+            let records = block
+                .appends()
+                .filter(|_| header.kind == BlockKind::Records);
+            for append in records {
+                let life = (append.header.producer.0, append.header.epoch.0);
+                let sequence = append.header.sequence.0;
+                let sent = self.on_append(life, sequence, append.header.record_count, history);
+                self.check_records(&append, sent.version);
+                let offset = append.first_offset.0;
+                self.asked.push((offset, sent.record_count, sent.asked_at));
+                if let Some(offset) = sent.offset {
+                    assert!(
+                        offset == append.first_offset.0,
+                        "{life:?} {sequence} has moved"
+                    );
+                }
+            }
+            self.next_index = header.index.0 + 1;
+        }
+    }
+
+    /// Checks that an append was sent, is not fenced, and is next in its producer's sequence.
+    fn on_append(
+        &mut self,
+        life: Life,
+        sequence: u64,
+        record_count: u32,
+        history: &History,
+    ) -> Sent {
+        let sent = history
+            .lives
+            .get(&life)
+            .and_then(|sent| sent.get(&sequence));
+        let Some(sent) = sent else {
+            panic!("{life:?} {sequence} was never sent")
+        };
+        assert!(
+            sent.record_count == record_count,
+            "an append changed its shape"
+        );
+        assert!(sent.token >= self.token, "no stale token commits");
+        assert!(
+            !sent.is_stale,
+            "an append that was refused as stale is not stored"
+        );
+        self.token = sent.token;
+        let (epoch, next) = self.producers.entry(life.0).or_insert((life.1, 0));
+        assert!(life.1 >= *epoch, "a fenced life of {life:?} appends");
+        if life.1 > *epoch {
+            (*epoch, *next) = (life.1, 0);
+        }
+        assert!(
+            sequence == *next,
+            "{life:?} goes on with {sequence} after {next}"
+        );
+        *next += u64::from(record_count);
+        self.ends.insert(life, *next);
+        *sent
+    }
+
+    fn check_records(&mut self, append: &Append<'_>, version: u32) {
+        let AppendHeader {
+            producer,
+            epoch,
+            sequence,
+            record_count,
+            ..
+        } = append.header;
+        let life = (producer.0, epoch.0);
+        assert!(
+            append.first_offset.0 == self.next_offset,
+            "offsets are dense"
+        );
+        let found = records(append.payload, record_count).expect("a block that was checked");
+        for (sequence, bytes) in (sequence.0..).zip(found) {
+            put_record(&mut self.expected, life, version, sequence, bytes.len());
+            assert!(
+                bytes == self.expected,
+                "{life:?} {sequence} is not what was sent"
+            );
+            self.next_offset += 1;
+        }
+    }
+
+    /// After the whole log is read, asserts that no acknowledged append is missing and that the history is
+    /// linearizable.
+    pub(crate) fn finish(&self, history: &History, group_of: impl Fn(u64) -> usize) {
+        let mut linear = history.linear[self.group].clone();
+        for (offset, count, asked_at) in &self.asked {
+            linear.on_asked(*offset, u64::from(*count), *asked_at);
+        }
+        if let Err(contradiction) = linear.judge(self.next_offset) {
+            panic!("what clients were told is not linearizable: {contradiction:?}");
+        }
+        for (life, sent) in &history.lives {
+            if group_of(life.0) != self.group {
+                continue;
+            }
+            let end = self.ends.get(life).copied().unwrap_or(0);
+            let acked = sent.iter().rev().find(|(_, sent)| sent.offset.is_some());
+            if let Some((sequence, _)) = acked {
+                assert!(
+                    *sequence < end,
+                    "{life:?} {sequence} was acknowledged and is lost"
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,20 @@
+//! The checkers. Each panics with the invariant that was violated.
+//!
+//! | module | checks |
+//! | --- | --- |
+//! | `oracle` | Raft's safety properties, after every step of any node |
+//! | `ledger`, `journal` | that a disk holds what its node claims, and that a restart recovers it |
+//! | `history`, `linear` | that the replies to clients are linearizable and agree with the final logs |
+//! | `trims` | that a log starts only at committed offsets |
+//! | `liveness`, `quiet_period` | that the cluster recovers in time, and is stable without faults |
+
+#[cfg(test)]
+pub(crate) mod fixtures;
+pub(crate) mod history;
+pub(crate) mod journal;
+pub(crate) mod ledger;
+mod linear;
+pub(crate) mod liveness;
+pub(crate) mod oracle;
+pub(crate) mod quiet_period;
+pub(crate) mod trims;

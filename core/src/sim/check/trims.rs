@@ -1,0 +1,278 @@
+//! Tracks each log's start offset from its committed trims, and generates and checks trim requests.
+//!
+//! The offsets and headers of trimmed appends are kept, so that the final audit can still check the whole
+//! log.
+
+use std::collections::BTreeMap;
+
+use super::journal::{Appended, Content};
+use crate::frame::client::{ArchivedTrimReply, TrimRequest};
+use crate::frame::code::TrimOutcome;
+use crate::id::{GroupId, Index, Nanos, UnixSeconds};
+use crate::shard::Retention;
+use crate::sim::clients::model::{Context, Line};
+use crate::sim::plan::swarm::Swarm;
+use crate::sim::report::marks::Marks;
+use crate::sim::rng::{Chance, mixed};
+use crate::sim::world::network::Party;
+use crate::sim::world::node::Process;
+
+/// The initial wall-clock time. Any value but the Unix epoch would do.
+const SIMULATION_BEGAN: UnixSeconds = UnixSeconds(1_800_000_000);
+
+/// The history of one log's start offset, and all its committed appends.
+#[derive(Debug, Default)]
+pub(crate) struct Past {
+    /// The index and new start offset of each effective trim, both ascending.
+    moves: Vec<(Index, u64)>,
+    /// Committed appends with their first offsets. Empty in runs without trimming.
+    appends: Vec<(u64, Appended)>,
+    end_offset: u64,
+    is_kept: bool,
+    /// Whether clients request trims, as opposed to retention alone.
+    is_asked: bool,
+}
+
+impl Past {
+    pub(crate) fn new(swarm: &Swarm) -> Self {
+        Self {
+            is_kept: swarm.trim_per_mille > 0 || bounds(swarm) != Retention::default(),
+            is_asked: swarm.trim_per_mille > 0,
+            ..Self::default()
+        }
+    }
+
+    /// Records the next committed block. `content` is `None` if it has no appends.
+    pub(crate) fn decide(&mut self, index: Index, content: Option<&Content>, marks: &mut Marks) {
+        let Some(content) = content else {
+            return;
+        };
+        if let Some(start) = content.trim {
+            assert!(self.is_kept, "a log is trimmed, and nobody asked");
+            assert!(start <= self.end_offset, "what was never there is trimmed");
+            if start > self.latest() {
+                self.moves.push((index, start));
+                marks.trims += 1;
+                marks.trims_retained += u64::from(!self.is_asked);
+            }
+        }
+        for append in &content.appends {
+            if self.is_kept {
+                self.appends.push((self.end_offset, *append));
+            }
+            self.end_offset += u64::from(append.record_count);
+        }
+    }
+
+    /// The start offset as of the commit index `commit`.
+    pub(crate) fn start_at(&self, commit: Index) -> u64 {
+        let count = self.moves.partition_point(|(index, _)| *index <= commit);
+        count.checked_sub(1).map_or(0, |last| self.moves[last].1)
+    }
+
+    /// The start offset after all committed trims.
+    pub(crate) fn latest(&self) -> u64 {
+        self.moves.last().map_or(0, |(_, start)| *start)
+    }
+
+    /// Whether `offset` was ever the log's start.
+    pub(crate) fn is_start(&self, offset: u64) -> bool {
+        offset == 0 || self.moves.iter().any(|(_, start)| *start == offset)
+    }
+
+    /// The committed appends whose first offset is in `from..to`.
+    pub(crate) fn between(&self, from: u64, to: u64) -> &[(u64, Appended)] {
+        let place = |offset: u64| self.appends.partition_point(|(first, _)| *first < offset);
+        &self.appends[place(from)..place(to)]
+    }
+}
+
+/// The retention policy of each log.
+pub(crate) fn retention(swarm: &Swarm, groups: &[GroupId]) -> BTreeMap<GroupId, Retention> {
+    let retention = bounds(swarm);
+    let groups = groups.iter().filter(|_| retention != Retention::default());
+    groups.map(|group| (*group, retention)).collect()
+}
+
+fn bounds(swarm: &Swarm) -> Retention {
+    Retention {
+        bytes: (swarm.retained_size > 0).then_some(swarm.retained_size),
+        seconds: (swarm.retained_age_s > 0).then_some(swarm.retained_age_s),
+    }
+}
+
+/// A node's wall-clock time, with a fixed skew of up to 30 seconds.
+pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
+    let offset = mixed(swarm.seed ^ node as u64) % 30;
+    UnixSeconds(SIMULATION_BEGAN.0 + offset + now.0 / 1_000_000_000)
+}
+
+/// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.
+pub(crate) fn maybe_end_soon(process: &mut Process, swarm: &Swarm, chance: &mut Chance) {
+    if swarm.crash > 0 && chance.one_in(2) {
+        process.fuse = Some(chance.below(6));
+    }
+}
+
+/// Sends a trim to an offset near the start, near the end, in between, or occasionally beyond the end.
+/// Returns the request id and the offset.
+pub(crate) fn ask(
+    group: GroupId,
+    position: usize,
+    line: &mut Line,
+    context: &mut Context<'_>,
+) -> (u64, u64) {
+    let end = context.history.known_end(position);
+    let start = context.oracle.past(position).latest().min(end);
+    let chance: &mut Chance = context.chance;
+    let before = match chance.below(8) {
+        0 => start + chance.below(3),
+        1 => chance.below(end + 3),
+        2..=4 => end.saturating_sub(chance.below(4)).max(start),
+        _ => chance.between(start, end),
+    };
+    let group = group.0;
+    let request = line.ask(|request| TrimRequest {
+        request,
+        before,
+        group,
+    });
+    (request, before)
+}
+
+/// Checks the reply to a trim. If the node is not the leader, returns its leader hint, which is 0 if unknown.
+pub(crate) fn judge_reply(
+    position: usize,
+    before: u64,
+    reply: &ArchivedTrimReply,
+    context: &mut Context<'_>,
+) -> Option<u64> {
+    let (first, end) = (reply.first_offset.to_native(), reply.end_offset.to_native());
+    let past = context.oracle.past(position);
+    assert!(past.is_start(first), "nobody decided to begin at {first}");
+    assert!(
+        end <= context.oracle.end_offset(position),
+        "a log that is trimmed ends behind what is decided"
+    );
+    match TrimOutcome::from_code(reply.outcome).expect("a known outcome") {
+        TrimOutcome::Done => {
+            assert!(first >= before, "trimmed to {first}, asked for {before}");
+            context.history.on_trimmed(position, first);
+            None
+        }
+        TrimOutcome::BeyondEnd => {
+            assert!(before > end, "{before} is not beyond {end}");
+            None
+        }
+        TrimOutcome::NotLeader => Some(reply.leader.to_native()),
+        TrimOutcome::Busy => None,
+        TrimOutcome::UnknownLog => panic!("a node does not know its log"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::check::fixtures::{Court, append, assert_breaks, block, trim};
+
+    fn content(trim: Option<u64>, record_count: u32) -> Content {
+        let append = Appended {
+            producer: 1,
+            epoch: 1,
+            sequence: 0,
+            record_count,
+        };
+        Content {
+            group: GroupId(1),
+            index: Index(1),
+            sum: 0,
+            appends: if trim.is_some() {
+                Vec::new()
+            } else {
+                vec![append]
+            },
+            trim,
+        }
+    }
+
+    #[test]
+    fn a_start_is_as_of_a_commit_and_never_goes_back() {
+        let (mut past, mut marks) = (Past::default(), Marks::default());
+        past.is_kept = true;
+        past.decide(Index(1), None, &mut marks);
+        past.decide(Index(2), Some(&content(None, 10)), &mut marks);
+        past.decide(Index(3), Some(&content(Some(7), 0)), &mut marks);
+        past.decide(Index(4), Some(&content(Some(4), 0)), &mut marks);
+        past.decide(Index(5), Some(&content(None, 5)), &mut marks);
+        past.decide(Index(6), Some(&content(Some(15), 0)), &mut marks);
+        let starts = [2, 3, 4, 5, 6].map(|index| past.start_at(Index(index)));
+        assert_eq!(starts, [0, 7, 7, 7, 15]);
+        assert_eq!(
+            (past.latest(), marks.trims, marks.trims_retained),
+            (15, 2, 2)
+        );
+        assert!(past.is_start(0) && past.is_start(7) && !past.is_start(4));
+        let offsets = |from, to| {
+            past.between(from, to)
+                .iter()
+                .map(|(at, _)| *at)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(offsets(0, 15), [0, 10]);
+        assert_eq!(offsets(0, 10), [0]);
+    }
+
+    #[test]
+    fn a_trim_that_nobody_asked_for_is_found() {
+        let decide = |is_kept, before| {
+            let mut past = Past {
+                is_kept,
+                ..Past::default()
+            };
+            let marks = &mut Marks::default();
+            past.decide(Index(1), Some(&content(None, 10)), marks);
+            past.decide(Index(2), Some(&content(Some(before), 0)), marks);
+        };
+        decide(true, 10);
+        assert_breaks("a log is trimmed, and nobody asked", || decide(false, 7));
+        assert_breaks("what was never there is trimmed", || decide(true, 11));
+    }
+
+    #[test]
+    fn a_false_answer_to_a_trim_is_found() {
+        let judge = |outcome: TrimOutcome, before: u64, first: u64, end: u64| {
+            let log = [block(1, 0, &[append(1, 0, 3)]), trim(2, 3, 2)];
+            let mut court = Court::new(&log);
+            let reply = ArchivedTrimReply {
+                request: 1.into(),
+                first_offset: first.into(),
+                end_offset: end.into(),
+                leader: 2.into(),
+                outcome: outcome.code(),
+            };
+            let (_, mut context) = court.open();
+            judge_reply(0, before, &reply, &mut context)
+        };
+        assert_eq!(judge(TrimOutcome::Done, 2, 2, 3), None);
+        assert_eq!(judge(TrimOutcome::BeyondEnd, 4, 2, 3), None);
+        assert_eq!(judge(TrimOutcome::NotLeader, 2, 0, 3), Some(2));
+        let lies = [
+            ("nobody decided to begin at 1", TrimOutcome::Done, 1, 1, 3),
+            ("a log that is trimmed ends", TrimOutcome::Done, 2, 2, 4),
+            ("trimmed to 2, asked for 3", TrimOutcome::Done, 3, 2, 3),
+            ("3 is not beyond 3", TrimOutcome::BeyondEnd, 3, 2, 3),
+            (
+                "a node does not know its log",
+                TrimOutcome::UnknownLog,
+                2,
+                2,
+                3,
+            ),
+        ];
+        for (sentence, outcome, before, first, end) in lies {
+            assert_breaks(sentence, || {
+                judge(outcome, before, first, end);
+            });
+        }
+    }
+}

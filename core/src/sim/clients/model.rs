@@ -1,0 +1,363 @@
+//! A model client: one connection at a time to the presumed leader, used by a producer, reader, auditor or
+//! caller.
+//!
+//! Like the real client, it is a state machine without I/O or a clock. `step` takes inputs and leaves the
+//! resulting actions in `effects`.
+
+use super::caller::Caller;
+use super::producer::Producer;
+use super::reader::Reader;
+use crate::frame::Lane;
+use crate::frame::assembler::{Assembler, TagPolicy};
+use crate::frame::greeting::Hello;
+use crate::frame::header::ClusterTag;
+use crate::frame::message::{Body, Message};
+use crate::frame::v2::append::Conditions;
+use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
+use crate::id::{ClusterId, Nanos, NodeId};
+use crate::limits::FRAME_ALIGN;
+use crate::log::block::Block;
+use crate::shard::WIRE_VERSION;
+use crate::sim::check::history::History;
+use crate::sim::check::oracle::Oracle;
+use crate::sim::plan::swarm::Swarm;
+use crate::sim::report::marks::Marks;
+use crate::sim::rng::Chance;
+use crate::sim::world::network::Chunk;
+use crate::sim::world::node::{CLUSTER, Node, party_of};
+use bytes::{Bytes, BytesMut};
+
+/// Upper bound on the size of a request's header and body.
+const HEAD_SIZE: usize = 128;
+
+/// An input to a client.
+#[derive(Debug)]
+pub(crate) enum ClientInput {
+    /// Its timer fired.
+    Tick,
+    /// Its dial succeeded.
+    Connected,
+    /// Bytes came.
+    Received(Chunk),
+    /// Its connection closed or failed.
+    Closed,
+}
+
+/// An action that the world performs for a client.
+#[derive(Debug)]
+pub(crate) enum ClientEffect {
+    /// Open a connection to a node; there is none at the moment.
+    Dial(usize),
+    /// Send a whole frame.
+    Send(Bytes),
+    /// Close the connection or cancel the dial.
+    HangUp,
+}
+
+/// The parts of the world that a client's step can access.
+pub(crate) struct Context<'c> {
+    pub(crate) now: Nanos,
+    pub(crate) swarm: &'c Swarm,
+    pub(crate) chance: &'c mut Chance,
+    pub(crate) oracle: &'c Oracle,
+    pub(crate) history: &'c mut History,
+    pub(crate) marks: &'c mut Marks,
+    pub(crate) nodes: &'c [Node],
+    /// Whether clients run at full load.
+    pub(crate) is_loaded: bool,
+    /// Whether trace records are wanted.
+    pub(crate) is_traced: bool,
+}
+
+/// The client's end of its connection.
+#[derive(Debug)]
+pub(crate) struct Line {
+    writer: FrameWriter,
+    next_request: u64,
+    pub(crate) effects: Vec<ClientEffect>,
+    /// Descriptions of requests and replies, for the trace.
+    pub(crate) notes: Vec<String>,
+    /// A requested switch to another node: the given one, or any.
+    turn_to: Option<Option<NodeId>>,
+}
+
+impl Line {
+    /// Sends a request with a new id, and returns the id.
+    pub(crate) fn ask<B: Body>(&mut self, body: impl FnOnce(u64) -> B) -> u64 {
+        self.next_request += 1;
+        let request = self.next_request;
+        self.send(&body(request), 0, 0, &[]);
+        request
+    }
+
+    /// As [`Line::ask`], for an append.
+    pub(crate) fn ask_with<B: Body>(
+        &mut self,
+        body: impl FnOnce(u64) -> B,
+        token: u64,
+        sum: u32,
+        payload: &[u8],
+    ) -> u64 {
+        self.next_request += 1;
+        let request = self.next_request;
+        self.send(&body(request), token, sum, payload);
+        request
+    }
+
+    fn send<B: Body>(&mut self, body: &B, token: u64, sum: u32, payload: &[u8]) {
+        let mut bytes = BytesMut::with_capacity(payload.len() + HEAD_SIZE);
+        let size = u32::try_from(payload.len()).expect("small payloads");
+        self.writer
+            .write_with_payload(body, PayloadClaim { size, sum }, &mut bytes);
+        if token > 0 {
+            Conditions {
+                token,
+                ..Conditions::NONE
+            }
+            .extend(&mut bytes);
+        }
+        bytes.extend_from_slice(payload);
+        bytes.extend_from_slice(padding(payload.len()));
+        assert!(bytes.len().is_multiple_of(FRAME_ALIGN));
+        self.effects.push(ClientEffect::Send(bytes.freeze()));
+    }
+
+    /// Adds a trace note if tracing is on.
+    pub(crate) fn note(&mut self, context: &Context<'_>, text: impl FnOnce() -> String) {
+        if context.is_traced {
+            self.notes.push(text());
+        }
+    }
+
+    /// Requests a switch to the node `leader`, or to any node if it is 0.
+    pub(crate) fn turn_to(&mut self, leader: u64) {
+        self.turn_to = Some((leader != 0).then_some(NodeId(leader)));
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Down { until: Nanos },
+    Dialling { since: Nanos },
+    Greeting { since: Nanos },
+    Up,
+}
+
+/// The workload that a client runs.
+#[derive(Debug)]
+pub(crate) enum Role {
+    Producer(Producer),
+    Reader(Reader),
+    Caller(Caller),
+}
+
+/// One client.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) line: Line,
+    state: State,
+    target: usize,
+    assembler: Assembler<Bytes>,
+    /// Whether the connection has received corrupted bytes, which makes invalid frames expected.
+    is_suspect: bool,
+    pub(crate) role: Role,
+}
+
+impl Client {
+    pub(crate) fn new(target: usize, role: Role) -> Self {
+        Self {
+            line: Line {
+                writer: FrameWriter::new(ClusterTag::of(CLUSTER)),
+                next_request: 0,
+                effects: Vec::new(),
+                notes: Vec::new(),
+                turn_to: None,
+            },
+            state: State::Down { until: Nanos(0) },
+            target,
+            assembler: Assembler::new(TagPolicy::Learn),
+            is_suspect: false,
+            role,
+        }
+    }
+
+    /// Processes one input. Returns the time of the next `Tick`.
+    pub(crate) fn step(&mut self, input: ClientInput, context: &mut Context<'_>) -> Nanos {
+        match input {
+            ClientInput::Tick => {}
+            ClientInput::Connected => self.on_connected(context.now),
+            ClientInput::Received(chunk) => self.on_received(chunk, context),
+            ClientInput::Closed => self.on_closed(context),
+        }
+        let mut wake_at = self.on_time(context);
+        if let Some(leader) = self.line.turn_to.take() {
+            self.turn(leader, context);
+            wake_at = self.on_time(context);
+        }
+        wake_at
+    }
+
+    fn on_connected(&mut self, now: Nanos) {
+        assert!(
+            matches!(self.state, State::Dialling { .. }),
+            "connected without dialling"
+        );
+        self.state = State::Greeting { since: now };
+        let hello = Hello {
+            cluster: ClusterId(0).0.to_le_bytes(),
+            lane: Lane::Client.code(),
+            version_min: WIRE_VERSION,
+            version_max: WIRE_VERSION,
+            ..Hello::default()
+        };
+        self.line.send(&hello, 0, 0, &[]);
+    }
+
+    fn on_received(&mut self, chunk: Chunk, context: &mut Context<'_>) {
+        self.is_suspect |= chunk.is_damaged;
+        let Self {
+            line,
+            state,
+            assembler,
+            is_suspect,
+            role,
+            target,
+            ..
+        } = self;
+        let is_damaged = context.nodes[*target].is_damaged;
+        assembler.push(chunk.bytes);
+        loop {
+            let frame = match assembler.next() {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break,
+                Err(refusal) => {
+                    assert!(*is_suspect, "a node sent what is no frame: {refusal}");
+                    context.marks.corruptions_refused += 1;
+                    line.turn_to(0);
+                    break;
+                }
+            };
+            let message = frame.message().expect("a node sends well-formed bodies");
+            match (&message, &mut *role) {
+                (Message::Welcome(_), _) => *state = State::Up,
+                (Message::Refused(_), _) => line.turn_to(0),
+                (Message::AppendReply(reply), Role::Producer(producer)) => {
+                    producer.on_reply(reply, line, context);
+                }
+                (Message::FetchReply(reply), Role::Reader(reader)) => {
+                    // The frame's checksums do not cover blocks, which have their own.
+                    let payload = frame.payload().contiguous();
+                    if *is_suspect && !is_whole(&payload) {
+                        context.marks.corruptions_refused += 1;
+                        line.turn_to(0);
+                        break;
+                    }
+                    reader.on_reply(reply, &payload, is_damaged, line, context);
+                }
+                (Message::TransferReply(_) | Message::Status(_), Role::Reader(reader)) => {
+                    reader.on_other_reply(context.now);
+                }
+                (Message::TrimReply(reply), Role::Reader(reader)) => {
+                    reader.on_trim_reply(reply, line, context);
+                }
+                (Message::AppendReply(reply), Role::Caller(caller)) => {
+                    caller.on_append_reply(reply, line, context);
+                }
+                (Message::FetchReply(reply), Role::Caller(caller)) => {
+                    let payload = frame.payload().contiguous();
+                    caller.on_fetch_reply(reply, &payload, line, context);
+                }
+                (Message::TransferReply(reply), Role::Caller(caller)) => {
+                    caller.on_transfer_reply(reply, line, context);
+                }
+                _ => panic!("a node sent a client what is not for it"),
+            }
+        }
+        assembler.take_released().for_each(drop);
+    }
+
+    fn on_closed(&mut self, context: &mut Context<'_>) {
+        self.hang_up(context);
+        self.turn(None, context);
+    }
+
+    /// Resets the connection state, and pauses briefly before the next dial.
+    fn hang_up(&mut self, context: &mut Context<'_>) {
+        let pause = context
+            .chance
+            .spread(Nanos::from_millis(1), Nanos::from_millis(5));
+        self.state = State::Down {
+            until: context.now.after(pause),
+        };
+        self.assembler = Assembler::new(TagPolicy::Learn);
+        self.is_suspect = false;
+        self.line
+            .effects
+            .retain(|effect| !matches!(effect, ClientEffect::Send(_)));
+        match &mut self.role {
+            Role::Producer(producer) => producer.on_line_lost(context.now),
+            Role::Reader(reader) => reader.on_line_lost(context.now),
+            Role::Caller(caller) => caller.on_line_lost(context.now),
+        }
+    }
+
+    /// Switches to `leader`, or to another node if none is known.
+    fn turn(&mut self, leader: Option<NodeId>, context: &mut Context<'_>) {
+        let any = context.chance.below(context.swarm.node_count as u64) as usize;
+        let target = match &self.role {
+            // An auditor stays with its replica.
+            Role::Reader(reader) if reader.is_audit() => self.target,
+            Role::Caller(caller) => {
+                let next = (self.target + 1) % context.swarm.node_count;
+                let free = leader.map_or(next, party_of);
+                caller.home().unwrap_or(free)
+            }
+            _ => leader.map_or(any, party_of),
+        };
+        if leader.is_some() && target == self.target && self.state == State::Up {
+            return;
+        }
+        if !matches!(self.state, State::Down { .. }) {
+            self.hang_up(context);
+            self.line.effects.push(ClientEffect::HangUp);
+        }
+        self.target = target;
+    }
+
+    /// Handles timeouts and due requests. Returns the next wake-up time.
+    fn on_time(&mut self, context: &mut Context<'_>) -> Nanos {
+        let (now, patience) = (context.now, context.swarm.client_patience);
+        match self.state {
+            State::Down { until } if until > now => until,
+            State::Down { .. } => {
+                self.state = State::Dialling { since: now };
+                self.line.effects.push(ClientEffect::Dial(self.target));
+                now.after(patience)
+            }
+            State::Dialling { since } | State::Greeting { since } => {
+                let deadline = since.after(patience);
+                if deadline <= now {
+                    self.line.turn_to(0);
+                }
+                deadline
+            }
+            State::Up => match &mut self.role {
+                Role::Producer(producer) => producer.on_time(&mut self.line, context),
+                Role::Reader(reader) => reader.on_time(&mut self.line, context),
+                Role::Caller(caller) => caller.on_time(&mut self.line, context),
+            },
+        }
+    }
+}
+
+/// Whether a payload consists of blocks with valid checksums.
+fn is_whole(payload: &[u8]) -> bool {
+    let mut at = 0;
+    while at < payload.len() {
+        let Ok(block) = Block::check(&payload[at..]) else {
+            return false;
+        };
+        at += block.bytes().len();
+    }
+    true
+}

@@ -1,0 +1,459 @@
+//! A model producer. It numbers its records, keeps a few appends in flight, and retries unanswered ones with
+//! the same sequence number.
+//!
+//! It is deliberately simple rather than fast. `Client` chooses the node.
+
+use std::collections::VecDeque;
+
+use super::model::{Context, Line};
+use crate::frame::client::{Append, ArchivedAppendReply};
+use crate::frame::code::{NotCommittedReason, Outcome};
+use crate::frame::sum::crc32c;
+use crate::id::{GroupId, Nanos};
+use crate::log::block::write_record;
+use crate::sim::check::history::{Life, RECORD_SIZE_MIN, put_record};
+
+/// Total bytes that producers append at full rate: enough to wrap a large journal, while the simulated disks
+/// still fit in memory.
+const LOAD_SIZE_MAX: usize = 64 << 20;
+
+/// Mean pause between appends beyond `LOAD_SIZE_MAX`.
+const PAUSE_BEYOND: Nanos = Nanos::from_millis(500);
+
+/// Number of acknowledged appends remembered, to check duplicate replies.
+const ACKED_COUNT_MAX: usize = 16;
+
+/// An unacknowledged append.
+#[derive(Debug)]
+struct Pending {
+    /// The append's ordinal within its epoch.
+    number: usize,
+    sequence: u64,
+    version: u32,
+    record_count: u32,
+    payload: Vec<u8>,
+    sum: u32,
+    token: u64,
+    /// The request id on the current connection; `None` if it still has to be sent.
+    request: Option<u64>,
+    sent_at: Nanos,
+    try_count: u32,
+    /// Every attempt was answered "not committed", so no replica can have it.
+    is_nowhere: bool,
+}
+
+/// One producer and its log.
+#[derive(Debug)]
+pub(crate) struct Producer {
+    pub(crate) id: u64,
+    epoch: u32,
+    pub(crate) group: GroupId,
+    /// Position of the group among the logs.
+    pub(crate) position: usize,
+    next_number: usize,
+    next_sequence: u64,
+    pending: VecDeque<Pending>,
+    /// Request id, producer epoch and sequence number of the latest acknowledged appends.
+    acked: VecDeque<(u64, Life, u64)>,
+    /// Total bytes of all its appends.
+    made_size: usize,
+    append_at: Nanos,
+    resend_at: Nanos,
+    /// Consecutive unsuccessful replies.
+    setback_count: u32,
+    /// Whether an append made after the last [`Producer::expect`] was acknowledged.
+    fresh_acked: bool,
+    fresh_from: u64,
+    is_stopped: bool,
+    /// Its log is deleted.
+    is_abandoned: bool,
+}
+
+impl Producer {
+    pub(crate) fn new(id: u64, group: GroupId, position: usize) -> Self {
+        Self {
+            id,
+            epoch: 1,
+            group,
+            position,
+            next_number: 0,
+            next_sequence: 0,
+            pending: VecDeque::new(),
+            acked: VecDeque::new(),
+            made_size: 0,
+            append_at: Nanos(0),
+            resend_at: Nanos(0),
+            setback_count: 0,
+            fresh_acked: false,
+            fresh_from: 0,
+            is_stopped: false,
+            is_abandoned: false,
+        }
+    }
+
+    fn life(&self) -> Life {
+        (self.id, self.epoch)
+    }
+
+    /// Starts waiting for the acknowledgement of a new append.
+    pub(crate) fn expect(&mut self) {
+        self.fresh_from = self.next_sequence;
+        self.fresh_acked = false;
+    }
+
+    /// Whether an append made since `expect` was acknowledged, or the log was deleted.
+    pub(crate) fn has_fresh_ack(&self) -> bool {
+        self.fresh_acked || self.is_abandoned
+    }
+
+    pub(crate) fn abandon(&mut self) {
+        self.pending.clear();
+        (self.is_stopped, self.is_abandoned) = (true, true);
+    }
+
+    /// Resumes appending, unless the log was deleted.
+    pub(crate) fn resume(&mut self, now: Nanos) {
+        self.is_stopped = self.is_abandoned;
+        self.append_at = now;
+    }
+
+    /// Makes no new appends.
+    pub(crate) fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    /// Whether no append is outstanding.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(crate) fn on_line_lost(&mut self, now: Nanos) {
+        for pending in &mut self.pending {
+            // The outcome of an append in flight is now unknown.
+            pending.is_nowhere &= pending.request.is_none();
+            pending.request = None;
+        }
+        self.resend_at = now;
+    }
+
+    pub(crate) fn on_time(&mut self, line: &mut Line, context: &mut Context<'_>) -> Nanos {
+        let (now, patience) = (context.now, context.swarm.client_patience);
+        let silent =
+            |pending: &Pending| pending.request.is_some() && pending.sent_at.after(patience) <= now;
+        if self.pending.iter().any(silent) {
+            line.turn_to(0);
+            return now.after(patience);
+        }
+        if self.has_room(context) && self.append_at <= now {
+            self.make_some(context);
+        }
+        if self.resend_at <= now {
+            self.send_all(line, context);
+        }
+        let mut wake_at = now.after(patience);
+        if let Some(oldest) = self
+            .pending
+            .iter()
+            .find(|pending| pending.request.is_some())
+        {
+            wake_at = wake_at.min(oldest.sent_at.after(patience));
+        }
+        if self.pending.iter().any(|pending| pending.request.is_none()) {
+            wake_at = wake_at.min(self.resend_at);
+        }
+        if self.has_room(context) {
+            wake_at = wake_at.min(self.append_at);
+        }
+        wake_at.max(now.after(Nanos(1)))
+    }
+
+    /// Whether the window allows another append. The log deduplicates only a producer's last few appends, so
+    /// the window is measured from the oldest unanswered one.
+    fn has_room(&self, context: &Context<'_>) -> bool {
+        let oldest = self
+            .pending
+            .front()
+            .map_or(self.next_number, |pending| pending.number);
+        !self.is_stopped && self.next_number - oldest < context.swarm.window
+    }
+
+    /// Creates a random number of appends, within the window, and lengthens the next pause in proportion.
+    fn make_some(&mut self, context: &mut Context<'_>) {
+        let swarm = context.swarm;
+        let volley = context.chance.between(1, swarm.volley);
+        let every = if !context.is_loaded {
+            swarm.quiet_append_every
+        } else if self.made_size < LOAD_SIZE_MAX / swarm.producer_count {
+            swarm.append_every
+        } else {
+            PAUSE_BEYOND
+        };
+        let mut pause = Nanos(0);
+        for _ in 0..volley {
+            if self.has_room(context) {
+                self.make(context);
+                pause = pause.after(context.chance.about(every));
+                self.append_at = context.now.after(pause);
+            }
+        }
+    }
+
+    fn make(&mut self, context: &mut Context<'_>) {
+        let swarm = context.swarm;
+        if context.chance.per_mille(swarm.epoch_per_mille) {
+            // Forget the appends in flight, as a crashed producer would.
+            context.marks.epochs += 1;
+            self.begin_epoch();
+        }
+        let record_count = context.chance.between(1, swarm.record_count_max) as u32;
+        let sequence = self.next_sequence;
+        self.next_sequence += u64::from(record_count);
+        let mut pending = self.sealed(sequence, record_count, 0, context);
+        pending.number = self.next_number;
+        self.next_number += 1;
+        self.made_size += pending.payload.len();
+        self.pending.push_back(pending);
+    }
+
+    fn begin_epoch(&mut self) {
+        self.epoch += 1;
+        self.next_number = 0;
+        self.next_sequence = 0;
+        self.pending.clear();
+    }
+
+    fn sealed(
+        &self,
+        sequence: u64,
+        record_count: u32,
+        version: u32,
+        context: &mut Context<'_>,
+    ) -> Pending {
+        // Reserve space for the largest records and their headers.
+        let size_max = RECORD_SIZE_MIN as u64 + context.swarm.record_size_max;
+        let mut payload = Vec::with_capacity(record_count as usize * (size_max as usize + 8));
+        let mut record = Vec::with_capacity(size_max as usize);
+        for number in sequence..sequence + u64::from(record_count) {
+            let size = context.chance.below(context.swarm.record_size_max + 1) as usize;
+            let size = RECORD_SIZE_MIN + size;
+            put_record(&mut record, self.life(), version, number, size);
+            write_record(&mut payload, &record);
+        }
+        context
+            .history
+            .on_made(self.life(), sequence, record_count, version);
+        Pending {
+            number: 0,
+            sequence,
+            version,
+            record_count,
+            sum: crc32c(&payload),
+            token: context.history.token_of(self.id),
+            payload,
+            request: None,
+            sent_at: Nanos(0),
+            try_count: 0,
+            is_nowhere: true,
+        }
+    }
+
+    fn send_all(&mut self, line: &mut Line, context: &mut Context<'_>) {
+        let (group, producer, epoch) = (self.group.0, self.id, self.epoch);
+        for pending in self
+            .pending
+            .iter_mut()
+            .filter(|pending| pending.request.is_none())
+        {
+            let Pending {
+                sequence,
+                record_count,
+                sum,
+                ..
+            } = *pending;
+            let body = |request| Append {
+                request,
+                producer,
+                sequence,
+                offset_min: 0,
+                group,
+                record_count,
+                epoch,
+            };
+            pending.request = Some(line.ask_with(body, pending.token, sum, &pending.payload));
+            line.note(context, || {
+                format!("sends append {sequence} of {record_count} records to log {group}")
+            });
+            pending.sent_at = context.now;
+            context.marks.retries += u64::from(pending.try_count > 0);
+            pending.try_count += 1;
+        }
+    }
+
+    pub(crate) fn on_reply(
+        &mut self,
+        reply: &ArchivedAppendReply,
+        line: &mut Line,
+        context: &mut Context<'_>,
+    ) {
+        let request = reply.request.to_native();
+        let found = self
+            .pending
+            .iter()
+            .position(|pending| pending.request == Some(request));
+        let Some(at) = found else {
+            return self.on_reply_again(reply, context);
+        };
+        match Outcome::from_code(reply.outcome).expect("a known outcome") {
+            Outcome::Committed => {
+                let (sequence, offset) = (self.pending[at].sequence, reply.offset.to_native());
+                line.note(context, || {
+                    format!("append {sequence} is committed at {offset}")
+                });
+                self.on_committed(at, offset, context);
+            }
+            Outcome::Unknown => {
+                let sequence = self.pending[at].sequence;
+                line.note(context, || format!("append {sequence} is unknown"));
+                context.marks.unknown += 1;
+                self.pending[at].request = None;
+                self.pending[at].is_nowhere = false;
+                self.set_back(line, reply.leader.to_native(), context);
+            }
+            Outcome::NotCommitted => self.on_refused(at, reply, line, context),
+        }
+    }
+
+    /// Checks a further reply to an acknowledged append, caused by a duplicated frame. A committed append
+    /// must keep its offset.
+    fn on_reply_again(&mut self, reply: &ArchivedAppendReply, context: &mut Context<'_>) {
+        let request = reply.request.to_native();
+        let mut acked = self.acked.iter().rev();
+        let acked = acked.find(|(of, _, _)| *of == request);
+        let Some((_, life, sequence)) = acked.copied() else {
+            return;
+        };
+        if Outcome::from_code(reply.outcome) == Some(Outcome::Committed) {
+            let offset = reply.offset.to_native();
+            let committed = context.oracle.committed(self.position);
+            let history = &mut context.history;
+            let again = history.on_acked(self.position, life, sequence, offset, committed);
+            assert!(again, "it was acknowledged before");
+            context.marks.acked_twice += 1;
+        }
+    }
+
+    fn on_committed(&mut self, at: usize, offset: u64, context: &mut Context<'_>) {
+        self.setback_count = 0;
+        let pending = self.pending.remove(at).expect("found just now");
+        if self.acked.len() == ACKED_COUNT_MAX {
+            self.acked.pop_front();
+        }
+        let request = pending.request.expect("it was found by that");
+        self.acked
+            .push_back((request, self.life(), pending.sequence));
+        let committed = context.oracle.committed(self.position);
+        let life = self.life();
+        let sequence = pending.sequence;
+        let again = context
+            .history
+            .on_acked(self.position, life, sequence, offset, committed);
+        assert!(!again, "it is acknowledged for the first time");
+        context.marks.acked += 1;
+        self.fresh_acked |= sequence >= self.fresh_from;
+    }
+
+    fn on_refused(
+        &mut self,
+        at: usize,
+        reply: &ArchivedAppendReply,
+        line: &mut Line,
+        context: &mut Context<'_>,
+    ) {
+        let reason = NotCommittedReason::from_code(reply.reason).expect("a known reason");
+        context.marks.refused += 1;
+        let sequence = self.pending[at].sequence;
+        line.note(context, || {
+            format!("append {sequence} is refused: {reason}")
+        });
+        self.pending[at].request = None;
+        let leader = reply.leader.to_native();
+        match reason {
+            NotCommittedReason::NotLeader | NotCommittedReason::Stopping => {
+                self.maybe_replace(at, context);
+                // This node will refuse the other appends in flight too.
+                line.turn_to(leader);
+                self.set_back(line, 0, context);
+            }
+            // The node detected corruption in transit.
+            NotCommittedReason::Malformed if context.marks.corrupted > 0 => {
+                context.marks.corruptions_refused += 1;
+                self.set_back(line, 0, context);
+            }
+            NotCommittedReason::Overloaded
+            | NotCommittedReason::DiskFull
+            | NotCommittedReason::Transferring => {
+                context.marks.overloaded += u64::from(reason == NotCommittedReason::Overloaded);
+                self.maybe_replace(at, context);
+                let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
+                self.resend_at = context.now.after(wait);
+            }
+            NotCommittedReason::SequenceGap => {
+                // An earlier append was refused or lost, or this leader is stale.
+                self.set_back(line, 0, context);
+                if at == 0 && self.setback_count > 3 {
+                    line.turn_to(0);
+                }
+            }
+            // The node has yet to learn of a new log.
+            NotCommittedReason::UnknownLog
+                if self.position >= context.swarm.group_count as usize =>
+            {
+                line.turn_to(0);
+                self.set_back(line, 0, context);
+            }
+            NotCommittedReason::Fenced => {
+                context.history.on_stale(self.life(), sequence);
+                self.begin_epoch();
+                self.fresh_from = 0;
+            }
+            reason => panic!(
+                "{:?} {} is refused: {reason}",
+                self.life(),
+                self.pending[at].sequence
+            ),
+        }
+    }
+
+    /// May replace an append that no replica can have by different records with the same sequence number.
+    fn maybe_replace(&mut self, at: usize, context: &mut Context<'_>) {
+        let Pending {
+            sequence,
+            record_count,
+            version,
+            is_nowhere,
+            ..
+        } = self.pending[at];
+        let is_safe = is_nowhere && !context.swarm.client_faults;
+        if is_safe && context.chance.per_mille(context.swarm.replace_per_mille) {
+            context.marks.replaced += 1;
+            let mut pending = self.sealed(sequence, record_count, version + 1, context);
+            pending.number = self.pending[at].number;
+            pending.try_count = self.pending[at].try_count;
+            self.pending[at] = pending;
+        }
+    }
+
+    fn set_back(&mut self, line: &mut Line, leader: u64, context: &mut Context<'_>) {
+        self.setback_count += 1;
+        if leader != 0 {
+            line.turn_to(leader);
+        }
+        let pause = context
+            .chance
+            .spread(Nanos::from_micros(200), Nanos::from_millis(3));
+        self.resend_at = context.now.after(pause);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,682 @@
+//! The options of a run, derived from its seed.
+//!
+//! Each seed enables only some kinds of fault (swarm testing), because faults mask each other and a cluster
+//! under constant faults makes no progress. A weight or rate of zero disables the fault.
+
+use std::fmt;
+
+use super::display::Shown as _;
+use super::schedule;
+use crate::id::Nanos;
+use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, RECORD_SIZE_MAX, RUN_SIZE_MAX};
+use crate::log::ring::Ring;
+use crate::raft::Bounds;
+use crate::shard::Shape;
+use crate::sim::rng::Chance;
+
+const MICRO: u64 = 1_000;
+const MILLI: u64 = 1_000_000;
+
+/// The maximum election timeout, whatever the latency.
+pub(crate) const PATIENCE_MAX: Nanos = Nanos(3_000 * MILLI);
+
+/// One option of a run, for display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// Its name.
+    pub name: &'static str,
+    /// Its value.
+    pub value: String,
+    /// Whether it enables a fault, which `without` can disable.
+    pub is_trouble: bool,
+}
+
+/// One fault of a run, for display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// The number to pass to `without` to omit this fault.
+    pub number: u32,
+    /// Virtual time of the fault.
+    pub at: Nanos,
+    /// The name of its kind.
+    pub kind: String,
+}
+
+macro_rules! trouble {
+    ($name:ident, $off:expr) => {
+        stringify!($name)
+    };
+}
+
+// `= value` marks an option as a fault, and gives the value that disables it.
+macro_rules! options {
+    ($($(#[$doc:meta])* $name:ident: $type:ty $(= $off:expr)?,)*) => {
+        /// The options of one run.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct Swarm {
+            $($(#[$doc])* pub $name: $type,)*
+        }
+
+        impl Swarm {
+            /// Every option, in the order of their definition.
+            #[must_use]
+            pub fn options(&self) -> Vec<Choice> {
+                vec![$(Choice {
+                    name: stringify!($name),
+                    value: self.$name.shown(),
+                    is_trouble: false $(|| self.$name != $off)?,
+                },)*]
+            }
+
+            /// Names of the fault options, which `without` can disable.
+            #[must_use]
+            pub fn troubles() -> Vec<&'static str> {
+                [$($(trouble!($name, $off),)?)*].to_vec()
+            }
+
+            /// The same run without the named fault option, or without the fault of that number. Returns
+            /// `None` if that changes nothing.
+            #[must_use]
+            pub fn without(&self, name: &str) -> Option<Self> {
+                let mut less = self.clone();
+                match name {
+                    $($(stringify!($name) => less.$name = $off,)?)*
+                    _ => match name.parse() {
+                        Ok(number) if !less.skipped.contains(&number) => less.skipped.push(number),
+                        _ => {}
+                    },
+                }
+                (less != *self).then_some(less)
+            }
+
+            /// Disables all fault options.
+            pub(crate) fn calm(&mut self) {
+                $($(self.$name = $off;)?)*
+                // Give clients enough time to reread a whole log.
+                let patience = self.client_patience.max(self.patience());
+                self.client_patience = patience.max(Nanos(500 * MILLI));
+            }
+        }
+
+        impl fmt::Display for Swarm {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                $(writeln!(f, "  {:<22} {}", stringify!($name), self.$name.shown())?;)*
+                Ok(())
+            }
+        }
+    };
+}
+
+options! {
+    /// The seed for all random choices.
+    seed: u64,
+    /// Number of nodes, all initially voters.
+    node_count: usize,
+    /// Number of logs per shard.
+    group_count: u32,
+    /// Clients that append.
+    producer_count: usize,
+    /// Clients that read, and occasionally request a leadership transfer.
+    reader_count: usize,
+    /// Length of the period that contains all bursts.
+    fault_span: Nanos,
+    /// Interval between the starts of bursts.
+    burst_every: Nanos,
+    /// How long a burst lasts.
+    burst_span: Nanos,
+    /// Number of faults per burst.
+    fault_count: u32,
+    /// Faults left out, by number.
+    skipped: Vec<u32>,
+    /// Minimum number of appends acknowledged in each burst and its recovery.
+    quota: u64,
+    /// Buffer and file sizes of every shard.
+    shape: Shape,
+
+    /// Minimum one-way network latency.
+    delay: Nanos,
+    /// Maximum uniform jitter added to `delay`.
+    delay_spread: Nanos,
+    /// Mean of an additional, roughly exponential delay.
+    tail: Nanos = Nanos(0),
+    /// Frames with a long extra delay, per mille.
+    slow_per_mille: u32 = 0,
+    /// Maximum of that extra delay.
+    slow_span: Nanos,
+    /// Frames lost, per mille.
+    drop_per_mille: u32 = 0,
+    /// Frames that arrive twice, per mille.
+    duplicate_per_mille: u32 = 0,
+    /// Frames that overtake the one before, per mille.
+    reorder_per_mille: u32 = 0,
+    /// Frames that arrive in two pieces, per mille.
+    split_per_mille: u32 = 0,
+    /// Frames that arrive damaged, per mille.
+    corrupt_per_mille: u32 = 0,
+    /// Maximum bytes in flight per connection and direction. Excess frames are dropped.
+    queue_size_max: usize = 16 << 20,
+    /// Whether client connections also drop, duplicate and reorder frames.
+    client_faults: bool = false,
+    /// Whether frames blocked by a partition are retransmitted, as in TCP, instead of dropped.
+    retransmit: bool,
+
+    /// Weight of partitions among the fault kinds.
+    partition: u32 = 0,
+    /// Mean duration of a partition.
+    partition_span: Nanos,
+    /// Weight of one-way partitions.
+    one_way: u32 = 0,
+    /// Weight of random connectivity graphs.
+    graph: u32 = 0,
+    /// Weight of flapping links.
+    flap: u32 = 0,
+    /// Weight of pauses in the delivery to a node.
+    clog: u32 = 0,
+    /// Weight of limits on a node's receive rate.
+    slow_receiver: u32 = 0,
+    /// Weight of connection resets, and of misrouted connections.
+    reset: u32 = 0,
+    /// Weight of half-open connections.
+    half_open: u32 = 0,
+    /// Weight of connection evictions by a node.
+    turn_away: u32 = 0,
+
+    /// Weight of crashes of one process.
+    crash: u32 = 0,
+    /// Weight of simultaneous crashes of all processes.
+    crash_all: u32 = 0,
+    /// Weight of crashes followed by another during recovery.
+    crash_twice: u32 = 0,
+    /// Weight of crashes at a disk completion.
+    crash_at_completion: u32 = 0,
+    /// Crashes a process at this disk completion, counted from the start of the run. No seed sets it; it is
+    /// for tests that try every crash point.
+    crash_after: u64 = 0,
+    /// The node that `crash_after` applies to.
+    crash_after_node: usize,
+    /// Weight of graceful stops.
+    stop: u32 = 0,
+    /// Whether a node stops gracefully in the fault-free period after each burst.
+    calm_stop: bool = false,
+    /// Mean time until a restart.
+    restart_span: Nanos,
+    /// Crashes with power loss, per mille.
+    power_per_mille: u32,
+    /// Weight of event loop stalls.
+    stall: u32 = 0,
+    /// Mean duration of a stall.
+    stall_span: Nanos,
+    /// Weight of freezes, which last two election timeouts on average.
+    freeze: u32 = 0,
+    /// Weight of CPU starvation.
+    starve: u32 = 0,
+    /// Weight of forward clock jumps.
+    clock_jump: u32 = 0,
+    /// Maximum drift of a clock from true time, in parts per 1024.
+    drift: i64 = 0,
+    /// Shortest pause between two turns of a loop.
+    turn_span: Nanos,
+    /// Longest pause between two turns of a loop.
+    sleep_span: Nanos,
+    /// Maximum backoff before redialling a peer.
+    redial_span: Nanos,
+
+    /// Minimum disk latency.
+    store_delay: Nanos,
+    /// Maximum uniform jitter added to `store_delay`.
+    store_spread: Nanos,
+    /// Disk operations with a long extra delay, per mille.
+    stuck_per_mille: u32 = 0,
+    /// Maximum of that extra delay, and the mean duration of a disk stall.
+    stuck_span: Nanos,
+    /// Weight of full disks, which refuse segment writes.
+    full: u32 = 0,
+    /// Mean time for which a disk stays full.
+    full_span: Nanos,
+    /// Weight of filling all disks and then crashing all processes.
+    squeeze: u32 = 0,
+    /// Weight of read and write errors.
+    disk_error: u32 = 0,
+    /// Weight of disk stalls.
+    disk_stall: u32 = 0,
+    /// Weight of corruption of durable data while the process is down.
+    damage: u32 = 0,
+    /// Weight of corruption and lost writes while the process runs.
+    rot: u32 = 0,
+    /// Weight of two partitions in a row, with corruption of the node common to both majorities.
+    relay: u32 = 0,
+    /// Corruption targets the last journal writes, whose durability is not yet recorded. No seed sets it,
+    /// because recovery cannot distinguish that from a write that never completed.
+    damage_last: bool = false,
+    /// Whether a segment is corrupted before the final audit.
+    segment_damage: bool = false,
+    /// Whether all disks are corrupted at once after the audit.
+    ruin: bool = false,
+    /// Whether a minority stays partitioned after a burst until the majority makes progress.
+    minority_late: bool = false,
+    /// Whether the run ends with a fault-free period in which messages are counted.
+    is_watched: bool,
+
+    /// A producer's pause between appends.
+    append_every: Nanos,
+    /// The clients' pause between requests in fault-free periods.
+    quiet_append_every: Nanos,
+    /// Maximum number of appends that a producer creates at once.
+    volley: u64,
+    /// Maximum number of appends in flight per producer.
+    window: usize,
+    /// Maximum number of records per append.
+    record_count_max: u64,
+    /// Maximum size of a record, excluding its identifying prefix.
+    record_size_max: u64,
+    /// Request timeout, after which a client tries another node.
+    client_patience: Nanos,
+    /// Appends before which a producer starts a new epoch, per mille.
+    epoch_per_mille: u32 = 0,
+    /// Refused appends that a producer replaces with different records, per mille.
+    replace_per_mille: u32 = 0,
+    /// A reader's pause between reads.
+    read_every: Nanos,
+    /// Reader requests that are leadership transfers, per mille.
+    transfer_per_mille: u32 = 0,
+    /// Reader requests that are trims, per mille.
+    trim_per_mille: u32 = 0,
+    /// Retention limit in bytes of segments; 0 keeps everything.
+    retained_size: u64 = 0,
+    /// Retention limit in seconds, by the leader's wall clock; 0 keeps everything.
+    retained_age_s: u64 = 0,
+    /// Whether Raft's full state check runs after every step instead of periodically.
+    check_all: bool,
+}
+
+/// Picks small sizes, so that journals wrap, caches evict and segments roll. With `is_large`, the largest
+/// records just fit.
+fn shape(chance: &mut Chance, group_count: u32, is_large: bool) -> Shape {
+    let ring = Ring {
+        file_size: if is_large { 16 << 20 } else { 512 << 10 },
+        file_count: chance.pick(&[3, 3, 4]),
+        run_size: if is_large { RUN_SIZE_MAX } else { 64 << 10 },
+    };
+    // All uncommitted data must fit in the ring without its oldest and newest files.
+    let undecided = ring.file_size * u64::from(ring.file_count - 2) / u64::from(group_count);
+    Shape {
+        ring,
+        // Just enough for a few write batches.
+        arena_size: 4 * ring.run_size,
+        arena_count: chance.between(2, 6) as usize,
+        segment_write_size: chance.pick(&[64 << 10, 128 << 10, 512 << 10]),
+        segment_size_max: chance.pick(&[128 << 10, 400 << 10, 4 << 20]),
+        segment_read_size: ring.run_size + chance.pick(&[8 << 10, 64 << 10, 960 << 10]),
+        catch_up_size: chance.pick(&[1, 64 << 10, 256 << 10]),
+        bounds: Bounds {
+            tail_keep_count: chance.pick(&[0, 10, 100, 1024]),
+            undecided_size_full: undecided - ring.run_size as u64,
+        },
+        ..Shape::SMALL
+    }
+}
+
+impl Swarm {
+    /// The options of a quick seed: one burst of a second or two on a fast network.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        let mut chance = Chance::new(seed ^ 0x5357_4152_4d00_0000);
+        let c = &mut chance;
+        let unit = if c.one_in(8) {
+            10 * MILLI
+        } else {
+            c.pick(&[50, 200, 500, 2_000]) * MICRO
+        };
+        let node_count = c.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7]);
+        let mut swarm = Self::drawn(seed, node_count, unit, 1, c);
+        swarm.burst_span = Nanos(c.between(400, 1_600) * MILLI);
+        swarm.burst_every = swarm.burst_span;
+        swarm.fault_span = swarm.burst_span;
+        swarm.fault_count = c.pick(&[0, 2, 5, 10, 20, 40]);
+        if swarm.relay > 0 {
+            swarm.make_room();
+        }
+        if c.one_in(100) {
+            swarm.make_large(c);
+        } else {
+            swarm.maybe_make_tight();
+            swarm.maybe_make_trimmed();
+        }
+        swarm
+    }
+
+    /// The options of a whole seed: ten mostly quiet minutes with bursts of faults and load, totalling more
+    /// than 50 faults and 2,000 appends. Latency is usually higher than in a quick seed, because that means
+    /// fewer heartbeats to simulate. One seed in 80 still has a fast network.
+    #[must_use]
+    pub fn whole(seed: u64) -> Self {
+        let mut chance = Chance::new(seed ^ 0x5357_4152_4d57_4f4c);
+        let c = &mut chance;
+        let unit = match c.below(400) {
+            0 => 2,
+            1..=4 => 10,
+            5..=24 => 50,
+            25..=64 => 100,
+            65..=144 => 200,
+            _ => 320,
+        };
+        // Heartbeats grow quadratically with the node count, so keep fast clusters small.
+        let node_count = match c.below(60) {
+            _ if unit <= 100 => 3,
+            0 => 7,
+            1 => 6,
+            2..=5 => 5,
+            6..=10 => 4,
+            _ => 3,
+        };
+        let (unit, stretch) = (unit * MILLI, (unit / 2).min(75));
+        let mut swarm = Self::drawn(seed, node_count, unit, stretch, c);
+        swarm.delay_spread = Nanos(c.pick(&[0, unit / 4, unit]));
+        let burst_count = c.between(4, 6);
+        swarm.fault_span = Nanos(600_000 * MILLI);
+        swarm.burst_every = Nanos(swarm.fault_span.0 / burst_count);
+        swarm.burst_span = Nanos(swarm.patience().0 * c.between(4, 10));
+        swarm.quota = 2_000 / burst_count + 20;
+        // Scale the idle intervals with the slower network.
+        swarm.turn_span = Nanos(swarm.turn_span.0 * stretch);
+        swarm.sleep_span = Nanos(1_000 * MILLI);
+        swarm.redial_span = Nanos(3_000 * MILLI);
+        swarm.fault_count = 14;
+        // Enough appends in flight to reach the quota, with small records to save time.
+        swarm.producer_count = c.between(2, 4) as usize;
+        swarm.window = c.between(6, 8) as usize;
+        swarm.volley = c.pick(&[1, 4, 8, 8]);
+        let append_span = swarm.burst_span.0 * swarm.producer_count as u64;
+        swarm.append_every = Nanos(append_span / swarm.quota);
+        swarm.record_count_max = c.pick(&[1, 3, 10]);
+        swarm.record_size_max = c.pick(&[20, 200, 1_000]);
+        swarm.maybe_make_trimmed();
+        swarm
+    }
+
+    /// The faults of the run, in the order in which they come.
+    #[must_use]
+    pub fn faults(&self) -> Vec<Fault> {
+        let bursts = schedule::bursts(self).into_iter();
+        let planned = bursts.flat_map(|burst| burst.faults);
+        planned
+            .map(|fault| Fault {
+                number: fault.number,
+                at: fault.at,
+                kind: fault.kind.to_string(),
+            })
+            .collect()
+    }
+
+    /// The highest fault number, including omitted faults. Numbers start at 1.
+    #[must_use]
+    pub fn fault_number_max(&self) -> u32 {
+        let burst_count = schedule::bursts(self).len() as u32;
+        burst_count * self.fault_count
+    }
+
+    /// The options of a seed in a campaign: whole, or quick for one seed in five. Quick seeds cover what is
+    /// too costly or rare in whole ones: fast networks, single nodes and the largest records.
+    #[must_use]
+    pub fn mixed(seed: u64) -> Self {
+        if Chance::new(seed ^ 0x5357_4152_4d4d_4958).one_in(5) {
+            Self::new(seed)
+        } else {
+            Self::whole(seed)
+        }
+    }
+
+    /// The approximate election timeout on this network.
+    pub(crate) fn patience(&self) -> Nanos {
+        let round_trip = 2 * (self.delay.0 + self.delay_spread.0);
+        Nanos((10 * round_trip).clamp(30 * MILLI, PATIENCE_MAX.0))
+    }
+
+    /// Whether an operator changes logs and members, as in half of the seeds with faults. This type
+    /// cannot grow, so the operator counts as fault number 0.
+    pub(crate) fn has_changes(&self) -> bool {
+        self.seed.is_multiple_of(2)
+            && self.node_count >= 3
+            && self.fault_count > 0
+            && !self.skipped.contains(&0)
+    }
+
+    /// Whether nodes join the frames of a turn into batches. Without them, the network can drop and
+    /// reorder single messages.
+    pub(crate) fn has_batches(&self) -> bool {
+        self.seed % 5 == 4
+    }
+
+    /// The share of a journal file that a log must fill to be linked. Simulated flushes are mostly
+    /// padding, so it is far below that of a real node.
+    pub(crate) fn link_share(&self) -> Option<u64> {
+        [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
+    }
+
+    /// The read lease of every node; 0 unless the clocks are good enough.
+    pub(crate) fn read_lease(&self) -> Nanos {
+        let factor = if self.freeze > 0 { 12 } else { 4 };
+        let is_on = self.drift <= 10 && self.clock_jump == 0 && self.seed % 3 == 2;
+        Nanos(if is_on {
+            (factor * self.patience().0).min(PATIENCE_MAX.0)
+        } else {
+            0
+        })
+    }
+
+    /// Adapts the burst to `relay` faults. Each needs two elections and other faults can spoil it, so make
+    /// most faults relays, which never overlap.
+    fn make_room(&mut self) {
+        self.relay *= 8;
+        self.fault_count = self.fault_count.min(10);
+        self.burst_span = self.burst_span.max(Nanos(1_200 * MILLI));
+        (self.burst_every, self.fault_span) = (self.burst_span, self.burst_span);
+    }
+
+    /// Uses records near the size limit, with buffers that just fit them.
+    fn make_large(&mut self, chance: &mut Chance) {
+        // Each simulated disk needs hundreds of megabytes of memory.
+        self.node_count = self.node_count.min(3);
+        self.group_count = 1;
+        self.shape = shape(chance, 1, true);
+        self.record_count_max = 1;
+        self.record_size_max = RECORD_SIZE_MAX as u64 - 64;
+        self.append_every = Nanos(10 * MILLI);
+        self.read_every = self.read_every.max(Nanos(20 * MILLI));
+        self.fault_count = self.fault_count.min(10);
+        self.window = self.window.min(3);
+        self.client_patience = self.client_patience.max(Nanos(300 * MILLI));
+    }
+
+    /// For one seed in 12, appends so fast that journals fill as soon as segment writes fail. After a restart
+    /// they are then full of blocks that are not known to be committed.
+    fn maybe_make_tight(&mut self) {
+        // A separate generator keeps the seed's other options unchanged.
+        let chance = &mut Chance::new(self.seed ^ 0x5449_4748_5400_0000);
+        if !chance.one_in(12) {
+            return;
+        }
+        self.squeeze = 3;
+        self.full_span = Nanos(chance.between(200, 500) * MILLI);
+        self.fault_count = self.fault_count.max(5);
+        self.burst_span = self.burst_span.max(Nanos(1_000 * MILLI));
+        (self.burst_every, self.fault_span) = (self.burst_span, self.burst_span);
+        (self.producer_count, self.window) = (4, 8);
+        (self.record_count_max, self.record_size_max) = (20, 2_000);
+        self.append_every = Nanos(200 * MICRO);
+    }
+
+    /// For one seed in 8, enables trims by clients or by retention. Segments are usually so small that an
+    /// absent replica falls behind the log's start.
+    fn maybe_make_trimmed(&mut self) {
+        let chance = &mut Chance::new(self.seed ^ 0x5452_494d_5300_0000);
+        if !chance.one_in(8) {
+            return;
+        }
+        let who = chance.below(3);
+        if who != 0 {
+            self.trim_per_mille = chance.pick(&[50, 200, 600]);
+        }
+        if who != 1 {
+            self.retained_size = chance.pick(&[1, 16 << 10, 64 << 10]);
+            let by_age = &mut Chance::new(self.seed ^ 0x4147_4544_0000_0000);
+            if by_age.one_in(2) {
+                (self.retained_size, self.retained_age_s) = (0, by_age.pick(&[1, 20, 100]));
+            }
+        }
+        if chance.one_in(4) {
+            return;
+        }
+        self.shape.segment_write_size = chance.pick(&[4 << 10, 16 << 10, 32 << 10]);
+        self.shape.segment_size_max = chance.pick(&[8 << 10, 32 << 10, 96 << 10]);
+        self.record_size_max = self.record_size_max.max(chance.pick(&[500, 2_000]));
+        self.record_count_max = self.record_count_max.max(3);
+        self.crash += chance.between(2, 8) as u32;
+        self.crash_twice += 1;
+        self.partition += 2;
+        // Outages must last long enough for the others to write whole segments.
+        let away = Nanos(self.burst_span.0 / 4);
+        self.restart_span = self.restart_span.max(away);
+        self.partition_span = self.partition_span.max(away);
+        self.fault_count = self.fault_count.max(5);
+    }
+
+    /// Draws options for a network with a latency of about `unit` nanoseconds. `stretch` multiplies the
+    /// durations of faults.
+    fn drawn(seed: u64, node_count: usize, unit: u64, stretch: u64, c: &mut Chance) -> Self {
+        let some = |c: &mut Chance, one_in: u64, low: u64, high: u64| {
+            if c.one_in(one_in) {
+                c.between(low, high) as u32
+            } else {
+                0
+            }
+        };
+        let span =
+            |c: &mut Chance, low: u64, high: u64| Nanos(c.between(low, high) * MILLI * stretch);
+        // A separate generator keeps the seed's other options unchanged.
+        let later = &mut Chance::new(seed ^ 0x4c41_5445_5200_0000);
+        let quick = c.one_in(4);
+        let group_count = c.pick(&[1, 1, 2, 3]);
+        Self {
+            seed,
+            node_count,
+            group_count,
+            producer_count: c.between(1, 4) as usize,
+            reader_count: c.between(1, 3) as usize,
+            fault_span: Nanos(0),
+            burst_every: Nanos(0),
+            burst_span: Nanos(0),
+            fault_count: 0,
+            skipped: Vec::new(),
+            quota: 0,
+            shape: shape(c, group_count, false),
+
+            delay: Nanos(unit / 2),
+            delay_spread: Nanos(c.pick(&[0, unit / 4, unit, 4 * unit])),
+            tail: Nanos(c.pick(&[0, 0, 0, unit / 2, 2 * unit])),
+            slow_per_mille: some(c, 3, 1, 30),
+            slow_span: span(c, 5, 300),
+            drop_per_mille: some(c, 2, 1, 60),
+            duplicate_per_mille: some(c, 2, 1, 60),
+            reorder_per_mille: some(c, 2, 1, 100),
+            split_per_mille: some(c, 2, 1, 100),
+            corrupt_per_mille: some(c, 4, 1, 20),
+            queue_size_max: c.pick(&[8 << 10, 64 << 10, 16 << 20, 16 << 20, 16 << 20]),
+            client_faults: c.one_in(3),
+            retransmit: c.one_in(2),
+
+            partition: some(c, 2, 1, 4),
+            partition_span: span(c, 5, 500),
+            one_way: some(c, 3, 1, 3),
+            graph: some(c, 3, 1, 3),
+            flap: some(c, 4, 1, 2),
+            clog: some(c, 4, 1, 3),
+            slow_receiver: some(c, 4, 1, 2),
+            reset: some(c, 3, 1, 4),
+            half_open: some(c, 4, 1, 3),
+            turn_away: some(later, 4, 1, 3),
+
+            crash: some(c, 2, 1, 4),
+            crash_all: some(c, 5, 1, 1),
+            crash_twice: some(c, 4, 1, 2),
+            crash_at_completion: some(c, 3, 1, 3),
+            crash_after: 0,
+            crash_after_node: 0,
+            stop: some(later, 4, 1, 3),
+            calm_stop: later.one_in(4),
+            restart_span: span(c, 1, 200),
+            power_per_mille: c.pick(&[0, 300, 1000]),
+            stall: some(c, 3, 1, 3),
+            stall_span: span(c, 5, 400),
+            freeze: some(c, 4, 1, 2),
+            starve: some(c, 5, 1, 2),
+            clock_jump: some(c, 5, 1, 2),
+            drift: c.pick(&[0, 1, 10, 200]),
+            turn_span: Nanos(c.between(10, 200) * MICRO),
+            sleep_span: Nanos(100 * MILLI),
+            redial_span: Nanos(200 * MILLI),
+
+            store_delay: Nanos(c.pick(&[50, 150, 1_000]) * MICRO),
+            store_spread: Nanos(c.pick(&[50, 500, 5_000]) * MICRO),
+            stuck_per_mille: some(c, 3, 1, 20),
+            stuck_span: span(c, 10, 200),
+            full: some(c, 5, 1, 2),
+            full_span: span(c, 20, 400),
+            squeeze: 0,
+            disk_error: some(c, 4, 1, 2),
+            disk_stall: some(c, 4, 1, 2),
+            damage: some(c, 4, 1, 2),
+            rot: some(later, 4, 1, 3),
+            relay: some(&mut Chance::new(seed ^ 0x5245_4c41_5900_0000), 6, 1, 3),
+            damage_last: false,
+            segment_damage: Chance::new(seed ^ 0x5345_474d).one_in(4),
+            ruin: later.one_in(4),
+            minority_late: Chance::new(seed ^ 0x4c41_5445_4d49).one_in(4),
+            is_watched: later.one_in(16),
+
+            append_every: Nanos(if quick {
+                200 * MICRO
+            } else {
+                c.between(1, 10) * MILLI
+            }),
+            quiet_append_every: Nanos(c.between(5_000, 60_000) * MILLI),
+            volley: 1,
+            window: c.between(1, 8) as usize,
+            record_count_max: c.pick(&[1, 3, 20]),
+            record_size_max: c.pick(&[20, 200, 2_000]),
+            client_patience: span(c, 20, 300),
+            epoch_per_mille: some(c, 3, 1, 30),
+            replace_per_mille: some(c, 3, 100, 1000),
+            read_every: span(c, 2, 30),
+            transfer_per_mille: some(c, 3, 5, 100),
+            trim_per_mille: 0,
+            retained_size: 0,
+            retained_age_s: 0,
+            check_all: c.one_in(16),
+        }
+    }
+}
+
+// The largest record must fit in one append together with its prefix.
+const _: () = assert!(RECORD_SIZE_MAX + 64 <= APPEND_PAYLOAD_SIZE_MAX);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_campaign_is_most_of_it_whole() {
+        let is_quick = |seed: &u64| Swarm::mixed(*seed) == Swarm::new(*seed);
+        let quick_count = (0..1_000).filter(is_quick).count();
+        assert!((150..250).contains(&quick_count), "{quick_count}");
+        for seed in (0..1_000).filter(|seed| !is_quick(seed)) {
+            let swarm = Swarm::mixed(seed);
+            assert_eq!(swarm, Swarm::whole(seed));
+            let bursts = swarm.fault_span.0.div_ceil(swarm.burst_every.0);
+            assert!(swarm.fault_span >= Nanos(600_000 * MILLI));
+            assert!((3..=7).contains(&swarm.node_count));
+            assert!(bursts * swarm.quota >= 2_000);
+            assert!(bursts * u64::from(swarm.fault_count) >= 50);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tests of whole runs, and of their event and time limits.
+
+mod elections;
+
+use bytes::BytesMut;
+
+use super::*;
+use crate::frame;
+use crate::frame::header::ClusterTag;
+use crate::frame::peer::{BlockSum, BlockSums};
+use crate::frame::writer::FrameWriter;
+use crate::sim::check::fixtures::{LOG, assert_breaks, swarm};
+use crate::sim::world::link::Link;
+use crate::sim::world::network::Way;
+use crate::sim::world::node::CLUSTER;
+
+fn world() -> World<'static> {
+    World::new(swarm(), Trace::new(None))
+}
+
+#[test]
+fn a_run_has_events_but_not_for_ever() {
+    let mut world = world();
+    assert_breaks("there is always something to come", || next(&mut world));
+    world.begin();
+    next(&mut world);
+    (0..event_count_max(&world)).for_each(|_| world.trace.begin(Nanos(0)));
+    assert_breaks("a storm of events", || next(&mut world));
+}
+
+#[test]
+fn runs_with_faults_link_journal_files() {
+    let links = |seed| {
+        let mut world = World::new(Swarm::new(seed), Trace::new(None));
+        play(&mut world);
+        world.nodes.iter().any(|node| node.disk.link_count > 0)
+    };
+    assert_eq!(
+        (2..80)
+            .step_by(4)
+            .filter(|seed| links(*seed))
+            .take(2)
+            .count(),
+        2
+    );
+}
+
+#[test]
+fn a_link_neither_blocks_a_full_journal_nor_hides_a_lost_write() {
+    for seed in [1_810_528_004, 1_810_527_878] {
+        assert_eq!(run(&Swarm::new(seed), None).err(), None);
+    }
+}
+
+#[test]
+fn whatever_does_not_heal_in_time_is_found() {
+    let mut world = world();
+    world.begin();
+    wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
+    let auditor = Role::Reader(Reader::auditor(world.groups[0], 0));
+    world.add_client(auditor, Some(0));
+    let phases = [
+        ("Quota", Phase::Quota(u64::MAX)),
+        ("Audits", Phase::Audits),
+        ("Answers", Phase::Answers),
+    ];
+    for (name, phase) in phases {
+        // Wait until the condition is false, for example until a request is outstanding.
+        while phase.is_over(&world) {
+            next(&mut world);
+        }
+        let sentence = format!("not healed in time: waiting for {name}");
+        assert_breaks(&sentence, || {
+            wait_for(&mut world, Nanos(0), phase);
+        });
+    }
+}
+
+#[test]
+fn logs_that_nobody_uses_are_passed_over() {
+    let mut world = world();
+    world.begin();
+    wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
+    let is_still = |world: &World<'_>| shards(world).all(Shard::is_still);
+    let is_awake = |_| world.next() && !is_still(&world);
+    assert!((0..1_000).any(is_awake), "an append is under way");
+    rest(&mut world);
+    wait_for(&mut world, HEAL_SPAN, Phase::Convergence);
+    let long = world.now.after(HEAL_SPAN);
+    run_until(&mut world, long);
+    assert!(is_still(&world), "nobody wants anything");
+}
+
+/// Makes the first node send the second a wrong checksum for block 1.
+fn lie(world: &mut World<'_>) {
+    let sum = BlockSum {
+        index: 1,
+        group: LOG.0,
+        sum: 1,
+        is_told: 1,
+        is_asked: 0,
+    };
+    let mut frame = BytesMut::new();
+    let mut writer = FrameWriter::new(ClusterTag::of(CLUSTER));
+    writer.write(&BlockSums { sums: vec![sum] }, &mut frame);
+    let mut links = world.nodes[0].process.iter().flat_map(|one| &one.links);
+    let link = links.find(|link| link.peer == 1 && link.lane == frame::Lane::Control);
+    let stream = link.and_then(Link::stream).expect("they are connected");
+    world.send(stream, Way::Forth, frame.freeze());
+}
+
+#[test]
+fn replicas_that_are_said_to_differ_are_found() {
+    let mut world = world();
+    world.begin();
+    wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
+    world.oracle.check_faults(shards(&world));
+    lie(&mut world);
+    while shards(&world).all(Shard::are_alike) {
+        next(&mut world);
+    }
+    assert_breaks("replicas are said to differ", || {
+        world.oracle.check_faults(shards(&world));
+    });
+}

@@ -1,0 +1,526 @@
+//! The state of a run: nodes, clients, the network and the event queue.
+//!
+//! Events run one at a time, ordered by due time and then by creation. Nothing depends on the host's
+//! addresses, hashes or clocks. `turn` models a node's event loop, `wire` connections, `desks` clients and
+//! `faults` failures.
+
+pub(crate) mod clock;
+mod connections;
+pub(crate) mod disk;
+mod lifecycle;
+pub(crate) mod link;
+pub(crate) mod network;
+pub(crate) mod node;
+pub(crate) mod sharded;
+mod turn;
+
+use std::cmp::Ordering;
+use std::collections::{BinaryHeap, VecDeque};
+
+use self::network::{Network, Party, StreamId, Way};
+use self::node::{Arrival, Node, Trap, node_id};
+use self::sharded::Export;
+use crate::id::{GroupId, Lsn, Nanos, ShardId};
+use crate::log::WriteId;
+use crate::placement::Placement;
+use crate::shard::{LoadId, SegmentWriteId, Source};
+use crate::sim::check::history::History;
+use crate::sim::check::oracle::Oracle;
+use crate::sim::clients::Desk;
+use crate::sim::clients::model::{ClientInput, Role};
+use crate::sim::clients::producer::Producer;
+use crate::sim::clients::reader::Reader;
+use crate::sim::faults::Undo;
+use crate::sim::faults::disk::without_some;
+use crate::sim::faults::operator::{NEW_LOG_COUNT, Operator};
+use crate::sim::plan::schedule::{Burst, Planned};
+use crate::sim::plan::swarm::Swarm;
+use crate::sim::report::marks::Marks;
+use crate::sim::report::tap::Tap;
+use crate::sim::report::trace::{Lane, Trace};
+use crate::sim::rng::Chance;
+use crate::topology::CATALOG;
+
+/// A scheduled event.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The operator and the catalog take a step.
+    Operate,
+    /// A connection attempt reaches its target machine.
+    Dial { stream: StreamId },
+    /// The dialler learns whether its connection was accepted.
+    Dialled { stream: StreamId, accepted: bool },
+    /// A connection attempt times out.
+    DialSilent { stream: StreamId },
+    /// A connection may have packets to deliver.
+    Look { stream: StreamId, way: Way },
+    /// A journal write is done.
+    Stored {
+        node: Party,
+        life: u32,
+        number: u64,
+        write: WriteId,
+    },
+    /// A write of the recorded peer identities completes.
+    PinsStored { node: Party, life: u32, number: u64 },
+    /// A write of the durable-LSN marker completes, with the value `through`.
+    PersistStored {
+        node: Party,
+        life: u32,
+        number: u64,
+        through: Lsn,
+    },
+    /// A segment write is done.
+    SegmentStored {
+        node: Party,
+        life: u32,
+        number: u64,
+        write: SegmentWriteId,
+    },
+    /// A read is done.
+    Loaded {
+        node: Party,
+        life: u32,
+        read: Box<PendingRead>,
+    },
+    /// A machine starts its process.
+    Start { node: Party },
+    /// A fault begins.
+    Fault(Planned),
+    /// A fault ends. The number is the `era` of its burst.
+    Undo(Box<(u32, Undo)>),
+}
+
+/// When a timer is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Moment {
+    at: Nanos,
+    /// Scheduling order, which breaks ties.
+    number: u64,
+}
+
+impl Moment {
+    const NEVER: Self = Self {
+        at: Nanos(u64::MAX),
+        number: u64::MAX,
+    };
+}
+
+/// A read that a process waits for.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingRead {
+    pub(crate) load: LoadId,
+    pub(crate) source: Source,
+    pub(crate) position: u64,
+    pub(crate) size: usize,
+}
+
+#[derive(Debug)]
+struct Due {
+    at: Nanos,
+    number: u64,
+    event: Event,
+}
+
+impl Ord for Due {
+    fn cmp(&self, other: &Self) -> Ordering {
+        // Reversed, because `BinaryHeap` is a max-heap.
+        (other.at, other.number).cmp(&(self.at, self.number))
+    }
+}
+
+impl PartialOrd for Due {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Due {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number
+    }
+}
+
+impl Eq for Due {}
+
+/// How a process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// It stopped gracefully on request.
+    Left,
+    /// It was killed, or exited on a fatal error.
+    Killed,
+    /// Its machine lost power.
+    Unpowered,
+}
+
+/// A simulation in progress.
+pub(crate) struct World<'s> {
+    /// The current options: those of `wild` during a burst, and with faults disabled between bursts.
+    pub(crate) swarm: Swarm,
+    pub(crate) wild: Swarm,
+    pub(crate) chance: Chance,
+    pub(crate) now: Nanos,
+    events: BinaryHeap<Due>,
+    next_event: u64,
+    /// One timer per party: a process's next turn or a client's next tick. Timers change often, and each
+    /// change would leave a stale event in the heap. There are few, so they are scanned before each event.
+    timers: Vec<Moment>,
+    /// Which shard of every node this world runs; see `sharded`.
+    pub(crate) shard: ShardId,
+    pub(crate) placement: Placement,
+    pub(crate) exports: VecDeque<(Party, Export)>,
+    /// When each leadership transfer for balance began.
+    pub(crate) balance_moves: Vec<Nanos>,
+    /// The groups of this shard.
+    pub(crate) groups: Vec<GroupId>,
+    pub(crate) nodes: Vec<Node>,
+    /// Number of initial members. The other nodes join later.
+    pub(crate) founder_count: usize,
+    pub(crate) operator: Option<Operator>,
+    pub(crate) desks: Vec<Desk>,
+    pub(crate) network: Network,
+    pub(crate) oracle: Oracle,
+    pub(crate) history: History,
+    pub(crate) marks: Marks,
+    pub(crate) trace: Trace<'s>,
+    pub(crate) tap: Option<Tap>,
+    /// The operator's ceiling for the election timeout.
+    pub(crate) timeout_max: Option<Nanos>,
+    /// Whether a burst of faults is in progress.
+    pub(crate) is_hostile: bool,
+    /// Whether clients run at full load.
+    pub(crate) is_loaded: bool,
+    /// Incremented when a burst begins or ends, which invalidates the events of earlier bursts.
+    pub(crate) era: u32,
+    /// When the current `relay` fault ends. No other may begin before then.
+    pub(crate) relay_end: Nanos,
+    /// The shortest heartbeat interval of any node since the fault-free period began.
+    pub(crate) shortest_pause: Option<Nanos>,
+}
+
+impl<'s> World<'s> {
+    pub(crate) fn new(swarm: Swarm, trace: Trace<'s>) -> Self {
+        Self::of_shard(swarm, ShardId(0), 1, trace)
+    }
+
+    pub(crate) fn of_shard(
+        swarm: Swarm,
+        shard: ShardId,
+        shard_count: u16,
+        trace: Trace<'s>,
+    ) -> Self {
+        let mut groups = all_groups(&swarm, shard_count);
+        let placement =
+            Placement::even(shard_count.into(), groups.len()).expect("a valid shard count");
+        groups.retain(|group| placement.shard_of(*group) == shard);
+        let node_count = swarm.node_count;
+        let client_count = swarm.producer_count + swarm.reader_count + NEW_LOG_COUNT;
+        let first_new = all_groups(&swarm, shard_count).len() as u32 + 1;
+        let new = (first_new..).map(GroupId).take(NEW_LOG_COUNT);
+        let possible: Vec<_> = groups.iter().copied().chain(new).chain([CATALOG]).collect();
+        // Reserve a party for each replica's final auditor.
+        let party_count = node_count + client_count + node_count * (groups.len() + 1);
+        Self {
+            chance: Chance::new(swarm.seed),
+            now: Nanos(0),
+            events: BinaryHeap::new(),
+            next_event: 0,
+            timers: vec![Moment::NEVER; node_count],
+            nodes: (0..node_count)
+                .map(|node| Node::new(node_id(node), &swarm.shape.ring))
+                .collect(),
+            desks: Vec::new(),
+            network: Network::new(party_count),
+            oracle: Oracle::new(&possible, &swarm),
+            founder_count: node_count,
+            operator: None,
+            history: History::new(possible.len()),
+            marks: Marks::default(),
+            trace,
+            tap: None,
+            timeout_max: None,
+            is_hostile: false,
+            is_loaded: true,
+            era: 0,
+            relay_end: Nanos(0),
+            shortest_pause: None,
+            shard,
+            placement,
+            exports: VecDeque::new(),
+            balance_moves: Vec::new(),
+            groups,
+            wild: swarm.clone(),
+            swarm,
+        }
+    }
+
+    /// Starts every node and every client.
+    pub(crate) fn begin(&mut self) {
+        for node in 0..self.swarm.node_count {
+            let at = Nanos(self.chance.below(20_000_000));
+            self.plan(at, Event::Start { node });
+        }
+        if let Some(before) = self.swarm.crash_after.checked_sub(1) {
+            self.nodes[self.swarm.crash_after_node].trap = Some(Trap::Crash(before));
+        }
+        for number in 0..self.swarm.producer_count {
+            let position = number % self.groups.len();
+            let producer = Producer::new(number as u64 + 1, self.groups[position], position);
+            self.add_client(Role::Producer(producer), None);
+        }
+        for number in 0..self.swarm.reader_count {
+            let position = number % self.groups.len();
+            let reader = Reader::new(self.groups[position], position);
+            self.add_client(Role::Reader(reader), None);
+        }
+    }
+
+    /// Begins a burst and schedules its faults.
+    pub(crate) fn rage(&mut self, burst: &Burst) {
+        self.is_hostile = true;
+        self.era += 1;
+        self.swarm = self.wild.clone();
+        self.trace.say(
+            Lane::World,
+            "burst",
+            format_args!("{} faults", burst.faults.len()),
+        );
+        for fault in &burst.faults {
+            self.plan(fault.at, Event::Fault(*fault));
+        }
+        self.load(true);
+        self.schedule_operator();
+    }
+
+    /// Schedules an event, no earlier than now.
+    pub(crate) fn plan(&mut self, at: Nanos, event: Event) {
+        self.next_event += 1;
+        self.events.push(Due {
+            at: at.max(self.now),
+            number: self.next_event,
+            event,
+        });
+    }
+
+    /// Returns when the next event is due and, if it is a timer, its owner.
+    fn first(&self) -> (Moment, Option<Party>) {
+        let head = self.events.peek();
+        let mut first = head.map_or(Moment::NEVER, |due| Moment {
+            at: due.at,
+            number: due.number,
+        });
+        let mut whose = None;
+        for (party, timer) in self.timers.iter().enumerate() {
+            if *timer < first {
+                (first, whose) = (*timer, Some(party));
+            }
+        }
+        (first, whose)
+    }
+
+    /// When the next event is.
+    pub(crate) fn due_at(&self) -> Option<Nanos> {
+        let (first, _) = self.first();
+        (first != Moment::NEVER).then_some(first.at)
+    }
+
+    /// Processes the next event. Returns false if there is none.
+    pub(crate) fn next(&mut self) -> bool {
+        let (first, timer) = self.first();
+        if first == Moment::NEVER {
+            return false;
+        }
+        let Moment { at, number } = first;
+        assert!(at >= self.now, "time goes forward");
+        self.now = at;
+        self.trace.begin(at);
+        self.trace.mix(number);
+        match timer {
+            Some(party) => {
+                self.timers[party] = Moment::NEVER;
+                match party.checked_sub(self.swarm.node_count) {
+                    None => self.on_turn(party),
+                    Some(client) => self.step_client(client, ClientInput::Tick),
+                }
+            }
+            None => {
+                let due = self.events.pop().expect("seen just now");
+                self.on_event(due.event);
+            }
+        }
+        true
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Dial { stream } => self.on_dial(stream),
+            Event::Dialled { stream, accepted } => self.on_dialled(stream, accepted),
+            Event::DialSilent { stream } => self.on_dial_silent(stream),
+            Event::Look { stream, way } => self.on_look(stream, way),
+            Event::Stored { node, life, .. }
+            | Event::PinsStored { node, life, .. }
+            | Event::PersistStored { node, life, .. }
+            | Event::SegmentStored { node, life, .. }
+            | Event::Loaded { node, life, .. }
+                if self.nodes[node].life != life || self.nodes[node].process.is_none() => {}
+            Event::Stored { node, .. }
+            | Event::PinsStored { node, .. }
+            | Event::PersistStored { node, .. }
+            | Event::SegmentStored { node, .. }
+            | Event::Loaded { node, .. }
+                if self.nodes[node].stuck_until > self.now =>
+            {
+                // The disk is stalled. Retry periodically, because the stall also ends with its burst.
+                let again = Nanos(self.swarm.patience().0 / 4);
+                let at = self.nodes[node].stuck_until.min(self.now.after(again));
+                self.plan(at, event);
+            }
+            Event::Stored {
+                node,
+                life,
+                number,
+                write,
+            } => {
+                if !self.springs_trap(node, Some(number)) {
+                    self.complete_store(node, number, write);
+                    self.oracle.ledgers[node].on_stored(write);
+                    self.arrive(node, life, Arrival::Stored(write));
+                }
+            }
+            Event::PinsStored { node, life, number } => {
+                if !self.springs_trap(node, Some(number)) {
+                    self.nodes[node].disk.complete(number);
+                    self.arrive(node, life, Arrival::PinsStored);
+                }
+            }
+            Event::PersistStored {
+                node,
+                life,
+                number,
+                through,
+            } => {
+                if !self.springs_trap(node, Some(number)) {
+                    self.nodes[node].disk.complete(number);
+                    self.oracle.ledgers[node].on_recorded(through);
+                    self.marks.records_persisted += 1;
+                    self.arrive(node, life, Arrival::PersistStored);
+                }
+            }
+            Event::SegmentStored {
+                node,
+                life,
+                number,
+                write,
+            } => {
+                if !self.springs_trap(node, Some(number)) {
+                    self.on_segment_stored(node, life, number, write);
+                }
+            }
+            Event::Loaded { node, life, read } => {
+                if !self.springs_trap(node, None) {
+                    let PendingRead {
+                        load,
+                        source,
+                        position,
+                        size,
+                    } = *read;
+                    let is_failed = self.fails_read(node);
+                    let machine = &self.nodes[node];
+                    let read = machine.disk.read(source, position, size, &mut self.chance);
+                    // A node that lost its last checkpoint may read segments that it has deleted.
+                    assert!(
+                        read.is_ok() || machine.is_damaged,
+                        "a file that is read is there, or was"
+                    );
+                    let mut bytes = read.unwrap_or_default();
+                    if is_failed {
+                        bytes = without_some(&bytes, &mut self.chance);
+                    }
+                    self.arrive(node, life, Arrival::Loaded(load, bytes));
+                }
+            }
+            Event::Operate => self.operate(),
+            Event::Start { node } => self.start(node),
+            Event::Fault(fault) => self.on_fault(fault),
+            Event::Undo(undo) => self.on_undo(undo.0, undo.1),
+        }
+    }
+
+    fn on_segment_stored(&mut self, node: Party, life: u32, number: u64, write: SegmentWriteId) {
+        let machine = &mut self.nodes[node];
+        let is_stored = !machine.is_full;
+        if is_stored {
+            let before = machine.disk.segment_count();
+            machine.disk.complete(number);
+            self.marks.segment_writes += 1;
+            assert!(
+                machine.disk.segment_count() == before,
+                "files are made when written to"
+            );
+        } else {
+            machine.disk.refuse(number);
+            self.marks.disk_full += 1;
+        }
+        self.arrive(node, life, Arrival::SegmentStored(write, is_stored));
+    }
+
+    /// Queues input for a process and schedules its turn. Drops input meant for an earlier process.
+    pub(crate) fn arrive(&mut self, node: Party, life: u32, arrival: Arrival) {
+        if self.nodes[node].life != life {
+            return;
+        }
+        let Some(process) = &mut self.nodes[node].process else {
+            return;
+        };
+        process.inbox.push(arrival);
+        self.plan_turn(node, self.now);
+    }
+
+    /// Sets a party's timer. Timers and events share one sequence for breaking ties.
+    fn set_timer(&mut self, party: Party, at: Nanos) {
+        self.next_event += 1;
+        self.timers[party] = Moment {
+            at,
+            number: self.next_event,
+        };
+    }
+
+    /// Adds a timer for a new party.
+    pub(crate) fn add_timer(&mut self) {
+        self.timers.push(Moment::NEVER);
+    }
+
+    /// Schedules a client's next tick.
+    pub(crate) fn wake(&mut self, client: usize, at: Nanos) {
+        let party = self.swarm.node_count + client;
+        let at = at.max(Nanos(self.now.0 + 1));
+        if self.timers[party].at != at {
+            self.set_timer(party, at);
+        }
+    }
+
+    /// Schedules a process's turn, unless an earlier one is scheduled.
+    pub(crate) fn plan_turn(&mut self, node: Party, at: Nanos) {
+        let Some(process) = &self.nodes[node].process else {
+            return;
+        };
+        let at = at.max(process.busy_until).max(Nanos(self.now.0 + 1));
+        if self.timers[node].at > at {
+            self.set_timer(node, at);
+        }
+    }
+
+    /// Reschedules a process's turn, even if that delays it.
+    pub(crate) fn plan_turn_anew(&mut self, node: Party, at: Nanos) {
+        self.timers[node] = Moment::NEVER;
+        self.plan_turn(node, at);
+    }
+}
+
+/// The groups of all shards.
+fn all_groups(swarm: &Swarm, shard_count: u16) -> Vec<GroupId> {
+    (1..=swarm.group_count * u32::from(shard_count))
+        .map(GroupId)
+        .collect()
+}
