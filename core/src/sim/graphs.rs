@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use crate::id::Nanos;
 use crate::raft::quorum;
 use crate::sim::clients::caller::{Answer, Operation};
-use crate::sim::scenario::backend::{News, Stage};
+use crate::sim::scenario::backend::{Backend, Observation};
 use crate::sim::scenario::cluster::{Cluster, Plan};
 use crate::sim::world::network::Party;
 
@@ -20,10 +20,10 @@ pub const TIMEOUT_COUNT_MAX: u64 = 10;
 const LATENCY: Nanos = Nanos::from_micros(100);
 
 /// Enough time for a commit or a leadership transfer in a healthy cluster.
-const CALM_SPAN: Nanos = Nanos::from_millis(100);
+const COMMIT_SPAN: Nanos = Nanos::from_millis(100);
 
 /// Pause before a client retries a refused append.
-const ASK_SPAN: Nanos = Nanos::from_millis(3);
+const RETRY_PAUSE: Nanos = Nanos::from_millis(3);
 
 /// A directed graph of the working links between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +89,7 @@ impl Graph {
         });
         Self {
             node_count: self.node_count,
-            links: relabelled.min().expect("there is a numbering"),
+            links: relabelled.min().expect("there is a permutation"),
         }
     }
 
@@ -105,7 +105,8 @@ impl Graph {
                 if is_both { '-' } else { '>' },
                 if text.is_empty() { "" } else { " " },
             );
-            write!(text, "{gap}{}{sign}{}", from + 1, to + 1).expect("a string grows");
+            write!(text, "{gap}{}{sign}{}", from + 1, to + 1)
+                .expect("writing to a string cannot fail");
         }
         if text.is_empty() {
             "none".to_owned()
@@ -213,48 +214,54 @@ impl Case {
     /// If an invariant is violated.
     #[must_use]
     pub fn play(&self) -> Outcome {
-        let mut stand = Stand::new(self);
+        let mut experiment = Experiment::new(self);
         if let Some(stale) = self.stale {
-            stand.wall_all(|from, to| (from == stale) != (to == stale), true);
-            stand.ask_all();
-            assert!(stand.wait(CALM_SPAN).is_some(), "a majority decides");
-            stand.wall_all(|from, to| (from == stale) != (to == stale), false);
+            experiment.set_all_blocked(|from, to| (from == stale) != (to == stale), true);
+            experiment.append_everywhere();
+            assert!(
+                experiment.wait(COMMIT_SPAN).is_some(),
+                "a majority did not commit"
+            );
+            experiment.set_all_blocked(|from, to| (from == stale) != (to == stale), false);
         }
-        let timeout = stand.cluster.timeout();
-        let patience = Nanos(timeout.0 * TIMEOUT_COUNT_MAX);
+        let timeout = experiment.cluster.timeout();
+        let limit = Nanos(timeout.0 * TIMEOUT_COUNT_MAX);
         let is_cut = |from, to| !self.graph.has(from, to);
-        stand.wall_all(is_cut, true);
-        stand.ask_all();
-        let live_after = stand.wait(patience);
-        stand.leader_count = 0;
+        experiment.set_all_blocked(is_cut, true);
+        experiment.append_everywhere();
+        let live_after = experiment.wait(limit);
+        experiment.leader_count = 0;
         if live_after.is_some() {
-            stand.cluster.run_for(patience);
-            stand.ask_all();
-            assert!(stand.wait(patience).is_some(), "what lives goes on living");
+            experiment.cluster.run_for(limit);
+            experiment.append_everywhere();
+            assert!(
+                experiment.wait(limit).is_some(),
+                "progress stopped on an unchanged graph"
+            );
         }
-        let later_leader_count = stand.leader_count;
-        stand.wall_all(is_cut, false);
-        stand.ask_all();
+        let later_leader_count = experiment.leader_count;
+        experiment.set_all_blocked(is_cut, false);
+        experiment.append_everywhere();
         Outcome {
             timeout,
             live_after,
             later_leader_count,
-            healed_after: stand.wait(patience),
+            healed_after: experiment.wait(limit),
         }
     }
 }
 
 /// A cluster with a client at each node.
-struct Stand {
+struct Experiment {
     cluster: Cluster<'static>,
-    /// Counts rounds of records.
+    /// The current round, which is part of each record.
     round: usize,
     /// Whether any append of this round was acknowledged.
     is_acked: bool,
     leader_count: usize,
 }
 
-impl Stand {
+impl Experiment {
     /// Starts a fully connected cluster with the case's leader.
     fn new(case: &Case) -> Self {
         let count = case.graph.node_count;
@@ -267,13 +274,16 @@ impl Stand {
         let mut cluster = Cluster::new(&plan, None);
         (0..count).for_each(|node| cluster.add_client(Some(node)));
         if case.leader != 0 {
-            let bid = cluster.bid(0, Operation::Transfer(case.leader));
-            bid.expect("nodes that ship hand over");
-            cluster.run_for(CALM_SPAN);
+            let submit = cluster.submit(0, Operation::Transfer(case.leader));
+            submit.expect("real nodes support transfers");
+            cluster.run_for(COMMIT_SPAN);
         }
-        let news = cluster.take_news();
-        let leads = |news: &News| matches!(news, News::Leads { node, .. } if *node == case.leader);
-        assert!(news.iter().any(leads), "a hand-over takes place");
+        let observations = cluster.take_observations();
+        let leads = |it: &Observation| matches!(it, Observation::Leads { node, .. } if *node == case.leader);
+        assert!(
+            observations.iter().any(leads),
+            "the leadership transfer failed"
+        );
         Self {
             cluster,
             round: 0,
@@ -282,48 +292,48 @@ impl Stand {
         }
     }
 
-    fn wall_all(&mut self, is_cut: impl Fn(Party, Party) -> bool, is_up: bool) {
+    fn set_all_blocked(&mut self, is_cut: impl Fn(Party, Party) -> bool, is_blocked: bool) {
         for (from, to) in pairs(self.cluster.node_count()) {
             if is_cut(from, to) {
-                self.cluster.wall(from, to, is_up);
+                self.cluster.set_blocked(from, to, is_blocked);
             }
         }
     }
 
-    fn ask(&mut self, client: usize) {
+    fn append(&mut self, client: usize) {
         let record = Operation::Append(format!("{}-{client}", self.round));
-        let bid = self.cluster.bid(client, record);
-        bid.expect("nodes that ship take appends");
+        let submit = self.cluster.submit(client, record);
+        submit.expect("real nodes support appends");
     }
 
     /// Starts a round, in which each node's client appends a record.
-    fn ask_all(&mut self) {
+    fn append_everywhere(&mut self) {
         self.round += 1;
         self.is_acked = false;
-        (0..self.cluster.node_count()).for_each(|client| self.ask(client));
+        (0..self.cluster.node_count()).for_each(|client| self.append(client));
     }
 
     /// Retries until an append of this round is acknowledged. Returns the elapsed time, or `None` after
-    /// `patience`.
-    fn wait(&mut self, patience: Nanos) -> Option<Nanos> {
+    /// `limit`.
+    fn wait(&mut self, limit: Nanos) -> Option<Nanos> {
         let begin = self.cluster.now();
         while !self.is_acked {
-            if self.cluster.now() >= begin.after(patience) {
+            if self.cluster.now() >= begin.after(limit) {
                 return None;
             }
-            self.cluster.run_for(ASK_SPAN);
-            for news in self.cluster.take_news() {
-                self.on_news(news);
+            self.cluster.run_for(RETRY_PAUSE);
+            for observation in self.cluster.take_observations() {
+                self.on_observation(observation);
             }
         }
         Some(self.cluster.now().since(begin))
     }
 
-    fn on_news(&mut self, news: News) {
-        match news {
-            News::Leads { .. } => self.leader_count += 1,
-            News::Yields { .. } => {}
-            News::Told {
+    fn on_observation(&mut self, observation: Observation) {
+        match observation {
+            Observation::Leads { .. } => self.leader_count += 1,
+            Observation::StepsDown { .. } => {}
+            Observation::Completed {
                 client,
                 operation: Operation::Append(text),
                 answer,
@@ -334,15 +344,15 @@ impl Stand {
                 }
                 match answer {
                     Answer::Committed { .. } => self.is_acked = true,
-                    _ => self.ask(client),
+                    _ => self.append(client),
                 }
             }
-            News::Told { .. } => {}
+            Observation::Completed { .. } => {}
         }
     }
 }
 
-/// One row of the table: a shape, and of its cases how many have which fate.
+/// One row of the table: the expected results for a set of isomorphic graphs.
 #[derive(Clone, Debug, Default)]
 struct Row {
     graph_count: usize,
@@ -371,7 +381,7 @@ pub fn table(graphs: &[Graph]) -> String {
         let graph_count = row.graph_count;
         let (equal, behind) = (row.text(false), row.text(true));
         let line = format!("| {} | {graph_count} | {equal} | {behind} |", shape.text());
-        writeln!(text, "{line}").expect("a string grows");
+        writeln!(text, "{line}").expect("writing to a string cannot fail");
     }
     text
 }

@@ -37,15 +37,16 @@ pub use report::trace::{Lane, Record, Sink, Standing};
 #[doc(hidden)]
 pub use {plan::shrink::shrink_sharded, world::sharded::run_sharded};
 
-use check::liveness::Patience;
-use check::quiet_period::Calm;
+use check::liveness::RecoveryTimer;
+use check::quiet_period::QuietPeriod;
 use clients::model::Role;
 use clients::producer::Producer;
 use clients::reader::Reader;
-use faults::{STOP_PATIENCE, full_disk};
+use faults::full_disk;
+use faults::process::STOP_TIMEOUT;
 use plan::schedule;
-use plan::swarm::PATIENCE_MAX;
-use report::failure::{Broken, caught};
+use plan::swarm::ELECTION_TIMEOUT_MAX;
+use report::failure::{Violation, caught};
 use report::trace::Trace;
 use world::World;
 use world::node::Node;
@@ -58,7 +59,7 @@ use crate::topology::CATALOG;
 /// After the faults end, every producer must get an acknowledgement within this many election timeouts.
 const ACK_TIMEOUT_COUNT: u64 = 12;
 /// All replicas must converge within this many election timeouts after the clients stop.
-const WHOLE_TIMEOUT_COUNT: u64 = 20;
+const CONVERGENCE_TIMEOUT_COUNT: u64 = 20;
 /// Absolute limit on the wait for acknowledgements, however long the election timeouts have grown.
 const ACK_SPAN: Nanos = Nanos::from_millis(36_000);
 /// Replaces [`ACK_SPAN`] when ten round trips exceed the maximum election timeout. With three or four nodes,
@@ -74,7 +75,7 @@ const CHANGES_SPAN: Nanos = Nanos::from_millis(30_000);
 const QUOTA_SPAN: Nanos = Nanos::from_millis(120_000);
 /// The final audit, including rebuilds of corrupt data, may take this many expected election timeouts plus
 /// [`AUDIT_SPAN`].
-const AUDIT_PATIENCE_COUNT: u64 = 1_200;
+const AUDIT_TIMEOUT_COUNT: u64 = 1_200;
 const AUDIT_SPAN: Nanos = Nanos::from_millis(60_000);
 /// Time for latency samples from a burst to expire: two measurement windows.
 const SETTLE_SPAN: Nanos = Nanos::from_millis(25_000);
@@ -106,11 +107,11 @@ pub struct Report {
 /// Returns the first invariant violation.
 pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>> {
     let mut world = World::new(swarm.clone(), Trace::new(sink));
-    caught(|| play(&mut world)).map_err(|broken| {
-        let Broken { invariant, detail } = broken;
+    caught(|| play(&mut world)).map_err(|violation| {
+        let Violation { invariant, detail } = violation;
         world
             .trace
-            .say(Lane::World, "broken", format_args!("{invariant}"));
+            .emit(Lane::World, "broken", format_args!("{invariant}"));
         Box::new(Failure {
             seed: swarm.seed,
             invariant,
@@ -136,24 +137,24 @@ fn play(world: &mut World<'_>) -> Report {
     for (number, burst) in bursts.iter().enumerate() {
         run_until(world, burst.from);
         let acked = world.marks.acked;
-        world.rage(burst);
+        world.begin_burst(burst);
         run_until(world, burst.until);
         let span = heal(world, acked);
         heal_max = heal_max.max(span);
-        if world.wild.calm_stop {
-            stop_in_peace(world);
+        if world.burst_swarm.calm_stop {
+            stop_gracefully(world);
         }
         let next = bursts.get(number + 1);
-        be_quiet(world, next.map_or(fault_span, |next| next.from));
+        run_quiet_period(world, next.map_or(fault_span, |next| next.from));
     }
     if world.swarm.is_watched {
         let until = world.now.after(SETTLE_SPAN).after(WATCH_SPAN);
-        be_quiet(world, until);
+        run_quiet_period(world, until);
     }
-    full_disk::outlast(world);
+    full_disk::run(world);
     audit(world);
-    if world.wild.ruin {
-        ruin(world);
+    if world.burst_swarm.ruin {
+        corrupt_all_disks(world);
     }
     Report {
         trace_sum: world.trace.sum(),
@@ -165,19 +166,19 @@ fn play(world: &mut World<'_>) -> Report {
 
 /// The event limit for this run.
 fn event_count_max(world: &World<'_>) -> u64 {
-    let longer = world.wild.fault_span.since(USUAL_SPAN);
-    let timeout_count = longer.0 / world.wild.patience().0;
+    let longer = world.burst_swarm.fault_span.since(USUAL_SPAN);
+    let timeout_count = longer.0 / world.burst_swarm.election_timeout().0;
     EVENT_COUNT_MAX + TIMEOUT_EVENT_COUNT_MAX * timeout_count
 }
 
 fn next(world: &mut World<'_>) {
     let is_many = world.trace.event() >= event_count_max(world);
-    assert!(!is_many, "a storm of events");
-    assert!(world.next(), "there is always something to come");
+    assert!(!is_many, "event limit exceeded");
+    assert!(world.next(), "the event queue is empty");
 }
 
-fn run_until(world: &mut World<'_>, moment: Nanos) {
-    while world.now < moment {
+fn run_until(world: &mut World<'_>, time: Nanos) {
+    while world.now < time {
         next(world);
     }
 }
@@ -189,24 +190,24 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     world.heal();
     let cut_off = world.cut_off_minority();
     expect_acks(world);
-    let is_far = world.swarm.patience() >= PATIENCE_MAX;
+    let is_far = world.swarm.election_timeout() >= ELECTION_TIMEOUT_MAX;
     let ack_span = if is_far { FAR_ACK_SPAN } else { ACK_SPAN };
-    let begun = Patience::new(world);
+    let begun = RecoveryTimer::new(world);
     let mut span = wait_for(world, ack_span, Phase::Acks);
-    begun.judge(ACK_TIMEOUT_COUNT, world);
+    begun.check(ACK_TIMEOUT_COUNT, world);
     // In every other burst, the minority stays cut off until the quota is reached.
-    let is_long = world.era.is_multiple_of(4);
+    let is_long = world.burst_epoch.is_multiple_of(4);
     if !is_long {
-        world.take_down(&cut_off);
+        world.unblock_links(&cut_off);
     }
     let quota = world.swarm.quota;
     wait_for(world, QUOTA_SPAN, Phase::Quota(acked.saturating_add(quota)));
     if is_long {
-        world.take_down(&cut_off);
+        world.unblock_links(&cut_off);
     }
     if world.swarm.shape.catch_up_size == 1 {
         // One block per chunk cannot overtake the producers.
-        rest(world);
+        stop_clients(world);
     }
     let is_quick = quota == 0;
     wait_for(
@@ -223,32 +224,32 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
         let every = &mut world.swarm.append_every;
         *every = Nanos(8 * every.0);
     }
-    rest(world);
-    let begun = Patience::new(world);
+    stop_clients(world);
+    let begun = RecoveryTimer::new(world);
     let mut left = HEAL_SPAN.0 - span.min(ACK_SPAN).0;
     for phase in [Phase::Answers, Phase::Convergence] {
         let taken = wait_for(world, Nanos(left), phase);
         left -= taken.0;
         span = span.after(taken);
     }
-    begun.judge(WHOLE_TIMEOUT_COUNT, world);
+    begun.check(CONVERGENCE_TIMEOUT_COUNT, world);
     world.check_topology();
     span
 }
 
 /// Requires a new acknowledgement for every producer.
 fn expect_acks(world: &mut World<'_>) {
-    for desk in &mut world.desks {
-        if let Role::Producer(producer) = &mut desk.client.role {
+    for host in &mut world.clients {
+        if let Role::Producer(producer) = &mut host.client.role {
             producer.expect();
         }
     }
 }
 
 /// Stops producers and readers from starting new requests.
-fn rest(world: &mut World<'_>) {
-    for desk in &mut world.desks {
-        match &mut desk.client.role {
+fn stop_clients(world: &mut World<'_>) {
+    for host in &mut world.clients {
+        match &mut host.client.role {
             Role::Producer(producer) => producer.stop(),
             Role::Reader(reader) => reader.stop(),
             Role::Caller(_) => {}
@@ -258,64 +259,67 @@ fn rest(world: &mut World<'_>) {
 
 /// Stops one node gracefully, usually a leader, under load and without faults. It must drain in time, leave
 /// no append with an unknown outcome, and hand over to a leader that stays.
-fn stop_in_peace(world: &mut World<'_>) {
+fn stop_gracefully(world: &mut World<'_>) {
     let node_count = world.swarm.node_count;
-    let is_in = |machine: &Node| !machine.is_out && !machine.is_damaged;
+    let is_available = |machine: &Node| !machine.is_permanently_down && !machine.is_damaged;
     // Skip if the remaining nodes might not form a majority.
-    if node_count == 2 || !world.nodes.iter().all(is_in) {
+    if node_count == 2 || !world.nodes.iter().all(is_available) {
         return;
     }
-    world.load(true);
+    world.resume_clients(true);
     // The successor must reach its peers, and links broken by a partition reconnect with backoff.
     wait_for(world, HEAL_SPAN, Phase::Links);
-    let patience = world.swarm.patience();
-    run_until(world, world.now.after(Nanos(4 * patience.0)));
+    let timeout = world.swarm.election_timeout();
+    run_until(world, world.now.after(Nanos(4 * timeout.0)));
     let leader = shards(world).position(|shard| shard.rafts().any(Raft::is_leader));
-    let any = world.chance.below(node_count as u64) as usize;
-    let node = leader.filter(|_| !world.chance.one_in(4)).unwrap_or(any);
-    let (life, calm) = (world.nodes[node].life, Calm::new(world));
-    assert!(world.ask_to_stop(node), "all are up, and none was asked");
+    let any = world.rng.below(node_count as u64) as usize;
+    let node = leader.filter(|_| !world.rng.one_in(4)).unwrap_or(any);
+    let (generation, quiet) = (world.nodes[node].generation, QuietPeriod::new(world));
+    assert!(
+        world.request_stop(node),
+        "the node is running and not yet stopping"
+    );
     let from = world.now;
-    while world.nodes[node].life == life {
+    while world.nodes[node].generation == generation {
         next(world);
     }
     let span = world.now.since(from);
-    run_until(world, world.now.after(Nanos(10 * patience.0)));
+    run_until(world, world.now.after(Nanos(10 * timeout.0)));
     // On a high-latency network, the stop deadline can legitimately expire.
-    if patience < STOP_PATIENCE {
-        calm.judge_stop(span, world);
+    if timeout < STOP_TIMEOUT {
+        quiet.check_stop(span, world);
     }
-    rest(world);
+    stop_clients(world);
     wait_for(world, ACK_SPAN, Phase::Answers);
     wait_for(world, HEAL_SPAN, Phase::Convergence);
 }
 
 /// Runs without faults until `until`. Once the burst's latency samples have expired, asserts that there are
 /// no spurious elections or term changes.
-fn be_quiet(world: &mut World<'_>, until: Nanos) {
+fn run_quiet_period(world: &mut World<'_>, until: Nanos) {
     if world.now.after(SETTLE_SPAN) >= until {
         return;
     }
-    world.load(false);
+    world.resume_clients(false);
     run_until(world, world.now.after(SETTLE_SPAN));
-    let calm = Calm::new(world);
+    let quiet = QuietPeriod::new(world);
     run_until(world, until);
-    calm.judge(world);
+    quiet.check(world);
     world.marks.calms_watched += 1;
 }
 
 /// Corrupts every disk. Each node must detect its loss or have lost nothing. A single node refuses to start.
-fn ruin(world: &mut World<'_>) {
-    world.ruin();
-    let is_judged = |node: &Node| node.is_out || node.process.is_some();
-    while !world.nodes.iter().all(is_judged) {
+fn corrupt_all_disks(world: &mut World<'_>) {
+    world.corrupt_all_disks();
+    let has_restarted_or_refused = |node: &Node| node.is_permanently_down || node.process.is_some();
+    while !world.nodes.iter().all(has_restarted_or_refused) {
         next(world);
     }
 }
 
 /// Reads every replica's whole log, and checks that the replicas agree and no acknowledged record is lost.
 fn audit(world: &mut World<'_>) {
-    rest(world);
+    stop_clients(world);
     wait_for(world, HEAL_SPAN, Phase::Answers);
     wait_for(world, HEAL_SPAN, Phase::Convergence);
     world.damage_segment();
@@ -325,7 +329,9 @@ fn audit(world: &mut World<'_>) {
 }
 
 fn audit_span(world: &World<'_>) -> Nanos {
-    AUDIT_SPAN.after(Nanos(AUDIT_PATIENCE_COUNT * world.swarm.patience().0))
+    AUDIT_SPAN.after(Nanos(
+        AUDIT_TIMEOUT_COUNT * world.swarm.election_timeout().0,
+    ))
 }
 
 fn begin_audit(world: &mut World<'_>) {
@@ -343,7 +349,7 @@ fn begin_audit(world: &mut World<'_>) {
         };
         for group in groups {
             let position = world.oracle.group(group.0);
-            if !world.nodes[node].is_out {
+            if !world.nodes[node].is_permanently_down {
                 let auditor = Role::Reader(Reader::auditor(group, position));
                 world.add_client(auditor, Some(node));
             }
@@ -372,8 +378,8 @@ fn wait_for(world: &mut World<'_>, span_max: Nanos, phase: Phase) -> Nanos {
         next(world);
         assert!(
             world.now < deadline,
-            "not healed in time: {}",
-            ailing(world, phase)
+            "recovery timed out: {}",
+            describe_cluster(world, phase)
         );
     }
     world.now.since(from)
@@ -406,7 +412,11 @@ impl Phase {
             Self::Quota(count) => world.marks.acked >= count,
             Self::Answers => producers(world).all(Producer::is_idle),
             Self::Convergence => {
-                let expected = world.nodes.iter().filter(|node| !node.is_out).count();
+                let expected = world
+                    .nodes
+                    .iter()
+                    .filter(|node| !node.is_permanently_down)
+                    .count();
                 world.oracle.has_converged(shards(world), expected)
             }
             Self::Links => {
@@ -423,9 +433,9 @@ impl Phase {
 
 fn producers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Producer> {
     world
-        .desks
+        .clients
         .iter()
-        .filter_map(|desk| match &desk.client.role {
+        .filter_map(|host| match &host.client.role {
             Role::Producer(producer) => Some(producer),
             Role::Reader(_) | Role::Caller(_) => None,
         })
@@ -433,9 +443,9 @@ fn producers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Producer> {
 
 fn readers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Reader> {
     world
-        .desks
+        .clients
         .iter()
-        .filter_map(|desk| match &desk.client.role {
+        .filter_map(|host| match &host.client.role {
             Role::Producer(_) | Role::Caller(_) => None,
             Role::Reader(reader) => Some(reader),
         })
@@ -449,7 +459,7 @@ fn shards<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Shard> {
 }
 
 /// Describes every replica and link, for the message of a missed deadline.
-fn ailing(world: &World<'_>, phase: Phase) -> String {
+fn describe_cluster(world: &World<'_>, phase: Phase) -> String {
     let mut text = format!("waiting for {phase:?}");
     for (node, machine) in world.nodes.iter().enumerate() {
         let Some(process) = &machine.process else {

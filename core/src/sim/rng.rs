@@ -7,11 +7,10 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::id::Nanos;
 
-/// A seeded random generator.
 #[derive(Clone, Debug)]
-pub(crate) struct Chance(SplitMix64);
+pub(crate) struct Rng(SplitMix64);
 
-impl Chance {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         // Decorrelate consecutive seeds.
         let seed = seed.wrapping_mul(0xd6e8_feb8_6659_fd93);
@@ -24,7 +23,7 @@ impl Chance {
 
     /// A number below `bound`, which is not zero.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "nothing to choose from");
+        assert!(bound > 0, "the range is empty");
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
@@ -66,7 +65,7 @@ impl Chance {
 }
 
 /// Hashes a number with SplitMix64's output function.
-pub(crate) fn mixed(number: u64) -> u64 {
+pub(crate) fn hash(number: u64) -> u64 {
     // The generator adds this to its state before mixing.
     const INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
     SplitMix64::seed_from_u64(number.wrapping_sub(INCREMENT)).next_u64()
@@ -77,10 +76,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_has_its_mean_and_goes_far_beyond() {
-        let mut chance = Chance::new(7);
+    fn tail_has_the_given_mean_and_large_outliers() {
+        let mut rng = Rng::new(7);
         let mean = Nanos::from_millis(10);
-        let spans: Vec<u64> = (0..100_000).map(|_| chance.tail(mean).0).collect();
+        let spans: Vec<u64> = (0..100_000).map(|_| rng.tail(mean).0).collect();
         let found = spans.iter().sum::<u64>() / spans.len() as u64;
         assert!(found.abs_diff(mean.0) < mean.0 / 10, "{found}");
         assert!(spans.iter().any(|span| *span > 8 * mean.0), "no tail");

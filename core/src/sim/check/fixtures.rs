@@ -6,7 +6,7 @@
 use bytes::BytesMut;
 
 use super::history::{History, RECORD_SIZE_MIN, put_record};
-use super::journal::{Appended, Item, Run};
+use super::journal::{Appended, Batch, Item};
 use super::oracle::Oracle;
 use crate::frame::sum::crc32c;
 use crate::id::{Epoch, GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Sequence, Term};
@@ -14,29 +14,31 @@ use crate::log::block::{AppendHeader, BlockKind, trim_append, write_record};
 use crate::log::builder::{BlockBuilder, BlockStart};
 use crate::log::{Base, Entry, HardState, Place, Tail};
 use crate::raft::{Bounds, Config, Outbox, Raft};
-use crate::sim::clients::model::{Client, Context, Line, Role};
+use crate::sim::clients::model::{Client, Connection, Context, Role};
 use crate::sim::clients::reader::Reader;
 use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::failure::caught;
 use crate::sim::report::marks::Marks;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 
-/// The log.
 pub(crate) const LOG: GroupId = GroupId(1);
 
-/// Asserts that `act` panics with a message that starts with `sentence`.
-pub(crate) fn assert_breaks(sentence: &str, act: impl FnOnce()) {
-    let broken = caught(act).err().map(|broken| broken.invariant);
-    let is_found = broken
+/// Asserts that `act` panics with a message that starts with `message`.
+pub(crate) fn assert_violates(message: &str, act: impl FnOnce()) {
+    let violation = caught(act).err().map(|violation| violation.invariant);
+    let is_found = violation
         .as_ref()
-        .is_some_and(|broken| broken.starts_with(sentence));
-    assert!(is_found, "{sentence:?} is not found, but {broken:?}");
+        .is_some_and(|violation| violation.starts_with(message));
+    assert!(
+        is_found,
+        "expected violation {message:?}, found {violation:?}"
+    );
 }
 
 /// Options for a fault-free run of three nodes and one trimmable log, with full checks after every step.
 pub(crate) fn swarm() -> Swarm {
     let mut swarm = Swarm::new(1);
-    swarm.calm();
+    swarm.disable_faults();
     (swarm.node_count, swarm.group_count) = (3, 1);
     (swarm.trim_per_mille, swarm.check_all) = (1, true);
     swarm
@@ -116,9 +118,9 @@ pub(crate) fn leader(term: u64, log: &[(u64, u32)], commit: u64) -> Raft {
     raft
 }
 
-/// A run of one sector.
-pub(crate) fn run(lsn: Lsn, items: Vec<Item>) -> Run {
-    Run {
+/// A batch of one sector.
+pub(crate) fn batch(lsn: Lsn, items: Vec<Item>) -> Batch {
+    Batch {
         lsn,
         size: 4096,
         durable_through: Lsn(0),
@@ -126,16 +128,16 @@ pub(crate) fn run(lsn: Lsn, items: Vec<Item>) -> Run {
     }
 }
 
-/// A term and vote in a run.
+/// A term and vote in a batch.
 pub(crate) fn vote(term: u64, vote: u64) -> Item {
     Item::Hard {
         group: LOG,
         hard: hard(term, vote),
-        is_doubted: false,
+        is_unsure: false,
     }
 }
 
-/// A block in a run.
+/// A block in a batch.
 pub(crate) fn stored(index: u64, (term, sum): (u64, u32)) -> Item {
     Item::Block {
         group: LOG,
@@ -189,15 +191,15 @@ pub(crate) fn block(index: u64, first_offset: u64, appends: &[Appended]) -> Byte
         let pushed = builder.push(&mut bytes, &header, [&payload[..]].into_iter());
         pushed.expect("a good append");
     }
-    builder.finish(&mut bytes).expect("it has what it needs");
+    builder.finish(&mut bytes).expect("the block is complete");
     bytes
 }
 
 fn payload(append: &Appended) -> Vec<u8> {
-    let life = (append.producer, append.epoch);
+    let identity = (append.producer, append.epoch);
     let (mut payload, mut record) = (Vec::new(), Vec::new());
     for sequence in (append.sequence..).take(append.record_count as usize) {
-        put_record(&mut record, life, 0, sequence, RECORD_SIZE_MIN);
+        put_record(&mut record, identity, 0, sequence, RECORD_SIZE_MIN);
         write_record(&mut payload, &record);
     }
     payload
@@ -210,42 +212,44 @@ pub(crate) fn trim(index: u64, end: u64, before: u64) -> BytesMut {
     let (header, payload) = trim_append(Offset(before));
     let pushed = builder.push(&mut bytes, &header, [&payload[..]].into_iter());
     pushed.expect("a good trim");
-    builder.finish(&mut bytes).expect("it has what it needs");
+    builder.finish(&mut bytes).expect("the block is complete");
     bytes
 }
 
 /// The state that a client's checks need.
-pub(crate) struct Court {
+pub(crate) struct Fixture {
     swarm: Swarm,
-    chance: Chance,
+    rng: Rng,
     pub(crate) oracle: Oracle,
     pub(crate) history: History,
     pub(crate) marks: Marks,
-    pub(crate) line: Line,
+    pub(crate) connection: Connection,
 }
 
-impl Court {
+impl Fixture {
     /// Treats `blocks` as committed, without validating them.
     pub(crate) fn new(blocks: &[BytesMut]) -> Self {
         let swarm = swarm();
         let mut oracle = Oracle::new(&[LOG], &swarm);
-        blocks.iter().for_each(|block| oracle.decided(block));
+        blocks
+            .iter()
+            .for_each(|block| oracle.commit_unchecked(block));
         Self {
-            chance: Chance::new(1),
+            rng: Rng::new(1),
             oracle,
             history: History::new(1),
             marks: Marks::default(),
-            line: Client::new(0, Role::Reader(Reader::new(LOG, 0))).line,
+            connection: Client::new(0, Role::Reader(Reader::new(LOG, 0))).connection,
             swarm,
         }
     }
 
     /// The connection and context to pass to a client's reply handlers.
-    pub(crate) fn open(&mut self) -> (&mut Line, Context<'_>) {
+    pub(crate) fn open(&mut self) -> (&mut Connection, Context<'_>) {
         let context = Context {
             now: Nanos(0),
             swarm: &self.swarm,
-            chance: &mut self.chance,
+            rng: &mut self.rng,
             oracle: &self.oracle,
             history: &mut self.history,
             marks: &mut self.marks,
@@ -253,6 +257,6 @@ impl Court {
             is_loaded: true,
             is_traced: false,
         };
-        (&mut self.line, context)
+        (&mut self.connection, context)
     }
 }

@@ -10,13 +10,13 @@ use super::oracle::{Committed, Oracle};
 use crate::log::block::BlockKind;
 use crate::log::block::{Append, AppendHeader, Block, records};
 use crate::sim::clients::tokens::Tokens;
-use crate::sim::rng::mixed;
+use crate::sim::rng::hash;
 
 /// Size of the identifying prefix of every record.
 pub(crate) const RECORD_SIZE_MIN: usize = 24;
 
 /// A producer id and epoch.
-pub(crate) type Life = (u64, u32);
+pub(crate) type Identity = (u64, u32);
 
 #[derive(Clone, Copy, Debug)]
 struct Sent {
@@ -25,9 +25,9 @@ struct Sent {
     version: u32,
     /// The offset of the first record, once acknowledged.
     offset: Option<u64>,
-    asked_at: u64,
+    requested_at: u64,
     token: u64,
-    /// It was refused for its token, which covers every attempt.
+    /// It was refused for a stale token, so no attempt of it may be stored.
     is_stale: bool,
 }
 
@@ -35,7 +35,7 @@ struct Sent {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// For each producer epoch: its appends, by first sequence number.
-    lives: BTreeMap<Life, BTreeMap<u64, Sent>>,
+    appends: BTreeMap<Identity, BTreeMap<u64, Sent>>,
     /// By group: the highest committed end offset that any client has seen.
     known_ends: Vec<u64>,
     /// By group: the highest start offset that a trim reply has reported.
@@ -43,7 +43,7 @@ pub(crate) struct History {
     /// By group: the linearizability constraints.
     linear: Vec<Linear>,
     /// A logical clock, advanced by requests and replies.
-    moment: u64,
+    clock: u64,
     /// Present if the producers use fencing tokens.
     pub(crate) tokens: Option<Tokens>,
 }
@@ -51,17 +51,17 @@ pub(crate) struct History {
 /// Replaces the contents of `bytes` with the record that the other arguments determine.
 pub(crate) fn put_record(
     bytes: &mut Vec<u8>,
-    life: Life,
+    identity: Identity,
     version: u32,
     sequence: u64,
     size: usize,
 ) {
     bytes.clear();
-    bytes.extend_from_slice(&life.0.to_le_bytes());
-    bytes.extend_from_slice(&life.1.to_le_bytes());
+    bytes.extend_from_slice(&identity.0.to_le_bytes());
+    bytes.extend_from_slice(&identity.1.to_le_bytes());
     bytes.extend_from_slice(&version.to_le_bytes());
     bytes.extend_from_slice(&sequence.to_le_bytes());
-    let mut word = mixed(life.0 ^ sequence << 20 ^ u64::from(version) << 50);
+    let mut word = hash(identity.0 ^ sequence << 20 ^ u64::from(version) << 50);
     while bytes.len() < size {
         let left = (size - bytes.len()).min(8);
         bytes.extend_from_slice(&word.to_le_bytes()[..left]);
@@ -80,26 +80,36 @@ impl History {
     }
 
     /// Returns a new, unique logical time.
-    pub(crate) fn moment(&mut self) -> u64 {
-        self.moment += 1;
-        self.moment
+    pub(crate) fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
     }
 
     /// Records a new append, or the replacement of a refused one.
-    pub(crate) fn on_made(&mut self, life: Life, sequence: u64, record_count: u32, version: u32) {
+    pub(crate) fn on_append(
+        &mut self,
+        identity: Identity,
+        sequence: u64,
+        record_count: u32,
+        version: u32,
+    ) {
         let sent = Sent {
             record_count,
             version,
             offset: None,
-            asked_at: self.moment(),
-            token: self.token_of(life.0),
+            requested_at: self.tick(),
+            token: self.token_of(identity.0),
             is_stale: false,
         };
-        let before = self.lives.entry(life).or_default().insert(sequence, sent);
+        let before = self
+            .appends
+            .entry(identity)
+            .or_default()
+            .insert(sequence, sent);
         if let Some(before) = before {
             assert!(
                 before.offset.is_none(),
-                "a producer replaces what was acknowledged"
+                "a producer replaces an acknowledged append"
             );
         }
     }
@@ -110,17 +120,17 @@ impl History {
     }
 
     /// An append was refused as fenced.
-    pub(crate) fn on_stale(&mut self, life: Life, sequence: u64) {
+    pub(crate) fn on_stale(&mut self, identity: Identity, sequence: u64) {
         let sent = self
-            .lives
-            .get_mut(&life)
+            .appends
+            .get_mut(&identity)
             .and_then(|it| it.get_mut(&sequence))
             .expect("it was sent");
         assert!(
             self.tokens
                 .as_ref()
                 .is_some_and(|it| sent.token < it.newest()),
-            "the newest life of a producer is fenced"
+            "an append with the newest token is fenced"
         );
         sent.is_stale = true;
     }
@@ -129,33 +139,33 @@ impl History {
     pub(crate) fn on_acked(
         &mut self,
         group: usize,
-        life: Life,
+        identity: Identity,
         sequence: u64,
         offset: u64,
         committed: &[Committed],
     ) -> bool {
-        let told_at = self.moment();
+        let replied_at = self.tick();
         let sent = self
-            .lives
-            .get_mut(&life)
+            .appends
+            .get_mut(&identity)
             .and_then(|sent| sent.get_mut(&sequence));
-        let sent = sent.expect("only what was sent is acknowledged");
+        let sent = sent.expect("an append that was never sent is acknowledged");
         let end = offset + u64::from(sent.record_count);
         let committed_end = committed.last().map_or(0, |last| last.end_offset);
         assert!(
             end <= committed_end,
-            "acknowledged at {offset} and not committed"
+            "an append acknowledged at {offset} is not committed"
         );
         if let Some(before) = sent.offset {
             assert!(
                 before == offset,
-                "{life:?} {sequence} is at {before} and at {offset}"
+                "append {identity:?} {sequence} is acknowledged at both {before} and {offset}"
             );
             return true;
         }
         sent.offset = Some(offset);
         let count = u64::from(sent.record_count);
-        self.linear[group].on_told(offset, count, told_at);
+        self.linear[group].on_reply(offset, count, replied_at);
         self.known_ends[group] = self.known_ends[group].max(end);
         false
     }
@@ -180,51 +190,57 @@ impl History {
         let committed_end = committed.last().map_or(0, |last| last.end_offset);
         assert!(
             end <= committed_end,
-            "a reader is told of {end}, committed is {committed_end}"
+            "a read returns end {end} beyond the committed end {committed_end}"
         );
         self.known_ends[group] = self.known_ends[group].max(end);
         if let Some(last) = end.checked_sub(1) {
-            let told_at = self.moment();
-            self.linear[group].on_told(last, 1, told_at);
+            let replied_at = self.tick();
+            self.linear[group].on_reply(last, 1, replied_at);
         }
     }
 
     /// Records the end offset that a linearizable read returned.
-    pub(crate) fn on_end(&mut self, group: usize, end: u64, asked_at: u64) {
-        let told_at = self.moment();
-        self.linear[group].on_end(end, asked_at, told_at);
+    pub(crate) fn on_end(&mut self, group: usize, end: u64, requested_at: u64) {
+        let replied_at = self.tick();
+        self.linear[group].on_end(end, requested_at, replied_at);
     }
 }
 
 /// Checks that the blocks read at offset `from` are contiguous and committed. Returns their end offset.
-pub(crate) fn judge_blocks(group: u32, from: u64, payload: &[u8], committed: &[Committed]) -> u64 {
+pub(crate) fn check_blocks(group: u32, from: u64, payload: &[u8], committed: &[Committed]) -> u64 {
     let mut next: Option<(u64, u64)> = None;
     let mut at = 0;
     while at < payload.len() {
-        let block = Block::check(&payload[at..]).expect("a reader gets whole blocks");
+        let block = Block::check(&payload[at..]).expect("a read returns an invalid block");
         let header = block.header();
-        assert!(header.group.0 == group, "a block of another log");
+        assert!(
+            header.group.0 == group,
+            "a read returns a block of another log"
+        );
         if let Some((index, offset)) = next {
-            assert!(header.index.0 == index, "blocks come without gaps");
-            assert!(header.first_offset.0 == offset, "offsets come without gaps");
+            assert!(header.index.0 == index, "block indexes have a gap");
+            assert!(header.first_offset.0 == offset, "block offsets have a gap");
         } else {
             assert!(
                 header.first_offset.0 <= from,
-                "the first block begins behind what was asked"
+                "the first block starts after the requested offset"
             );
         }
         let known = committed.get(header.index.0 as usize - 1);
-        let is_true = known.is_some_and(|known| known.sum == header.sum);
+        let is_valid = known.is_some_and(|known| known.sum == header.sum);
         assert!(
-            is_true,
-            "a reader gets a block at {} that is not committed",
+            is_valid,
+            "a read returns uncommitted block {}",
             header.index
         );
         next = Some((header.index.0 + 1, header.next_offset().0));
         at += block.bytes().len();
     }
     let end = next.map_or(from, |(_, offset)| offset);
-    assert!(at == 0 || end > from, "blocks hold what was asked");
+    assert!(
+        at == 0 || end > from,
+        "the blocks end before the requested offset"
+    );
     end
 }
 
@@ -238,11 +254,11 @@ pub(crate) struct Audit {
     start: u64,
     /// Each producer's epoch and next sequence number at this point of the log.
     producers: BTreeMap<u64, (u32, u64)>,
-    ends: BTreeMap<Life, u64>,
+    ends: BTreeMap<Identity, u64>,
     /// The highest fencing token so far.
     token: u64,
     /// For each append in the log: its offset, record count and request time.
-    asked: Vec<(u64, u32, u64)>,
+    requests: Vec<(u64, u32, u64)>,
     /// A reusable buffer for the expected record.
     expected: Vec<u8>,
 }
@@ -257,7 +273,7 @@ impl Audit {
             producers: BTreeMap::new(),
             ends: BTreeMap::new(),
             token: 0,
-            asked: Vec::new(),
+            requests: Vec::new(),
             expected: Vec::new(),
         }
     }
@@ -269,7 +285,10 @@ impl Audit {
 
     /// Records a new start offset, which may leave the log empty.
     pub(crate) fn on_start(&mut self, start: u64, oracle: &Oracle, history: &History) {
-        assert!(start > self.next_offset(), "told of what it did not ask");
+        assert!(
+            start > self.next_offset(),
+            "a read above the start offset is answered as trimmed"
+        );
         self.start = start;
         if start == oracle.end_offset(self.group) {
             self.skip_to(start, oracle, history);
@@ -278,11 +297,14 @@ impl Audit {
 
     /// Skips the trimmed records below `offset`, checking their appends from the oracle's record instead.
     fn skip_to(&mut self, offset: u64, oracle: &Oracle, history: &History) {
-        for (first, append) in oracle.past(self.group).between(self.next_offset, offset) {
-            let life = (append.producer, append.epoch);
-            let sent = self.on_append(life, append.sequence, append.record_count, history);
-            self.asked
-                .push((*first, append.record_count, sent.asked_at));
+        for (first, append) in oracle
+            .trim_history(self.group)
+            .between(self.next_offset, offset)
+        {
+            let identity = (append.producer, append.epoch);
+            let sent = self.on_append(identity, append.sequence, append.record_count, history);
+            self.requests
+                .push((*first, append.record_count, sent.requested_at));
         }
         self.next_offset = offset;
     }
@@ -293,46 +315,47 @@ impl Audit {
         let mut at = 0;
         let mut follower = None;
         while at < payload.len() {
-            let block = Block::check(&payload[at..]).expect("a reader gets whole blocks");
+            let block = Block::check(&payload[at..]).expect("a read returns an invalid block");
             at += block.bytes().len();
             let header = block.header();
             let is_next = follower.replace(header.index.next());
             assert!(
                 is_next.is_none_or(|index| header.index == index),
-                "blocks come without gaps"
+                "block indexes have a gap"
             );
             // No-op blocks have no offset to request, so they may be skipped between replies.
-            assert!(header.index.0 >= self.next_index, "indexes go on");
+            assert!(header.index.0 >= self.next_index, "block indexes decrease");
             let begin = header.first_offset.0;
             if (self.next_offset + 1..=self.start).contains(&begin) {
                 self.skip_to(begin, oracle, history);
             }
             assert!(
                 header.first_offset.0 == self.next_offset,
-                "offsets are dense"
+                "record offsets have a gap"
             );
             let sum = committed
                 .get(header.index.0 as usize - 1)
                 .map(|known| known.sum);
             assert!(
                 sum == Some(header.sum),
-                "a replica has another block at {}",
+                "a replica's block {} differs from the committed one",
                 header.index
             );
             let records = block
                 .appends()
                 .filter(|_| header.kind == BlockKind::Records);
             for append in records {
-                let life = (append.header.producer.0, append.header.epoch.0);
+                let identity = (append.header.producer.0, append.header.epoch.0);
                 let sequence = append.header.sequence.0;
-                let sent = self.on_append(life, sequence, append.header.record_count, history);
+                let sent = self.on_append(identity, sequence, append.header.record_count, history);
                 self.check_records(&append, sent.version);
                 let offset = append.first_offset.0;
-                self.asked.push((offset, sent.record_count, sent.asked_at));
+                self.requests
+                    .push((offset, sent.record_count, sent.requested_at));
                 if let Some(offset) = sent.offset {
                     assert!(
                         offset == append.first_offset.0,
-                        "{life:?} {sequence} has moved"
+                        "append {identity:?} {sequence} is not at its acknowledged offset"
                     );
                 }
             }
@@ -343,39 +366,45 @@ impl Audit {
     /// Checks that an append was sent, is not fenced, and is next in its producer's sequence.
     fn on_append(
         &mut self,
-        life: Life,
+        identity: Identity,
         sequence: u64,
         record_count: u32,
         history: &History,
     ) -> Sent {
         let sent = history
-            .lives
-            .get(&life)
+            .appends
+            .get(&identity)
             .and_then(|sent| sent.get(&sequence));
         let Some(sent) = sent else {
-            panic!("{life:?} {sequence} was never sent")
+            panic!("stored append {identity:?} {sequence} was never sent")
         };
         assert!(
             sent.record_count == record_count,
-            "an append changed its shape"
+            "an append's record count changed"
         );
-        assert!(sent.token >= self.token, "no stale token commits");
+        assert!(
+            sent.token >= self.token,
+            "an append with a stale token is committed"
+        );
         assert!(
             !sent.is_stale,
-            "an append that was refused as stale is not stored"
+            "an append that was refused as stale is stored"
         );
         self.token = sent.token;
-        let (epoch, next) = self.producers.entry(life.0).or_insert((life.1, 0));
-        assert!(life.1 >= *epoch, "a fenced life of {life:?} appends");
-        if life.1 > *epoch {
-            (*epoch, *next) = (life.1, 0);
+        let (epoch, next) = self.producers.entry(identity.0).or_insert((identity.1, 0));
+        assert!(
+            identity.1 >= *epoch,
+            "fenced producer epoch {identity:?} has appended"
+        );
+        if identity.1 > *epoch {
+            (*epoch, *next) = (identity.1, 0);
         }
         assert!(
             sequence == *next,
-            "{life:?} goes on with {sequence} after {next}"
+            "producer {identity:?} has sequence {sequence} instead of {next}"
         );
         *next += u64::from(record_count);
-        self.ends.insert(life, *next);
+        self.ends.insert(identity, *next);
         *sent
     }
 
@@ -387,17 +416,17 @@ impl Audit {
             record_count,
             ..
         } = append.header;
-        let life = (producer.0, epoch.0);
+        let identity = (producer.0, epoch.0);
         assert!(
             append.first_offset.0 == self.next_offset,
-            "offsets are dense"
+            "record offsets have a gap"
         );
-        let found = records(append.payload, record_count).expect("a block that was checked");
+        let found = records(append.payload, record_count).expect("the block is valid");
         for (sequence, bytes) in (sequence.0..).zip(found) {
-            put_record(&mut self.expected, life, version, sequence, bytes.len());
+            put_record(&mut self.expected, identity, version, sequence, bytes.len());
             assert!(
                 bytes == self.expected,
-                "{life:?} {sequence} is not what was sent"
+                "record {identity:?} {sequence} differs from what was sent"
             );
             self.next_offset += 1;
         }
@@ -407,22 +436,22 @@ impl Audit {
     /// linearizable.
     pub(crate) fn finish(&self, history: &History, group_of: impl Fn(u64) -> usize) {
         let mut linear = history.linear[self.group].clone();
-        for (offset, count, asked_at) in &self.asked {
-            linear.on_asked(*offset, u64::from(*count), *asked_at);
+        for (offset, count, requested_at) in &self.requests {
+            linear.on_request(*offset, u64::from(*count), *requested_at);
         }
-        if let Err(contradiction) = linear.judge(self.next_offset) {
-            panic!("what clients were told is not linearizable: {contradiction:?}");
+        if let Err(contradiction) = linear.check(self.next_offset) {
+            panic!("the history is not linearizable: {contradiction:?}");
         }
-        for (life, sent) in &history.lives {
-            if group_of(life.0) != self.group {
+        for (identity, sent) in &history.appends {
+            if group_of(identity.0) != self.group {
                 continue;
             }
-            let end = self.ends.get(life).copied().unwrap_or(0);
+            let end = self.ends.get(identity).copied().unwrap_or(0);
             let acked = sent.iter().rev().find(|(_, sent)| sent.offset.is_some());
             if let Some((sequence, _)) = acked {
                 assert!(
                     *sequence < end,
-                    "{life:?} {sequence} was acknowledged and is lost"
+                    "acknowledged append {identity:?} {sequence} is lost"
                 );
             }
         }

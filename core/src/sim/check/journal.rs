@@ -1,4 +1,4 @@
-//! Parses the journal's write batches (runs) by the layout in `docs/FORMAT.md`. It shares no code with the
+//! Parses the journal's write batches by the layout in `docs/FORMAT.md`. It shares no code with the
 //! journal, so a bug in the writer cannot hide itself.
 
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
@@ -16,12 +16,12 @@ const RESTORES: u8 = 1;
 const CONFIGURATION: u8 = 2;
 
 /// The LSN in a sector of the durable-LSN marker.
-pub(crate) fn recorded(sector: &[u8]) -> Lsn {
+pub(crate) fn marker_lsn(sector: &[u8]) -> Lsn {
     let bytes = sector[24..32].try_into().expect("eight bytes were sliced");
     Lsn(u64::from_le_bytes(bytes))
 }
 
-/// One item of a run.
+/// One item of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
     /// The replica is deleted. Later files repeat the item.
@@ -42,7 +42,7 @@ pub(crate) enum Item {
         group: GroupId,
         hard: HardState,
         /// The replica is unsure: it may have lost data.
-        is_doubted: bool,
+        is_unsure: bool,
     },
     /// The group's segments hold every block through `index`. With `restores`, a snapshot replaces them.
     Checkpoint {
@@ -66,7 +66,7 @@ pub(crate) struct Appended {
     pub(crate) record_count: u32,
 }
 
-/// The appends of a block in a run.
+/// The appends of a block in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) group: GroupId,
@@ -77,12 +77,12 @@ pub(crate) struct Content {
     pub(crate) trim: Option<u64>,
 }
 
-/// One run, item by item.
+/// One batch, item by item.
 #[derive(Clone, Debug)]
-pub(crate) struct Run {
+pub(crate) struct Batch {
     pub(crate) lsn: Lsn,
     pub(crate) size: usize,
-    /// Everything below this LSN was durable when the run was sealed.
+    /// Everything below this LSN was durable when the batch was sealed.
     pub(crate) durable_through: Lsn,
     pub(crate) items: Vec<Item>,
 }
@@ -95,9 +95,8 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
-/// Reads a whole run.
-pub(crate) fn read(bytes: &[u8]) -> Run {
-    assert_eq!(&bytes[..4], b"RWFL", "a run begins with its flush header");
+pub(crate) fn read(bytes: &[u8]) -> Batch {
+    assert_eq!(&bytes[..4], b"RWFL", "a batch lacks its flush header");
     let lsn = Lsn(u64_at(bytes, 16));
     let end = FLUSH_HEADER_SIZE + u32_at(bytes, 36) as usize;
     let is_copy = bytes[63] & COPIES != 0;
@@ -123,7 +122,7 @@ pub(crate) fn read(bytes: &[u8]) -> Run {
                         term: Term(u64_at(item, 16)),
                         vote,
                     },
-                    is_doubted: item[7] != 0,
+                    is_unsure: item[7] != 0,
                 });
             }
             3 => items.push(Item::Checkpoint {
@@ -134,7 +133,7 @@ pub(crate) fn read(bytes: &[u8]) -> Run {
                 is_bare: u64_at(item, 40) == 0,
                 first_segment: u32_at(item, 72),
             }),
-            // Items about lost ranges and the previous run do not affect replica state.
+            // Items about lost ranges and the previous batch do not affect replica state.
             4 | 5 => {}
             6 => items.push(Item::Tombstone {
                 group,
@@ -147,8 +146,8 @@ pub(crate) fn read(bytes: &[u8]) -> Run {
         }
         at += u32_at(item, 0) as usize;
     }
-    assert_eq!(at, end, "items fill their run");
-    Run {
+    assert_eq!(at, end, "the items do not fill their batch");
+    Batch {
         lsn,
         size: u32_at(bytes, 32) as usize,
         durable_through: Lsn(u64_at(bytes, 48)),
@@ -156,7 +155,7 @@ pub(crate) fn read(bytes: &[u8]) -> Run {
     }
 }
 
-/// The bytes of each item of a run.
+/// The bytes of each item of a batch.
 pub(crate) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = &bytes[FLUSH_HEADER_SIZE..][..u32_at(bytes, 36) as usize];
     std::iter::from_fn(move || {
@@ -165,7 +164,7 @@ pub(crate) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Reads the appends of every block of a run that has some.
+/// Reads the appends of every block of a batch that has some.
 pub(crate) fn contents(bytes: &[u8]) -> Vec<Content> {
     let end = FLUSH_HEADER_SIZE + u32_at(bytes, 36) as usize;
     let mut contents = Vec::new();
@@ -213,9 +212,9 @@ fn appends(block: &[u8], count: u32) -> Vec<Appended> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::fixtures::assert_breaks;
+    use crate::sim::check::fixtures::assert_violates;
 
-    /// A run with one term and vote, laid out by hand.
+    /// A batch with one term and vote, laid out by hand.
     fn laid_out() -> Vec<u8> {
         let mut bytes = vec![0; 4096];
         bytes[..4].copy_from_slice(b"RWFL");
@@ -226,33 +225,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_run_is_not_read_as_one() {
-        let run = read(&laid_out());
+    fn malformed_batches_are_rejected() {
+        let batch = read(&laid_out());
         let hard = HardState {
             term: Term(7),
             vote: Some(NodeId(3)),
         };
         let group = GroupId(1);
         assert_eq!(
-            (run.size, run.items),
+            (batch.size, batch.items),
             (
                 4096,
                 vec![Item::Hard {
                     group,
                     hard,
-                    is_doubted: false
+                    is_unsure: false
                 }]
             )
         );
-        let lies = [
-            ("a run begins with its flush header", 0, 0),
+        let cases = [
+            ("a batch lacks its flush header", 0, 0),
             ("an item of kind 9 was written", FLUSH_HEADER_SIZE + 4, 9),
-            ("items fill their run", FLUSH_HEADER_SIZE, 48),
+            ("the items do not fill their batch", FLUSH_HEADER_SIZE, 48),
         ];
-        for (sentence, at, byte) in lies {
+        for (message, at, byte) in cases {
             let mut bytes = laid_out();
             bytes[at] = byte;
-            assert_breaks(sentence, || drop(read(&bytes)));
+            assert_violates(message, || drop(read(&bytes)));
         }
     }
 }

@@ -1,15 +1,15 @@
 //! The oracle's independent record of what a node's disk must recover.
 //!
-//! A run (one write batch in the journal) is durable once its write and all earlier ones have completed.
-//! After a crash, the shard must recover exactly the durable runs plus some prefix of those in flight. The
+//! A write batch of the journal is durable once its write and all earlier ones have completed.
+//! After a crash, the shard must recover exactly the durable batches plus some prefix of those in flight. The
 //! shard's claims of durability are checked against this record.
 
 mod group_state;
 
 use std::collections::VecDeque;
 
-use self::group_state::Held;
-use super::journal::{Item, Run};
+use self::group_state::GroupState;
+use super::journal::{Batch, Item};
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
 use crate::log::ring::Ring;
 use crate::log::{HardState, WriteId};
@@ -19,11 +19,11 @@ use crate::sim::report::marks::Marks;
 #[derive(Debug)]
 struct Issued {
     write: WriteId,
-    run: Run,
+    batch: Batch,
     is_done: bool,
 }
 
-/// The position and size of a run in the journal.
+/// The position and size of a batch in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) lsn: Lsn,
@@ -40,48 +40,48 @@ enum Damage {
     /// A process has recovered from it, and its replicas may be unsure.
     Found,
     /// No replica is unsure any more.
-    Mended,
+    Rebuilt,
 }
 
 /// The expected contents of one node's disk.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     groups: Vec<GroupId>,
-    durable: Vec<Held>,
-    /// Runs sent to the disk and not durable, in order.
+    durable: Vec<GroupState>,
+    /// Batches sent to the disk and not durable, in order.
     issued: VecDeque<Issued>,
-    /// Torn runs of earlier journal generations, which the current generation's first write overwrites. If
+    /// Torn batches of earlier journal generations, which the current generation's first write overwrites. If
     /// that write tears too, it may supply exactly the sectors that one of them lacked.
-    written_over: Vec<VecDeque<Issued>>,
-    /// Durable runs not yet overwritten in the ring, in LSN order.
+    overwritten: Vec<VecDeque<Issued>>,
+    /// Durable batches not yet overwritten in the ring, in LSN order.
     kept: VecDeque<Extent>,
-    /// The highest durable LSN recorded on disk, by a durable run or the durable-LSN marker.
-    witnessed: Lsn,
+    /// The highest durable LSN recorded on disk, by a durable batch or the durable-LSN marker.
+    confirmed: Lsn,
     ring: Ring,
     /// Counts writes that begin or end.
     write_count: u64,
     damage: Damage,
     /// The disk's contents before each restart that found a loss. Kept until no replica is unsure.
-    had: Vec<Vec<Held>>,
+    had: Vec<Vec<GroupState>>,
     /// The durable state before the current journal generation, until its first write completes. Until then
     /// the process acknowledges nothing, so its successor may discard what it found beyond unreadable bytes.
-    promised: Option<Vec<Held>>,
-    /// The state that the last restart recovered, and how many of its runs were not durable. It becomes
+    promised: Option<Vec<GroupState>>,
+    /// The state that the last restart recovered, and how many of its batches were not durable. It becomes
     /// durable when the new generation's first write begins, which syncs the journal.
-    found: Option<(Vec<Held>, usize)>,
+    found: Option<(Vec<GroupState>, usize)>,
 }
 
 impl Ledger {
     pub(crate) fn new(groups: &[GroupId], ring: Ring) -> Self {
         Self {
             kept: VecDeque::new(),
-            witnessed: Lsn(0),
+            confirmed: Lsn(0),
             ring,
             write_count: 0,
             groups: groups.to_vec(),
-            durable: vec![Held::default(); groups.len()],
+            durable: vec![GroupState::default(); groups.len()],
             issued: VecDeque::new(),
-            written_over: Vec::new(),
+            overwritten: Vec::new(),
             damage: Damage::None,
             had: Vec::new(),
             promised: None,
@@ -95,45 +95,54 @@ impl Ledger {
     }
 
     /// Records the submission of a journal write.
-    pub(crate) fn on_store(&mut self, write: WriteId, opens_life: bool, runs: Vec<Run>) {
+    pub(crate) fn on_store(
+        &mut self,
+        write: WriteId,
+        starts_generation: bool,
+        batches: Vec<Batch>,
+    ) {
         self.write_count += 1;
         if let Some((found, beyond)) = self.found.take() {
             assert!(
-                opens_life || beyond == 0,
-                "a life goes on with what it found and did not sync"
+                starts_generation || beyond == 0,
+                "recovered writes are used without a sync"
             );
             let durable = std::mem::replace(&mut self.durable, found);
             self.promised.get_or_insert(durable);
-            // The recovered runs are now durable, and later ones will be overwritten.
-            let is_found = |issued: &Issued| issued.run.lsn < runs[0].lsn;
+            // The recovered batches are now durable, and later ones will be overwritten.
+            let is_found = |issued: &Issued| issued.batch.lsn < batches[0].lsn;
             let count = self.issued.partition_point(is_found);
             let behind = self.issued.split_off(count);
             if count > 0 {
-                self.written_over.clear();
+                self.overwritten.clear();
             }
             for issued in std::mem::take(&mut self.issued) {
-                self.note_tombstones(&issued.run);
-                self.keep(&issued.run);
+                self.note_tombstones(&issued.batch);
+                self.keep(&issued.batch);
             }
             if !behind.is_empty() {
-                self.written_over.push(behind);
+                self.overwritten.push(behind);
             }
         }
-        for run in runs {
+        for batch in batches {
             if let Some(last) = self.issued.back() {
-                assert!(run.lsn > last.run.lsn, "runs are written in order");
+                assert!(
+                    batch.lsn > last.batch.lsn,
+                    "batches are written out of order"
+                );
             }
             self.issued.push_back(Issued {
                 write,
-                run,
+                batch,
                 is_done: false,
             });
         }
     }
 
-    /// A recovered replica does not show whether an empty one was deleted before it.
-    fn note_tombstones(&mut self, run: &Run) {
-        for item in &run.items {
+    /// Applies a recovered batch's tombstones. The recovered state alone does not show that an empty replica
+    /// was deleted.
+    fn note_tombstones(&mut self, batch: &Batch) {
+        for item in &batch.items {
             if let Item::Tombstone {
                 group,
                 lsn,
@@ -143,31 +152,31 @@ impl Ledger {
             } = *item
                 && let Some(at) = self.groups.iter().position(|known| *known == group)
             {
-                let held = &mut self.durable[at];
-                (held.tombstone, held.first_segment) =
-                    ((lsn, removed_at), held.first_segment.max(next_segment));
+                let state = &mut self.durable[at];
+                (state.tombstone, state.first_segment) =
+                    ((lsn, removed_at), state.first_segment.max(next_segment));
             }
         }
     }
 
-    /// Records a durable run, and forgets those that the ring has overwritten.
-    fn keep(&mut self, run: &Run) {
-        let Run {
+    /// Records a durable batch, and forgets those that the ring has overwritten.
+    fn keep(&mut self, batch: &Batch) {
+        let Batch {
             lsn,
             size,
             durable_through,
             ..
-        } = *run;
-        self.witnessed = self.witnessed.max(durable_through);
+        } = *batch;
+        self.confirmed = self.confirmed.max(durable_through);
         let oldest = self.ring.file_of(lsn) + 1;
-        let is_written_over = |extent: &Extent| {
+        let is_overwritten = |extent: &Extent| {
             self.ring.file_of(extent.lsn) + u64::from(self.ring.file_count) < oldest
         };
-        while self.kept.front().is_some_and(is_written_over) {
+        while self.kept.front().is_some_and(is_overwritten) {
             self.kept.pop_front();
         }
         let is_block = |item: &Item| matches!(item, Item::Block { .. });
-        let has_blocks = run.items.iter().any(is_block);
+        let has_blocks = batch.items.iter().any(is_block);
         self.kept.push_back(Extent {
             lsn,
             size,
@@ -175,59 +184,60 @@ impl Ledger {
         });
     }
 
-    /// Asserts that a durable-LSN marker about to be written covers only durable runs.
-    pub(crate) fn on_record(&self, through: Lsn) {
+    /// Asserts that a durable-LSN marker about to be written covers only durable batches.
+    pub(crate) fn on_marker_write(&self, through: Lsn) {
         assert!(
             through <= self.end(),
-            "the persist record says more than the disk has: {through}"
+            "the durable-LSN marker is ahead of the journal: {through}"
         );
     }
 
     /// Records that the durable-LSN marker was written.
-    pub(crate) fn on_recorded(&mut self, through: Lsn) {
-        self.witnessed = self.witnessed.max(through);
+    pub(crate) fn on_marker_stored(&mut self, through: Lsn) {
+        self.confirmed = self.confirmed.max(through);
     }
 
-    /// Runs that a later run or the durable-LSN marker records as durable. Recovery can detect their loss.
-    pub(crate) fn witnessed(&self) -> Vec<Extent> {
-        let is_below = |extent: &&Extent| extent.lsn.0 + extent.size as u64 <= self.witnessed.0;
+    /// Batches that a later batch or the durable-LSN marker records as durable, so that recovery can detect
+    /// their loss.
+    pub(crate) fn confirmed(&self) -> Vec<Extent> {
+        let is_below = |extent: &&Extent| extent.lsn.0 + extent.size as u64 <= self.confirmed.0;
         self.kept.iter().filter(is_below).copied().collect()
     }
 
-    /// The first such run at or after `place` that contains blocks.
-    pub(crate) fn witnessed_from(&self, place: Lsn) -> Option<Extent> {
-        let mut witnessed = self.witnessed().into_iter();
-        witnessed.find(|extent| extent.has_blocks && extent.lsn >= place)
+    /// The first such batch at or after `place` that contains blocks.
+    pub(crate) fn confirmed_from(&self, place: Lsn) -> Option<Extent> {
+        let mut confirmed = self.confirmed().into_iter();
+        confirmed.find(|extent| extent.has_blocks && extent.lsn >= place)
     }
 
-    /// Durable runs not yet overwritten in the ring.
+    /// Durable batches not yet overwritten in the ring.
     pub(crate) fn stored(&self) -> Vec<Extent> {
         self.kept.iter().copied().collect()
     }
 
-    /// Where the durable runs end.
+    /// Where the durable batches end.
     pub(crate) fn end(&self) -> Lsn {
         let end = |last: &Extent| Lsn(last.lsn.0 + last.size as u64);
         self.kept.back().map_or(Lsn(0), end)
     }
 
-    /// Durable runs whose durability is not recorded on disk.
-    pub(crate) fn unwitnessed(&self) -> Vec<Extent> {
-        let is_beyond = |extent: &&Extent| extent.lsn.0 + extent.size as u64 > self.witnessed.0;
+    /// Durable batches whose durability is not recorded on disk.
+    pub(crate) fn unconfirmed(&self) -> Vec<Extent> {
+        let is_beyond = |extent: &&Extent| extent.lsn.0 + extent.size as u64 > self.confirmed.0;
         self.kept.iter().filter(is_beyond).copied().collect()
     }
 
     /// Whether the disk records that everything below `end` was durable.
-    pub(crate) fn is_witnessed(&self, end: Lsn) -> bool {
-        end <= self.witnessed
+    pub(crate) fn is_confirmed(&self, end: Lsn) -> bool {
+        end <= self.confirmed
     }
 
     /// The end LSN of a write in flight.
     pub(crate) fn end_of(&self, write: WriteId) -> Lsn {
         let mut issued = self.issued.iter().rev();
         let last = issued.find(|issued| issued.write == write);
-        let run = &last.expect("it is under way").run;
-        Lsn(run.lsn.0 + run.size as u64)
+        let batch = &last.expect("the write is in flight").batch;
+        Lsn(batch.lsn.0 + batch.size as u64)
     }
 
     /// Records the completion of a journal write.
@@ -241,11 +251,11 @@ impl Ledger {
             issued.is_done = true;
         }
         while self.issued.front().is_some_and(|issued| issued.is_done) {
-            let issued = self.issued.pop_front().expect("seen just now");
-            self.written_over.clear();
+            let issued = self.issued.pop_front().expect("checked above");
+            self.overwritten.clear();
             self.promised = None;
-            apply(&self.groups, &mut self.durable, &issued.run);
-            self.keep(&issued.run);
+            apply(&self.groups, &mut self.durable, &issued.batch);
+            self.keep(&issued.batch);
         }
     }
 
@@ -265,16 +275,16 @@ impl Ledger {
     ) {
         // Groups that lost nothing, whatever became of the others.
         let mut is_whole = vec![false; self.durable.len()];
-        let rows = std::iter::once(&self.issued).chain(&self.written_over);
+        let rows = std::iter::once(&self.issued).chain(&self.overwritten);
         let found = rows
             .enumerate()
             .find_map(|(at, row)| Some((at, self.find(row, rafts.clone(), &mut is_whole)?)));
-        let Some((at, (mut held, beyond))) = found else {
+        let Some((at, (mut state, beyond))) = found else {
             if self.damage != Damage::None {
                 self.damage = Damage::Found;
-                let mut held = self.on_loss(rafts.clone(), &is_whole, marks);
-                self.find_given_up(rafts, &mut held);
-                self.found = Some((held, self.issued.len()));
+                let mut state = self.on_loss(rafts.clone(), &is_whole, marks);
+                self.apply_released_segments(rafts, &mut state);
+                self.found = Some((state, self.issued.len()));
                 return;
             }
             let found: Vec<_> = rafts
@@ -287,29 +297,30 @@ impl Ledger {
                     )
                 })
                 .collect();
-            let ends = |held: &[Held]| -> Vec<_> {
-                held.iter()
-                    .map(|held| (held.hard, held.sums.len(), held.sums.last().copied()))
+            let ends = |state: &[GroupState]| -> Vec<_> {
+                state
+                    .iter()
+                    .map(|state| (state.hard, state.sums.len(), state.sums.last().copied()))
                     .collect()
             };
             let mut all = self.durable.clone();
             for issued in &self.issued {
-                apply(&self.groups, &mut all, &issued.run);
+                apply(&self.groups, &mut all, &issued.batch);
             }
             panic!(
-                "a restart found what was never there: found {found:?}, durable {:?}, with all that \
-                 was under way {:?}",
+                "the recovered state matches no prefix of the writes: found {found:?}, durable {:?}, \
+                 with all writes in flight {:?}",
                 ends(&self.durable),
                 ends(&all),
             );
         };
         if at > 0 {
-            std::mem::swap(&mut self.issued, &mut self.written_over[at - 1]);
+            std::mem::swap(&mut self.issued, &mut self.overwritten[at - 1]);
         }
-        for (raft, held) in by_group(&self.groups, rafts.clone()).zip(&mut held) {
+        for (raft, state) in by_group(&self.groups, rafts.clone()).zip(&mut state) {
             match raft {
-                Some(raft) => held.hard = raft.hard_state(),
-                None if self.damage != Damage::None => *held = held.without_replica(),
+                Some(raft) => state.hard = raft.hard_state(),
+                None if self.damage != Damage::None => *state = state.without_replica(),
                 None => {}
             }
         }
@@ -318,37 +329,37 @@ impl Ledger {
         }
         marks.recoveries_beyond_promise += u64::from(beyond > 0);
         marks.recoveries_with_loss += u64::from(beyond < self.issued.len());
-        let begins_anew = |held: &&Held| held.sums.len() > 1 && held.sums[0] == 0;
-        marks.restores_found += held.iter().filter(begins_anew).count() as u64;
-        self.find_given_up(rafts, &mut held);
-        self.found = Some((held, beyond));
+        let has_snapshot = |state: &&GroupState| state.sums.len() > 1 && state.sums[0] == 0;
+        marks.restores_found += state.iter().filter(has_snapshot).count() as u64;
+        self.apply_released_segments(rafts, &mut state);
+        self.found = Some((state, beyond));
     }
 
-    /// Finds a prefix of `runs` that, applied to the durable state, gives the recovered state. Returns that
+    /// Finds a prefix of `batches` that, applied to the durable state, gives the recovered state. Returns that
     /// state and the prefix's length.
     fn find<'r>(
         &self,
-        runs: &VecDeque<Issued>,
+        batches: &VecDeque<Issued>,
         rafts: impl Iterator<Item = &'r Raft> + Clone,
         is_whole: &mut [bool],
-    ) -> Option<(Vec<Held>, usize)> {
-        let mut held = self.durable.clone();
-        let mut runs = runs.iter();
+    ) -> Option<(Vec<GroupState>, usize)> {
+        let mut state = self.durable.clone();
+        let mut batches = batches.iter();
         let mut beyond = 0;
         loop {
             let mut is_found = true;
-            for ((raft, held), is_whole) in by_group(&self.groups, rafts.clone())
-                .zip(&held)
+            for ((raft, state), is_whole) in by_group(&self.groups, rafts.clone())
+                .zip(&state)
                 .zip(&mut *is_whole)
             {
-                is_found &= held.is_found(raft);
-                *is_whole |= held.is_found(raft);
+                is_found &= state.is_found(raft);
+                *is_whole |= state.is_found(raft);
             }
             if is_found {
-                return Some((held, beyond));
+                return Some((state, beyond));
             }
-            // Runs of an earlier generation may conflict with the current state, which rules them out.
-            try_apply(&self.groups, &mut held, &runs.next()?.run).ok()?;
+            // Batches of an earlier generation may conflict with the current state, which rules them out.
+            try_apply(&self.groups, &mut state, &batches.next()?.batch).ok()?;
             beyond += 1;
         }
     }
@@ -360,7 +371,7 @@ impl Ledger {
         rafts: impl Iterator<Item = &'r Raft> + Clone,
         is_whole: &[bool],
         marks: &mut Marks,
-    ) -> Vec<Held> {
+    ) -> Vec<GroupState> {
         let promised = self.promised.as_ref().unwrap_or(&self.durable);
         let mut found = Vec::with_capacity(promised.len());
         let groups = promised.iter().zip(is_whole);
@@ -369,20 +380,20 @@ impl Ledger {
                 found.push(was.without_replica());
                 continue;
             };
-            let mut is = Held::of(raft, was);
+            let mut is = GroupState::of(raft, was);
             is.remember(is.hard);
             let doubt = raft.doubt();
             let has_blocks = *is_whole || is.sums.starts_with(&was.sums);
             assert!(
                 has_blocks || doubt.lacks_blocks(),
-                "lost blocks are not missed"
+                "a replica lost blocks without becoming unsure"
             );
             // A write in flight may have added a vote in the same term, or a later term.
             let is_later = is.hard.term == was.hard.term && was.hard.vote.is_none();
             let has_vote = is.hard.term > was.hard.term || is_later || is.hard == was.hard;
             assert!(
                 *is_whole || has_vote || doubt.vote,
-                "a lost vote is not missed: {:?} was {:?}",
+                "a replica lost a vote without becoming unsure: {:?} was {:?}",
                 is.hard,
                 was.hard
             );
@@ -395,17 +406,21 @@ impl Ledger {
 
     /// Applies `first_segment` from in-flight checkpoints at or below the recovered base. Such checkpoints
     /// have no other visible effect.
-    fn find_given_up<'r>(&self, rafts: impl Iterator<Item = &'r Raft> + Clone, held: &mut [Held]) {
-        let rows = || std::iter::once(&self.issued).chain(&self.written_over);
-        for ((wanted, raft), held) in self
+    fn apply_released_segments<'r>(
+        &self,
+        rafts: impl Iterator<Item = &'r Raft> + Clone,
+        state: &mut [GroupState],
+    ) {
+        let rows = || std::iter::once(&self.issued).chain(&self.overwritten);
+        for ((wanted, raft), state) in self
             .groups
             .iter()
             .zip(by_group(&self.groups, rafts))
-            .zip(held)
+            .zip(state)
         {
             let base = raft.map_or(Index(0), |raft| raft.tail().base().index);
-            let items = rows().flatten().flat_map(|issued| &issued.run.items);
-            let given_up = items.filter_map(|item| match *item {
+            let items = rows().flatten().flat_map(|issued| &issued.batch.items);
+            let released = items.filter_map(|item| match *item {
                 Item::Checkpoint {
                     group,
                     index,
@@ -414,7 +429,7 @@ impl Ledger {
                 } if group == *wanted && index <= base => Some(first_segment),
                 _ => None,
             });
-            held.first_segment = given_up.fold(held.first_segment, u32::max);
+            state.first_segment = released.fold(state.first_segment, u32::max);
         }
     }
 
@@ -425,7 +440,7 @@ impl Ledger {
         let kept = self.durable[position.expect("a group of this cluster")].first_segment;
         assert!(
             below <= kept,
-            "segments are deleted that nobody gave up: below {below}, and {kept} is the first that is kept"
+            "segments are deleted before a durable checkpoint releases them: below {below}, not {kept}"
         );
     }
 
@@ -435,46 +450,46 @@ impl Ledger {
     }
 
     /// Records that the corruption was undone.
-    pub(crate) fn spare(&mut self) {
+    pub(crate) fn undo_damage(&mut self) {
         self.damage = Damage::None;
     }
 
     /// Whether the node has recovered from corruption since the last call.
-    pub(crate) fn take_mended(&mut self) -> bool {
-        let is_mended = self.damage == Damage::Mended;
-        if is_mended {
+    pub(crate) fn take_rebuilt(&mut self) -> bool {
+        let is_rebuilt = self.damage == Damage::Rebuilt;
+        if is_rebuilt {
             self.damage = Damage::None;
             self.had.clear();
         }
-        is_mended
+        is_rebuilt
     }
 
     /// Tracks recovery from corruption after a step. Refetched blocks are stored as copies, which the ledger
     /// does not model. It trusts the replica about them, because they count towards no quorum before they are
     /// durable.
-    pub(crate) fn mend<'r>(&mut self, rafts: impl Iterator<Item = &'r Raft> + Clone) {
+    pub(crate) fn track_rebuild<'r>(&mut self, rafts: impl Iterator<Item = &'r Raft> + Clone) {
         if self.damage != Damage::Found || self.found.is_some() {
             return;
         }
         let is_open = self.issued.iter().any(|issued| !issued.is_done);
-        for (raft, held) in by_group(&self.groups, rafts.clone()).zip(&mut self.durable) {
+        for (raft, state) in by_group(&self.groups, rafts.clone()).zip(&mut self.durable) {
             let Some(raft) = raft else { continue };
             let durable = raft.durable();
-            let has = held.sums.len() as u64 >= durable.0;
+            let has = state.sums.len() as u64 >= durable.0;
             if !has {
-                *held = Held {
-                    hard: held.hard,
-                    is_doubted: held.is_doubted,
-                    ..Held::of(raft, held)
+                *state = GroupState {
+                    hard: state.hard,
+                    is_unsure: state.is_unsure,
+                    ..GroupState::of(raft, state)
                 };
             }
         }
         // Until the cleared unsure flag is durable, a restart would be unsure again.
-        let is_said = !by_group(&self.groups, rafts.clone())
+        let is_flag_durable = !by_group(&self.groups, rafts.clone())
             .zip(&self.durable)
-            .any(|(raft, held)| raft.is_some() && held.is_doubted);
-        if !is_open && is_said && rafts.into_iter().all(|raft| !raft.doubt().is_any()) {
-            self.damage = Damage::Mended;
+            .any(|(raft, state)| raft.is_some() && state.is_unsure);
+        if !is_open && is_flag_durable && rafts.into_iter().all(|raft| !raft.doubt().is_any()) {
+            self.damage = Damage::Rebuilt;
         }
     }
 
@@ -488,7 +503,7 @@ impl Ledger {
     /// replica's deletion.
     pub(crate) fn counts(&self, group: usize, index: Index, sum: u32) -> bool {
         let at = index.0 as usize - 1;
-        let had = |had: &Vec<Held>| had[group].sums.get(at) == Some(&sum);
+        let had = |had: &Vec<GroupState>| had[group].sums.get(at) == Some(&sum);
         self.has(group, index, sum)
             || self.had.iter().any(had)
             || self.durable[group].deleted.get(at) == Some(&sum)
@@ -496,8 +511,8 @@ impl Ledger {
 
     /// Whether the replica is deleted, and had this block. One write may make both durable.
     pub(crate) fn had_before_deletion(&self, group: usize, index: Index) -> bool {
-        let held = &self.durable[group];
-        held.sums.is_empty() && held.deleted.len() as u64 >= index.0
+        let state = &self.durable[group];
+        state.sums.is_empty() && state.deleted.len() as u64 >= index.0
     }
 
     /// The block that removed this node from the group, if any did.
@@ -526,18 +541,22 @@ impl Ledger {
     }
 }
 
-fn apply(groups: &[GroupId], held: &mut [Held], run: &Run) {
-    try_apply(groups, held, run).unwrap_or_else(|why| panic!("{why}: {run:?}, on {held:?}"));
+fn apply(groups: &[GroupId], state: &mut [GroupState], batch: &Batch) {
+    try_apply(groups, state, batch).unwrap_or_else(|why| panic!("{why}: {batch:?}, on {state:?}"));
 }
 
-fn try_apply(groups: &[GroupId], held: &mut [Held], run: &Run) -> Result<(), &'static str> {
-    for item in &run.items {
+fn try_apply(
+    groups: &[GroupId],
+    state: &mut [GroupState],
+    batch: &Batch,
+) -> Result<(), &'static str> {
+    for item in &batch.items {
         let (Item::Block { group, .. }
         | Item::Tombstone { group, .. }
         | Item::Hard { group, .. }
         | Item::Checkpoint { group, .. }) = *item;
         let position = groups.iter().position(|known| *known == group);
-        held[position.expect("a group of this cluster")].apply(*item)?;
+        state[position.expect("a group of this cluster")].apply(*item)?;
     }
     Ok(())
 }

@@ -43,44 +43,44 @@ impl Linear {
         at
     }
 
-    fn not_before(&mut self, offset: u64, moment: u64) {
+    fn not_before(&mut self, offset: u64, time: u64) {
         let at = self.reach(offset);
-        self.low[at] = self.low[at].max(moment);
+        self.low[at] = self.low[at].max(time);
     }
 
-    fn not_after(&mut self, offset: u64, moment: u64) {
+    fn not_after(&mut self, offset: u64, time: u64) {
         let at = self.reach(offset);
-        self.high[at] = self.high[at].min(moment);
+        self.high[at] = self.high[at].min(time);
     }
 
     /// Notes when the append of `count` records, later found at `offset`, was requested.
-    pub(crate) fn on_asked(&mut self, offset: u64, count: u64, asked_at: u64) {
+    pub(crate) fn on_request(&mut self, offset: u64, count: u64, requested_at: u64) {
         for offset in offset..offset + count {
-            self.not_before(offset, asked_at);
+            self.not_before(offset, requested_at);
         }
     }
 
     /// Notes when a reply showed these records to be in the log.
-    pub(crate) fn on_told(&mut self, offset: u64, count: u64, told_at: u64) {
+    pub(crate) fn on_reply(&mut self, offset: u64, count: u64, replied_at: u64) {
         for offset in offset..offset + count {
-            self.not_after(offset, told_at);
+            self.not_after(offset, replied_at);
         }
     }
 
     /// Notes a linearizable read that returned the end offset `end`.
-    pub(crate) fn on_end(&mut self, end: u64, asked_at: u64, told_at: u64) {
-        assert!(asked_at < told_at, "an answer comes after its question");
+    pub(crate) fn on_end(&mut self, end: u64, requested_at: u64, replied_at: u64) {
+        assert!(requested_at < replied_at, "a reply precedes its request");
         if let Some(last) = end.checked_sub(1) {
-            self.not_after(last, told_at);
+            self.not_after(last, replied_at);
         }
-        self.not_before(end, asked_at);
+        self.not_before(end, requested_at);
     }
 
     /// Checks the history against a log that ends at `end`.
     ///
     /// # Errors
     /// Returns the first record that has no valid linearization point.
-    pub(crate) fn judge(&self, end: u64) -> Result<(), Contradiction> {
+    pub(crate) fn check(&self, end: u64) -> Result<(), Contradiction> {
         let end = usize::try_from(end).expect("logs fit the memory");
         let known = end.min(self.low.len());
         // No client may have seen a record beyond the final end.
@@ -113,8 +113,8 @@ impl Linear {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::fixtures::assert_breaks;
-    use crate::sim::rng::Chance;
+    use crate::sim::check::fixtures::assert_violates;
+    use crate::sim::rng::Rng;
 
     #[derive(Clone, Copy, Debug)]
     enum Act {
@@ -130,9 +130,9 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     struct Operation {
         act: Act,
-        asked_at: u64,
+        requested_at: u64,
         /// `None` if there was no reply.
-        told_at: Option<u64>,
+        replied_at: Option<u64>,
     }
 
     /// The reference check: searches all orders of the operations for a valid one.
@@ -141,14 +141,14 @@ mod tests {
             return length == final_length;
         }
         let left = |number: usize| done & 1 << number == 0;
-        let first_told = (0..operations.len())
+        let first_reply = (0..operations.len())
             .filter(|number| left(*number))
-            .filter_map(|number| operations[number].told_at)
+            .filter_map(|number| operations[number].replied_at)
             .min()
             .unwrap_or(u64::MAX);
         (0..operations.len()).any(|number| {
             // An operation that completed before another began must precede it.
-            if !left(number) || operations[number].asked_at > first_told {
+            if !left(number) || operations[number].requested_at > first_reply {
                 return false;
             }
             let longer = match operations[number].act {
@@ -166,70 +166,72 @@ mod tests {
         for operation in operations {
             let Operation {
                 act,
-                asked_at,
-                told_at,
+                requested_at,
+                replied_at,
             } = *operation;
-            match (act, told_at) {
-                (Act::Append { at: Some(at) }, told_at) => {
-                    linear.on_asked(at, 1, asked_at);
-                    if let Some(told_at) = told_at {
-                        linear.on_told(at, 1, told_at);
+            match (act, replied_at) {
+                (Act::Append { at: Some(at) }, replied_at) => {
+                    linear.on_request(at, 1, requested_at);
+                    if let Some(replied_at) = replied_at {
+                        linear.on_reply(at, 1, replied_at);
                     }
                 }
                 (Act::Append { at: None }, _) => {}
-                (Act::End { end }, Some(told_at)) => linear.on_end(end, asked_at, told_at),
-                (Act::End { .. }, None) => panic!("a question without answer says nothing"),
+                (Act::End { end }, Some(replied_at)) => {
+                    linear.on_end(end, requested_at, replied_at)
+                }
+                (Act::End { .. }, None) => panic!("reads always have a reply"),
             }
         }
-        linear.judge(final_length).is_ok()
+        linear.check(final_length).is_ok()
     }
 
     /// A random history, valid or not, with up to four stored records and four reads.
-    fn history(chance: &mut Chance) -> (Vec<Operation>, u64) {
-        let length = chance.below(5);
-        let span = |chance: &mut Chance, operations: usize| {
+    fn history(rng: &mut Rng) -> (Vec<Operation>, u64) {
+        let length = rng.below(5);
+        let span = |rng: &mut Rng, operations: usize| {
             // Keep the times of different operations distinct.
             let number = operations as u64;
-            let asked_at = chance.below(12) * 16 + number;
-            let told_at = asked_at + (1 + chance.below(6)) * 16;
-            (asked_at, told_at)
+            let requested_at = rng.below(12) * 16 + number;
+            let replied_at = requested_at + (1 + rng.below(6)) * 16;
+            (requested_at, replied_at)
         };
         let mut operations = Vec::new();
         for at in 0..length {
-            let (asked_at, told_at) = span(chance, operations.len());
+            let (requested_at, replied_at) = span(rng, operations.len());
             operations.push(Operation {
                 act: Act::Append { at: Some(at) },
-                asked_at,
-                told_at: (!chance.one_in(4)).then_some(told_at),
+                requested_at,
+                replied_at: (!rng.one_in(4)).then_some(replied_at),
             });
         }
-        if chance.one_in(3) {
-            let (asked_at, _) = span(chance, operations.len());
+        if rng.one_in(3) {
+            let (requested_at, _) = span(rng, operations.len());
             operations.push(Operation {
                 act: Act::Append { at: None },
-                asked_at,
-                told_at: None,
+                requested_at,
+                replied_at: None,
             });
         }
-        for _ in 0..chance.below(5) {
-            let (asked_at, told_at) = span(chance, operations.len());
+        for _ in 0..rng.below(5) {
+            let (requested_at, replied_at) = span(rng, operations.len());
             operations.push(Operation {
                 act: Act::End {
-                    end: chance.below(length + 2),
+                    end: rng.below(length + 2),
                 },
-                asked_at,
-                told_at: Some(told_at),
+                requested_at,
+                replied_at: Some(replied_at),
             });
         }
         (operations, length)
     }
 
     #[test]
-    fn the_quick_check_agrees_with_the_search_of_all_orders() {
-        let mut chance = Chance::new(105);
+    fn the_check_agrees_with_an_exhaustive_search() {
+        let mut rng = Rng::new(105);
         let mut counts = [0; 2];
         for _ in 0..150_000 {
-            let (operations, length) = history(&mut chance);
+            let (operations, length) = history(&mut rng);
             let expected = can_be_ordered(&operations, 0, 0, length);
             let found = is_linear(&operations, length);
             assert_eq!(found, expected, "{operations:#?} of a log of {length}");
@@ -240,22 +242,22 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_misses_what_was_acknowledged_is_a_contradiction() {
+    fn a_stale_read_is_not_linearizable() {
         let mut linear = Linear::new();
-        linear.on_asked(0, 1, 10);
-        linear.on_told(0, 1, 20);
+        linear.on_request(0, 1, 10);
+        linear.on_reply(0, 1, 20);
         linear.on_end(0, 30, 40);
         let contradiction = Contradiction {
             offset: 0,
             high: 20,
             low: 30,
         };
-        assert_eq!(linear.judge(1), Err(contradiction));
+        assert_eq!(linear.check(1), Err(contradiction));
     }
 
     #[test]
-    fn an_answer_comes_after_its_question() {
-        let sentence = "an answer comes after its question";
-        assert_breaks(sentence, || Linear::new().on_end(0, 2, 2));
+    fn a_reply_must_follow_its_request() {
+        let message = "a reply precedes its request";
+        assert_violates(message, || Linear::new().on_end(0, 2, 2));
     }
 }

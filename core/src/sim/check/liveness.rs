@@ -11,19 +11,19 @@ use crate::sim::shards;
 use crate::sim::world::World;
 
 /// Time after which a replica abandons an unresponsive catch-up source and tries another.
-const ASK_SPAN: Nanos = Nanos::from_millis(2_000);
+const CATCH_UP_TIMEOUT: Nanos = Nanos::from_millis(2_000);
 
 /// Deadline multiplier for catch-up with one block per chunk.
 const SLOW_FACTOR: u64 = 10;
 
 /// The start of a timed wait.
-pub(crate) struct Patience {
+pub(crate) struct RecoveryTimer {
     from: Nanos,
     /// The longest election timeout of any node at the start.
     timeout: Nanos,
 }
 
-impl Patience {
+impl RecoveryTimer {
     pub(crate) fn new(world: &World<'_>) -> Self {
         Self {
             from: world.now,
@@ -32,20 +32,20 @@ impl Patience {
     }
 
     /// Asserts that the wait took at most `timeout_count` election timeouts, plus retry pauses.
-    pub(crate) fn judge(&self, timeout_count: u64, world: &World<'_>) {
+    pub(crate) fn check(&self, timeout_count: u64, world: &World<'_>) {
         let span = world.now.since(self.from);
         let timeout = self.timeout.max(longest_timeout(world));
         let swarm = &world.swarm;
         let pauses = swarm.client_patience.after(swarm.redial_span);
         let mut longest = Nanos(timeout_count * timeout.0)
             .after(pauses)
-            .after(ASK_SPAN);
+            .after(CATCH_UP_TIMEOUT);
         if swarm.shape.catch_up_size == 1 {
             longest = Nanos(SLOW_FACTOR * longest.0);
         }
         assert!(
             span <= longest,
-            "healed too late: in {} ms, and a timeout is {} ms",
+            "recovery was too slow: in {} ms, with an election timeout of {} ms",
             span.0 / 1_000_000,
             timeout.0 / 1_000_000
         );
@@ -62,22 +62,22 @@ fn longest_timeout(world: &World<'_>) -> Nanos {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::fixtures::{assert_breaks, swarm};
+    use crate::sim::check::fixtures::{assert_violates, swarm};
     use crate::sim::report::trace::Trace;
     use crate::sim::{Phase, run_until, wait_for};
 
     #[test]
-    fn whoever_heals_too_late_is_found() {
+    fn slow_recovery_is_detected() {
         let mut world = World::new(swarm(), Trace::new(None));
         world.begin();
-        let begun = Patience::new(&world);
+        let begun = RecoveryTimer::new(&world);
         wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
-        begun.judge(12, &world);
+        begun.check(12, &world);
         let until = world.now.after(Nanos::from_millis(20_000));
         run_until(&mut world, until);
-        let sentence = "healed too late: in";
-        assert_breaks(sentence, || begun.judge(12, &world));
+        let message = "recovery was too slow: in";
+        assert_violates(message, || begun.check(12, &world));
         world.swarm.shape.catch_up_size = 1;
-        begun.judge(12, &world);
+        begun.check(12, &world);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use self::members::Disks;
 use super::journal::{self, Appended, Content};
 use super::ledger::Ledger;
-use super::trims::Past;
+use super::trims::TrimHistory;
 use crate::id::{GroupId, Index, NodeId, Term};
 use crate::log::{Base, Store};
 use crate::raft::{Configuration, Faults, Raft, Role, invariants};
@@ -25,7 +25,6 @@ use crate::sim::world::node::node_id;
 /// Steps between full checks of a replica's state, unless `check_all` is set.
 const CHECK_EVERY: u64 = 64;
 
-/// A committed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Committed {
     pub(crate) sum: u32,
@@ -37,7 +36,7 @@ pub(crate) struct Committed {
 
 /// The oracle's global view of one group.
 #[derive(Debug, Default)]
-struct Truth {
+struct GroupRecord {
     /// By the index and checksum of their blocks.
     configurations: BTreeMap<(Index, u32), Configuration>,
     committed: Vec<Committed>,
@@ -51,14 +50,14 @@ struct Truth {
     /// Each producer's committed epoch and next sequence number.
     producers: BTreeMap<u64, (u32, u64)>,
     /// The history of the log's start offset.
-    past: Past,
+    trim_history: TrimHistory,
 }
 
-impl Truth {
+impl GroupRecord {
     fn new(swarm: &Swarm) -> Self {
         let all: Vec<_> = (0..swarm.node_count).map(node_id).collect();
         Self {
-            past: Past::new(swarm),
+            trim_history: TrimHistory::new(swarm),
             configurations: [(
                 (Index(0), 0),
                 Configuration::new(&all, &[], &[]).expect("valid voters"),
@@ -69,10 +68,11 @@ impl Truth {
     }
 
     /// Records a commit, and asserts that each producer's appends occur once, in order and without gaps.
-    fn decide(&mut self, index: Index, sum: u32, marks: &mut Marks) {
-        let decided = self.contents.remove(&(index, sum));
-        self.past.decide(index, decided.as_ref(), marks);
-        for append in decided.into_iter().flat_map(|content| content.appends) {
+    fn on_commit(&mut self, index: Index, sum: u32, marks: &mut Marks) {
+        let committed = self.contents.remove(&(index, sum));
+        self.trim_history
+            .on_commit(index, committed.as_ref(), marks);
+        for append in committed.into_iter().flat_map(|content| content.appends) {
             let Appended {
                 producer,
                 epoch,
@@ -80,13 +80,16 @@ impl Truth {
                 record_count,
             } = append;
             let known = self.producers.entry(producer).or_insert((epoch, 0));
-            assert!(epoch >= known.0, "a fenced life of a producer is decided");
+            assert!(
+                epoch >= known.0,
+                "an append of a fenced producer epoch is committed"
+            );
             if epoch > known.0 {
                 *known = (epoch, 0);
             }
             assert!(
                 sequence == known.1,
-                "an append is decided twice or out of order: {append:?}, next is {}",
+                "an append is committed twice or out of order: {append:?}, next is {}",
                 known.1
             );
             known.1 += u64::from(record_count);
@@ -99,7 +102,7 @@ impl Truth {
 /// A summary of a replica, used to skip the checks if a step changed nothing. The last checksum covers the
 /// whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Glance {
+struct Summary {
     role: Role,
     term: Term,
     commit: Index,
@@ -126,7 +129,7 @@ struct Replica {
     seen: Option<invariants::Seen>,
     /// Steps until the next full check.
     steps_left: u64,
-    glance: Option<Glance>,
+    summary: Option<Summary>,
 }
 
 /// Checks the safety invariants of a run.
@@ -136,7 +139,7 @@ pub(crate) struct Oracle {
     ids: Vec<NodeId>,
     wiped: Vec<(NodeId, Ledger)>,
     check_every: u64,
-    truths: Vec<Truth>,
+    records: Vec<GroupRecord>,
     /// By group: the most recently elected node, while it still considers itself leader.
     leading: Vec<Option<Party>>,
     /// By node, then by group.
@@ -152,7 +155,7 @@ impl Oracle {
             ids: (0..node_count).map(node_id).collect(),
             wiped: Vec::new(),
             check_every: if swarm.check_all { 1 } else { CHECK_EVERY },
-            truths: groups.iter().map(|_| Truth::new(swarm)).collect(),
+            records: groups.iter().map(|_| GroupRecord::new(swarm)).collect(),
             leading: vec![None; groups.len()],
             replicas: (0..node_count)
                 .map(|_| groups.iter().map(|_| Replica::default()).collect())
@@ -165,17 +168,17 @@ impl Oracle {
 
     /// The committed blocks of a group.
     pub(crate) fn committed(&self, group: usize) -> &[Committed] {
-        &self.truths[group].committed
+        &self.records[group].committed
     }
 
     /// The history of a group's start offset, from its committed trims.
-    pub(crate) fn past(&self, group: usize) -> &Past {
-        &self.truths[group].past
+    pub(crate) fn trim_history(&self, group: usize) -> &TrimHistory {
+        &self.records[group].trim_history
     }
 
     /// Asserts that a leader with a valid lease has no successor.
     pub(crate) fn check_lease(&self, holder: &Raft) {
-        let leaders = &self.truths[self.group(holder.group().0)].leaders;
+        let leaders = &self.records[self.group(holder.group().0)].leaders;
         assert!(
             leaders.keys().next_back() == Some(&holder.term()),
             "a leader is elected while its predecessor holds a lease"
@@ -184,7 +187,7 @@ impl Oracle {
 
     /// Offset after the last committed record of a group.
     pub(crate) fn end_offset(&self, group: usize) -> u64 {
-        self.truths[group]
+        self.records[group]
             .committed
             .last()
             .map_or(0, |last| last.end_offset)
@@ -201,10 +204,10 @@ impl Oracle {
         for bytes in &store.runs {
             for content in journal::contents(bytes) {
                 let group = self.group(content.group.0);
-                let truth = &mut self.truths[group];
-                if content.index.0 > truth.committed.len() as u64 {
+                let record = &mut self.records[group];
+                if content.index.0 > record.committed.len() as u64 {
                     let key = (content.index, content.sum);
-                    truth.contents.insert(key, content);
+                    record.contents.insert(key, content);
                 }
             }
         }
@@ -232,8 +235,8 @@ impl Oracle {
     fn begin(&mut self, node: Party, group: usize, raft: &Raft) {
         let base = raft.tail().base();
         if base.index > Index(0) {
-            let is_true = self.is_decided(group, &base);
-            assert!(is_true, "a segment holds what is not committed: {base:?}");
+            let is_valid = self.is_committed(group, &base);
+            assert!(is_valid, "a segment holds an uncommitted block: {base:?}");
         }
         self.replicas[node][group] = Replica {
             sums: sums_below(&base),
@@ -245,18 +248,18 @@ impl Oracle {
     }
 
     /// Whether a log's base block is committed.
-    fn is_decided(&self, group: usize, base: &Base) -> bool {
-        let truth = self.truths[group].committed.get(base.index.0 as usize - 1);
-        truth.is_some_and(|truth| truth.sum == base.sum)
+    fn is_committed(&self, group: usize, base: &Base) -> bool {
+        let record = self.records[group].committed.get(base.index.0 as usize - 1);
+        record.is_some_and(|record| record.sum == base.sum)
     }
 
     /// Checks a node's replicas after a step.
     pub(crate) fn check(&mut self, node: Party, shard: &Shard, marks: &mut Marks) {
         if shard.is_open() {
-            self.ledgers[node].mend(shard.rafts());
+            self.ledgers[node].track_rebuild(shard.rafts());
         }
         for (replica, group) in self.replicas[node].iter_mut().zip(&self.groups) {
-            if replica.glance.is_some() && !shard.has_replica(*group) {
+            if replica.summary.is_some() && !shard.has_replica(*group) {
                 *replica = Replica::default();
             }
         }
@@ -265,7 +268,7 @@ impl Oracle {
             if self.check_state(node, group, raft) {
                 shard.assert_bounded();
             }
-            let glance = Glance {
+            let summary = Summary {
                 role: raft.role(),
                 term: raft.term(),
                 commit: raft.commit(),
@@ -276,18 +279,18 @@ impl Oracle {
                 is_open: shard.is_open(),
                 writes: self.ledgers[node].write_count(),
             };
-            let before = &mut self.replicas[node][group].glance;
-            if *before == Some(glance) {
+            let before = &mut self.replicas[node][group].summary;
+            if *before == Some(summary) {
                 continue;
             }
-            *before = Some(glance);
+            *before = Some(summary);
             let elections = marks.elections;
             self.check_replica(node, group, raft, marks);
             self.check_members(node, group, raft);
             if marks.elections > elections {
                 marks.no_ops_under_pressure += u64::from(shard.is_journal_full());
             }
-            self.check_start(node, group, glance.start);
+            self.check_start(node, group, summary.start);
             if shard.is_open() {
                 self.check_durable(node, group, raft);
             }
@@ -318,7 +321,7 @@ impl Oracle {
         };
         assert!(
             is_there,
-            "claims {durable} durable, and the disk does not have it"
+            "block {durable} is reported durable but is not on disk"
         );
     }
 
@@ -327,9 +330,15 @@ impl Oracle {
         let base = raft.tail().base();
         let replica = &self.replicas[node][group];
         if raft.durable() < base.index && replica.base < base.index {
-            assert!(base.index > replica.commit, "what is committed is given up");
-            let is_true = self.is_decided(group, &base);
-            assert!(is_true, "a log begins behind what is not decided: {base:?}");
+            assert!(
+                base.index > replica.commit,
+                "a snapshot replaces committed blocks"
+            );
+            let is_valid = self.is_committed(group, &base);
+            assert!(
+                is_valid,
+                "a snapshot ends at an uncommitted block: {base:?}"
+            );
             let replica = &mut self.replicas[node][group];
             replica.sums = sums_below(&base);
             replica.commit = base.index;
@@ -342,15 +351,18 @@ impl Oracle {
     /// never decreases.
     fn check_start(&mut self, node: Party, group: usize, start: u64) {
         let replica = &mut self.replicas[node][group];
-        assert!(start >= replica.start, "a log's start goes back");
+        assert!(start >= replica.start, "a log's start offset decreases");
         replica.start = start;
-        let past = &self.truths[group].past;
-        let least = past.start_at(replica.commit);
+        let trim_history = &self.records[group].trim_history;
+        let least = trim_history.start_at(replica.commit);
         assert!(
             start >= least,
-            "a replica begins at {start}, and {least} is decided"
+            "a replica starts at {start} despite a committed trim to {least}"
         );
-        assert!(past.is_start(start), "nobody decided to begin at {start}");
+        assert!(
+            trim_history.is_start(start),
+            "no committed trim starts the log at {start}"
+        );
     }
 
     /// Log matching (thesis 3.5): blocks with the same index and term are identical on all replicas.
@@ -369,21 +381,21 @@ impl Oracle {
         let kept = same.0 as usize;
         if kept < replica.sums.len() {
             marks.truncations += (replica.sums.len() - kept) as u64;
-            assert!(same >= replica.commit, "what is committed here is cut");
+            assert!(same >= replica.commit, "a committed block is truncated");
             replica.sums.truncate(kept);
         }
         for index in kept as u64 + 1..=last.0 {
             let entry = tail.entry(Index(index)).expect("the tail is dense");
             replica.sums.push(entry.sum);
             let at = index as usize - 1;
-            let sums = &mut self.truths[group].sums;
+            let sums = &mut self.records[group].sums;
             if sums.len() <= at {
                 sums.resize(at + 1, BTreeMap::new());
             }
             let sum = *sums[at].entry(entry.term).or_insert(entry.sum);
             assert!(
                 sum == entry.sum,
-                "two blocks of index {index} and term {}",
+                "two blocks have index {index} and term {}",
                 entry.term
             );
         }
@@ -393,10 +405,10 @@ impl Oracle {
     fn check_leader(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         let replica = &mut self.replicas[node][group];
         let term = raft.term();
-        assert!(term >= replica.term, "a term goes back");
+        assert!(term >= replica.term, "a term decreases");
         replica.term = term;
         if raft.role() == Role::Candidate {
-            let candidate = &mut self.truths[group].candidate;
+            let candidate = &mut self.records[group].candidate;
             if term > candidate.0 {
                 *candidate = (term, node, false);
             } else if term == candidate.0 && node != candidate.1 && !candidate.2 {
@@ -417,8 +429,8 @@ impl Oracle {
         marks.rival_leaders += u64::from(self.leading[group].is_some_and(|leader| leader != node));
         self.leading[group] = Some(node);
         let key = self.configuration_key(group, raft);
-        let truth = &mut self.truths[group];
-        let first = *truth.leaders.entry(term).or_insert(node);
+        let record = &mut self.records[group];
+        let first = *record.leaders.entry(term).or_insert(node);
         assert!(
             first == node,
             "two leaders of term {term}: {first} and {node}"
@@ -428,15 +440,15 @@ impl Oracle {
             current: &self.ledgers,
             wiped: &self.wiped,
         };
-        if let Err(count) = disks.quorum(&truth.configurations[&key], |disk| {
+        if let Err(count) = disks.quorum(&record.configurations[&key], |disk| {
             disk.has_voted(group, term, self.ids[node])
         }) {
-            panic!("elected in term {term}, and {count} disks have a vote for it");
+            panic!("a leader of term {term} is elected with only {count} durable votes");
         }
         // Votes can arrive after a later leader has committed more, so only earlier terms' commits are
         // required.
-        let before = truth.committed.partition_point(|block| block.term < term);
-        let Some(last) = before.checked_sub(1).map(|at| truth.committed[at]) else {
+        let before = record.committed.partition_point(|block| block.term < term);
+        let Some(last) = before.checked_sub(1).map(|at| record.committed[at]) else {
             return;
         };
         let index = Index(before as u64);
@@ -444,7 +456,7 @@ impl Oracle {
         if index >= raft.tail().base().index {
             assert!(
                 sum_at(raft, index) == last.sum,
-                "a leader has another block at {index}"
+                "a leader's block {index} differs from the committed one"
             );
         }
     }
@@ -458,40 +470,43 @@ impl Oracle {
             wiped: &self.wiped,
         };
         let replica = &mut self.replicas[node][group];
-        assert!(raft.commit() >= replica.commit, "a commit index goes back");
-        let truth = &mut self.truths[group];
+        assert!(raft.commit() >= replica.commit, "a commit index decreases");
+        let record = &mut self.records[group];
         let mut is_first = false;
         for index in replica.commit.0 + 1..=raft.commit().0 {
             let at = index as usize - 1;
             let sum = replica.sums.get(at).copied();
-            let sum = sum.unwrap_or_else(|| panic!("{index} is committed, and is not there"));
-            if let Some(known) = truth.committed.get(at) {
+            let sum = sum.unwrap_or_else(|| panic!("committed block {index} is missing"));
+            if let Some(known) = record.committed.get(at) {
                 assert!(known.sum == sum, "two blocks are committed at {index}");
                 continue;
             }
             assert!(
                 raft.is_leader(),
-                "who does not lead knows of a commit first"
+                "a follower commits a block before its leader"
             );
-            if let Err(count) = disks.quorum(&truth.configurations[&key], |disk| {
+            if let Err(count) = disks.quorum(&record.configurations[&key], |disk| {
                 disk.counts(group, Index(index), sum)
             }) {
-                panic!("block {index} is committed, and {count} disks have it");
+                panic!("block {index} is committed on only {count} disks");
             }
             let is_here = self.ledgers[node].has(group, Index(index), sum);
             marks.decided_ahead_of_disk += u64::from(!is_here);
-            let entry = raft.tail().entry(Index(index)).expect("committed just now");
+            let entry = raft
+                .tail()
+                .entry(Index(index))
+                .expect("the block is in the tail");
             marks.decided_in_later_term += u64::from(entry.term < raft.term());
             let end_offset = entry.next_offset().0;
             let term = raft.term();
             is_first = true;
-            truth.committed.push(Committed {
+            record.committed.push(Committed {
                 sum,
                 end_offset,
                 term,
             });
             marks.committed += 1;
-            truth.decide(Index(index), sum, marks);
+            record.on_commit(Index(index), sum, marks);
         }
         // Blocks of older terms are committed by one of this term above them (thesis 3.6.2).
         let is_own = raft.tail().term_at(raft.commit()) == Some(raft.term());
@@ -528,10 +543,10 @@ impl Oracle {
     /// Asserts that no node detected diverged replicas or a protocol violation.
     pub(crate) fn check_faults<'s>(&self, shards: impl Iterator<Item = &'s Shard>) {
         let shards = shards.inspect(|shard| {
-            assert!(shard.are_alike(), "replicas are said to differ");
+            assert!(shard.are_alike(), "a node reports diverged replicas");
         });
         let rafts = shards.flat_map(Shard::rafts);
-        rafts.map(Raft::faults).for_each(assert_faultless);
+        rafts.map(Raft::faults).for_each(assert_no_faults);
     }
 
     /// Whether there are `expected` shards and each replica has committed and stored exactly the committed
@@ -546,7 +561,7 @@ impl Oracle {
             count += 1;
             for raft in shard.rafts() {
                 let group = self.group(raft.group().0);
-                let end = Index(self.truths[group].committed.len() as u64);
+                let end = Index(self.records[group].committed.len() as u64);
                 if raft.commit() != end || raft.last() != end || raft.durable() != end {
                     return false;
                 }
@@ -556,10 +571,19 @@ impl Oracle {
     }
 }
 
-fn assert_faultless(faults: &Faults) {
-    assert!(faults.disagreement_count == 0, "a contradiction was seen");
-    assert!(faults.malformed_count == 0, "a peer sent nonsense");
-    assert!(faults.unknown_sender_count == 0, "a stranger was heard");
+fn assert_no_faults(faults: &Faults) {
+    assert!(
+        faults.disagreement_count == 0,
+        "a replica reports conflicting committed blocks"
+    );
+    assert!(
+        faults.malformed_count == 0,
+        "a replica reports a malformed message"
+    );
+    assert!(
+        faults.unknown_sender_count == 0,
+        "a replica reports an unknown sender"
+    );
 }
 
 /// Checksums of the blocks up to `base`. Only the last is known; the others are 0.

@@ -10,19 +10,19 @@ use crate::frame::client::{ArchivedTrimReply, TrimRequest};
 use crate::frame::code::TrimOutcome;
 use crate::id::{GroupId, Index, Nanos, UnixSeconds};
 use crate::shard::Retention;
-use crate::sim::clients::model::{Context, Line};
+use crate::sim::clients::model::{Connection, Context};
 use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::marks::Marks;
-use crate::sim::rng::{Chance, mixed};
+use crate::sim::rng::{Rng, hash};
 use crate::sim::world::network::Party;
 use crate::sim::world::node::Process;
 
 /// The initial wall-clock time. Any value but the Unix epoch would do.
-const SIMULATION_BEGAN: UnixSeconds = UnixSeconds(1_800_000_000);
+const START_DATE: UnixSeconds = UnixSeconds(1_800_000_000);
 
 /// The history of one log's start offset, and all its committed appends.
 #[derive(Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct TrimHistory {
     /// The index and new start offset of each effective trim, both ascending.
     moves: Vec<(Index, u64)>,
     /// Committed appends with their first offsets. Empty in runs without trimming.
@@ -33,7 +33,7 @@ pub(crate) struct Past {
     is_asked: bool,
 }
 
-impl Past {
+impl TrimHistory {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         Self {
             is_kept: swarm.trim_per_mille > 0 || bounds(swarm) != Retention::default(),
@@ -43,13 +43,19 @@ impl Past {
     }
 
     /// Records the next committed block. `content` is `None` if it has no appends.
-    pub(crate) fn decide(&mut self, index: Index, content: Option<&Content>, marks: &mut Marks) {
+    pub(crate) fn on_commit(&mut self, index: Index, content: Option<&Content>, marks: &mut Marks) {
         let Some(content) = content else {
             return;
         };
         if let Some(start) = content.trim {
-            assert!(self.is_kept, "a log is trimmed, and nobody asked");
-            assert!(start <= self.end_offset, "what was never there is trimmed");
+            assert!(
+                self.is_kept,
+                "a log is trimmed without a request or retention"
+            );
+            assert!(
+                start <= self.end_offset,
+                "a trim beyond the end is committed"
+            );
             if start > self.latest() {
                 self.moves.push((index, start));
                 marks.trims += 1;
@@ -103,36 +109,36 @@ fn bounds(swarm: &Swarm) -> Retention {
 
 /// A node's wall-clock time, with a fixed skew of up to 30 seconds.
 pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
-    let offset = mixed(swarm.seed ^ node as u64) % 30;
-    UnixSeconds(SIMULATION_BEGAN.0 + offset + now.0 / 1_000_000_000)
+    let offset = hash(swarm.seed ^ node as u64) % 30;
+    UnixSeconds(START_DATE.0 + offset + now.0 / 1_000_000_000)
 }
 
 /// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.
-pub(crate) fn maybe_end_soon(process: &mut Process, swarm: &Swarm, chance: &mut Chance) {
-    if swarm.crash > 0 && chance.one_in(2) {
-        process.fuse = Some(chance.below(6));
+pub(crate) fn maybe_crash_soon(process: &mut Process, swarm: &Swarm, rng: &mut Rng) {
+    if swarm.crash > 0 && rng.one_in(2) {
+        process.crash_countdown = Some(rng.below(6));
     }
 }
 
 /// Sends a trim to an offset near the start, near the end, in between, or occasionally beyond the end.
 /// Returns the request id and the offset.
-pub(crate) fn ask(
+pub(crate) fn send_trim(
     group: GroupId,
     position: usize,
-    line: &mut Line,
+    connection: &mut Connection,
     context: &mut Context<'_>,
 ) -> (u64, u64) {
     let end = context.history.known_end(position);
-    let start = context.oracle.past(position).latest().min(end);
-    let chance: &mut Chance = context.chance;
-    let before = match chance.below(8) {
-        0 => start + chance.below(3),
-        1 => chance.below(end + 3),
-        2..=4 => end.saturating_sub(chance.below(4)).max(start),
-        _ => chance.between(start, end),
+    let start = context.oracle.trim_history(position).latest().min(end);
+    let rng: &mut Rng = context.rng;
+    let before = match rng.below(8) {
+        0 => start + rng.below(3),
+        1 => rng.below(end + 3),
+        2..=4 => end.saturating_sub(rng.below(4)).max(start),
+        _ => rng.between(start, end),
     };
     let group = group.0;
-    let request = line.ask(|request| TrimRequest {
+    let request = connection.send_request(|request| TrimRequest {
         request,
         before,
         group,
@@ -141,18 +147,21 @@ pub(crate) fn ask(
 }
 
 /// Checks the reply to a trim. If the node is not the leader, returns its leader hint, which is 0 if unknown.
-pub(crate) fn judge_reply(
+pub(crate) fn check_reply(
     position: usize,
     before: u64,
     reply: &ArchivedTrimReply,
     context: &mut Context<'_>,
 ) -> Option<u64> {
     let (first, end) = (reply.first_offset.to_native(), reply.end_offset.to_native());
-    let past = context.oracle.past(position);
-    assert!(past.is_start(first), "nobody decided to begin at {first}");
+    let trim_history = context.oracle.trim_history(position);
+    assert!(
+        trim_history.is_start(first),
+        "no committed trim starts the log at {first}"
+    );
     assert!(
         end <= context.oracle.end_offset(position),
-        "a log that is trimmed ends behind what is decided"
+        "a trim reply's end is beyond the committed end"
     );
     match TrimOutcome::from_code(reply.outcome).expect("a known outcome") {
         TrimOutcome::Done => {
@@ -173,7 +182,7 @@ pub(crate) fn judge_reply(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::fixtures::{Court, append, assert_breaks, block, trim};
+    use crate::sim::check::fixtures::{Fixture, append, assert_violates, block, trim};
 
     fn content(trim: Option<u64>, record_count: u32) -> Content {
         let append = Appended {
@@ -196,24 +205,25 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_as_of_a_commit_and_never_goes_back() {
-        let (mut past, mut marks) = (Past::default(), Marks::default());
-        past.is_kept = true;
-        past.decide(Index(1), None, &mut marks);
-        past.decide(Index(2), Some(&content(None, 10)), &mut marks);
-        past.decide(Index(3), Some(&content(Some(7), 0)), &mut marks);
-        past.decide(Index(4), Some(&content(Some(4), 0)), &mut marks);
-        past.decide(Index(5), Some(&content(None, 5)), &mut marks);
-        past.decide(Index(6), Some(&content(Some(15), 0)), &mut marks);
-        let starts = [2, 3, 4, 5, 6].map(|index| past.start_at(Index(index)));
+    fn the_start_offset_follows_commits_and_never_decreases() {
+        let (mut trim_history, mut marks) = (TrimHistory::default(), Marks::default());
+        trim_history.is_kept = true;
+        trim_history.on_commit(Index(1), None, &mut marks);
+        trim_history.on_commit(Index(2), Some(&content(None, 10)), &mut marks);
+        trim_history.on_commit(Index(3), Some(&content(Some(7), 0)), &mut marks);
+        trim_history.on_commit(Index(4), Some(&content(Some(4), 0)), &mut marks);
+        trim_history.on_commit(Index(5), Some(&content(None, 5)), &mut marks);
+        trim_history.on_commit(Index(6), Some(&content(Some(15), 0)), &mut marks);
+        let starts = [2, 3, 4, 5, 6].map(|index| trim_history.start_at(Index(index)));
         assert_eq!(starts, [0, 7, 7, 7, 15]);
         assert_eq!(
-            (past.latest(), marks.trims, marks.trims_retained),
+            (trim_history.latest(), marks.trims, marks.trims_retained),
             (15, 2, 2)
         );
-        assert!(past.is_start(0) && past.is_start(7) && !past.is_start(4));
+        assert!(trim_history.is_start(0) && trim_history.is_start(7) && !trim_history.is_start(4));
         let offsets = |from, to| {
-            past.between(from, to)
+            trim_history
+                .between(from, to)
                 .iter()
                 .map(|(at, _)| *at)
                 .collect::<Vec<_>>()
@@ -223,26 +233,28 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_that_nobody_asked_for_is_found() {
-        let decide = |is_kept, before| {
-            let mut past = Past {
+    fn invalid_committed_trims_are_detected() {
+        let on_commit = |is_kept, before| {
+            let mut trim_history = TrimHistory {
                 is_kept,
-                ..Past::default()
+                ..TrimHistory::default()
             };
             let marks = &mut Marks::default();
-            past.decide(Index(1), Some(&content(None, 10)), marks);
-            past.decide(Index(2), Some(&content(Some(before), 0)), marks);
+            trim_history.on_commit(Index(1), Some(&content(None, 10)), marks);
+            trim_history.on_commit(Index(2), Some(&content(Some(before), 0)), marks);
         };
-        decide(true, 10);
-        assert_breaks("a log is trimmed, and nobody asked", || decide(false, 7));
-        assert_breaks("what was never there is trimmed", || decide(true, 11));
+        on_commit(true, 10);
+        assert_violates("a log is trimmed without a request or retention", || {
+            on_commit(false, 7)
+        });
+        assert_violates("a trim beyond the end is committed", || on_commit(true, 11));
     }
 
     #[test]
-    fn a_false_answer_to_a_trim_is_found() {
-        let judge = |outcome: TrimOutcome, before: u64, first: u64, end: u64| {
+    fn wrong_trim_replies_are_detected() {
+        let check = |outcome: TrimOutcome, before: u64, first: u64, end: u64| {
             let log = [block(1, 0, &[append(1, 0, 3)]), trim(2, 3, 2)];
-            let mut court = Court::new(&log);
+            let mut fixture = Fixture::new(&log);
             let reply = ArchivedTrimReply {
                 request: 1.into(),
                 first_offset: first.into(),
@@ -250,15 +262,21 @@ mod tests {
                 leader: 2.into(),
                 outcome: outcome.code(),
             };
-            let (_, mut context) = court.open();
-            judge_reply(0, before, &reply, &mut context)
+            let (_, mut context) = fixture.open();
+            check_reply(0, before, &reply, &mut context)
         };
-        assert_eq!(judge(TrimOutcome::Done, 2, 2, 3), None);
-        assert_eq!(judge(TrimOutcome::BeyondEnd, 4, 2, 3), None);
-        assert_eq!(judge(TrimOutcome::NotLeader, 2, 0, 3), Some(2));
-        let lies = [
-            ("nobody decided to begin at 1", TrimOutcome::Done, 1, 1, 3),
-            ("a log that is trimmed ends", TrimOutcome::Done, 2, 2, 4),
+        assert_eq!(check(TrimOutcome::Done, 2, 2, 3), None);
+        assert_eq!(check(TrimOutcome::BeyondEnd, 4, 2, 3), None);
+        assert_eq!(check(TrimOutcome::NotLeader, 2, 0, 3), Some(2));
+        let cases = [
+            (
+                "no committed trim starts the log at 1",
+                TrimOutcome::Done,
+                1,
+                1,
+                3,
+            ),
+            ("a trim reply's end", TrimOutcome::Done, 2, 2, 4),
             ("trimmed to 2, asked for 3", TrimOutcome::Done, 3, 2, 3),
             ("3 is not beyond 3", TrimOutcome::BeyondEnd, 3, 2, 3),
             (
@@ -269,9 +287,9 @@ mod tests {
                 3,
             ),
         ];
-        for (sentence, outcome, before, first, end) in lies {
-            assert_breaks(sentence, || {
-                judge(outcome, before, first, end);
+        for (message, outcome, before, first, end) in cases {
+            assert_violates(message, || {
+                check(outcome, before, first, end);
             });
         }
     }

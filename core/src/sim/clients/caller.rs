@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::model::{Context, Line};
+use super::model::{Connection, Context};
 use crate::frame::client::{
     Append, ArchivedAppendReply, ArchivedFetchReply, ArchivedTransferReply, Fetch, Transfer,
 };
@@ -14,7 +14,7 @@ use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, ReadMode, Tr
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::block::{Block, write_record};
-use crate::sim::check::history::judge_blocks;
+use crate::sim::check::history::check_blocks;
 use crate::sim::world::network::Party;
 use crate::sim::world::node::{node_id, party_of};
 
@@ -89,7 +89,6 @@ struct Pending {
     texts: Vec<String>,
 }
 
-/// One caller.
 #[derive(Debug)]
 pub(crate) struct Caller {
     group: GroupId,
@@ -99,7 +98,7 @@ pub(crate) struct Caller {
     next_producer: u64,
     pending: Vec<Pending>,
     /// Completed operations, in order of completion.
-    notes: Vec<(Operation, Answer)>,
+    results: Vec<(Operation, Answer)>,
     send_at: Nanos,
 }
 
@@ -112,7 +111,7 @@ impl Caller {
             producers: BTreeMap::new(),
             next_producer: first_producer,
             pending: Vec::new(),
-            notes: Vec::new(),
+            results: Vec::new(),
             send_at: Nanos(0),
         }
     }
@@ -122,14 +121,14 @@ impl Caller {
         self.home
     }
 
-    /// Binds or unbinds the caller. Call `Line::turn_to` to move its connection.
+    /// Binds or unbinds the caller. Call `Connection::redirect` to move its connection.
     pub(crate) fn set_home(&mut self, home: Option<Party>) {
         self.home = home;
     }
 
     /// Queues an operation. Appending the same text again is a retry, with the same producer and sequence
     /// number.
-    pub(crate) fn bid(&mut self, operation: Operation) {
+    pub(crate) fn submit(&mut self, operation: Operation) {
         self.pending.push(Pending {
             operation,
             request: None,
@@ -140,8 +139,8 @@ impl Caller {
     }
 
     /// Takes the operations completed since the last call.
-    pub(crate) fn take_notes(&mut self) -> Vec<(Operation, Answer)> {
-        std::mem::take(&mut self.notes)
+    pub(crate) fn take_results(&mut self) -> Vec<(Operation, Answer)> {
+        std::mem::take(&mut self.results)
     }
 
     /// The operations that have no result yet.
@@ -149,7 +148,7 @@ impl Caller {
         self.pending.iter().map(|pending| &pending.operation)
     }
 
-    pub(crate) fn on_line_lost(&mut self, now: Nanos) {
+    pub(crate) fn on_disconnect(&mut self, now: Nanos) {
         self.send_at = now;
         if self.home.is_none() {
             self.pending.iter_mut().for_each(|at| at.request = None);
@@ -161,35 +160,39 @@ impl Caller {
                 Operation::Append(_) => Answer::Unknown,
                 Operation::Read(_) | Operation::Transfer(_) => Answer::Lost,
             };
-            self.notes.push((pending.operation, answer));
+            self.results.push((pending.operation, answer));
         }
     }
 
-    pub(crate) fn on_time(&mut self, line: &mut Line, context: &mut Context<'_>) -> Nanos {
-        let (now, patience) = (context.now, context.swarm.client_patience);
+    pub(crate) fn on_time(
+        &mut self,
+        connection: &mut Connection,
+        context: &mut Context<'_>,
+    ) -> Nanos {
+        let (now, timeout) = (context.now, context.swarm.client_patience);
         let is_free = self.home.is_none();
-        let is_silent = |pending: &Pending| {
-            is_free && pending.request.is_some() && pending.sent_at.after(patience) <= now
+        let is_overdue = |pending: &Pending| {
+            is_free && pending.request.is_some() && pending.sent_at.after(timeout) <= now
         };
-        if self.pending.iter().any(is_silent) {
-            line.turn_to(0);
-            return now.after(patience);
+        if self.pending.iter().any(is_overdue) {
+            connection.redirect(0);
+            return now.after(timeout);
         }
         if self.send_at <= now {
-            self.send_all(line, context);
+            self.send_all(connection, context);
         }
         let is_waiting = self.pending.iter().any(|at| at.request.is_none());
         let sent = self.pending.iter().filter(|at| at.request.is_some());
-        let silent_at = sent.map(|at| at.sent_at.after(patience)).min();
-        let silent_at = silent_at.filter(|_| is_free);
+        let overdue_at = sent.map(|at| at.sent_at.after(timeout)).min();
+        let overdue_at = overdue_at.filter(|_| is_free);
         let wake_at = is_waiting.then_some(self.send_at);
-        let wake_at = wake_at.into_iter().chain(silent_at).min();
+        let wake_at = wake_at.into_iter().chain(overdue_at).min();
         wake_at
-            .unwrap_or(now.after(patience))
+            .unwrap_or(now.after(timeout))
             .max(now.after(Nanos(1)))
     }
 
-    fn send_all(&mut self, line: &mut Line, context: &mut Context<'_>) {
+    fn send_all(&mut self, connection: &mut Connection, context: &mut Context<'_>) {
         let group = self.group.0;
         for pending in self.pending.iter_mut().filter(|at| at.request.is_none()) {
             pending.sent_at = context.now;
@@ -203,7 +206,7 @@ impl Caller {
                     let producer = *self.producers.entry(text.clone()).or_insert(next);
                     if producer == next {
                         self.next_producer += 1;
-                        context.history.on_made((producer, EPOCH), 0, 1, 0);
+                        context.history.on_append((producer, EPOCH), 0, 1, 0);
                     }
                     let body = |request| Append {
                         request,
@@ -214,11 +217,11 @@ impl Caller {
                         record_count: 1,
                         epoch: EPOCH,
                     };
-                    line.ask_with(body, 0, crc32c(&payload), &payload)
+                    connection.send_append(body, 0, crc32c(&payload), &payload)
                 }
                 Operation::Read(mode) => {
                     let (mode, from) = (mode.code(), pending.texts.len() as u64);
-                    line.ask(|request| Fetch {
+                    connection.send_request(|request| Fetch {
                         request,
                         from,
                         group,
@@ -229,7 +232,7 @@ impl Caller {
                 }
                 Operation::Transfer(to) => {
                     let to = node_id(*to).0;
-                    line.ask(|request| Transfer { request, to, group })
+                    connection.send_request(|request| Transfer { request, to, group })
                 }
             };
             pending.request = Some(request);
@@ -245,7 +248,7 @@ impl Caller {
 
     fn end(&mut self, at: usize, answer: Answer) {
         let operation = self.pending.remove(at).operation;
-        self.notes.push((operation, answer));
+        self.results.push((operation, answer));
     }
 
     /// Handles a refusal: it is final for a bound caller, and others retry at the hinted leader.
@@ -254,7 +257,7 @@ impl Caller {
         at: usize,
         answer: Answer,
         leader: u64,
-        line: &mut Line,
+        connection: &mut Connection,
         context: &Context<'_>,
     ) {
         if self.home.is_some() {
@@ -262,13 +265,13 @@ impl Caller {
         }
         self.pending[at].request = None;
         self.send_at = context.now.after(PAUSE);
-        line.turn_to(leader);
+        connection.redirect(leader);
     }
 
     pub(crate) fn on_append_reply(
         &mut self,
         reply: &ArchivedAppendReply,
-        line: &mut Line,
+        connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
         let Some(at) = self.find(reply.request.to_native()) else {
@@ -278,18 +281,18 @@ impl Caller {
         match Outcome::from_code(reply.outcome).expect("a known outcome") {
             Outcome::Committed => {
                 let Operation::Append(text) = &self.pending[at].operation else {
-                    panic!("an append's answer to something else");
+                    panic!("an append reply answers another kind of request");
                 };
-                let (life, offset) = ((self.producers[text], EPOCH), reply.offset.to_native());
+                let (identity, offset) = ((self.producers[text], EPOCH), reply.offset.to_native());
                 let committed = context.oracle.committed(0);
                 let history = &mut *context.history;
-                history.on_acked(0, life, 0, offset, committed);
+                history.on_acked(0, identity, 0, offset, committed);
                 context.marks.acked += 1;
                 self.end(at, Answer::Committed { offset });
             }
             Outcome::Unknown => {
                 context.marks.unknown += 1;
-                self.refuse(at, Answer::Unknown, hint, line, context);
+                self.refuse(at, Answer::Unknown, hint, connection, context);
             }
             Outcome::NotCommitted => {
                 context.marks.refused += 1;
@@ -298,7 +301,7 @@ impl Caller {
                     reason: reason.expect("a known reason"),
                     leader: (hint != 0).then(|| party_of(NodeId(hint))),
                 };
-                self.refuse(at, answer, hint, line, context);
+                self.refuse(at, answer, hint, connection, context);
             }
         }
     }
@@ -307,7 +310,7 @@ impl Caller {
         &mut self,
         reply: &ArchivedFetchReply,
         payload: &[u8],
-        line: &mut Line,
+        connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
         let Some(at) = self.find(reply.request.to_native()) else {
@@ -316,22 +319,25 @@ impl Caller {
         let outcome = FetchOutcome::from_code(reply.outcome).expect("a known outcome");
         if outcome != FetchOutcome::Ok {
             let hint = reply.leader.to_native();
-            return self.refuse(at, Answer::ReadRefused(outcome), hint, line, context);
+            return self.refuse(at, Answer::ReadRefused(outcome), hint, connection, context);
         }
         let end = reply.end_offset.to_native();
         let committed = context.oracle.committed(0);
         let pending = &mut self.pending[at];
         let from = pending.texts.len() as u64;
-        judge_blocks(self.group.0, from, payload, committed);
+        check_blocks(self.group.0, from, payload, committed);
         context.history.on_end_seen(0, end, committed);
         let known_end = pending.known_end.expect("it was sent");
         assert!(
             pending.operation != Operation::Read(ReadMode::Linearizable) || end >= known_end,
-            "a linearizable read sees {end}, and {known_end} was known before"
+            "a linearizable read returns end {end} after {known_end} was known"
         );
         pending.texts.extend(texts(payload, from));
         if (pending.texts.len() as u64) < end {
-            assert!(!payload.is_empty(), "nothing is given before the end");
+            assert!(
+                !payload.is_empty(),
+                "a read below the end returns no blocks"
+            );
             pending.request = None;
             return;
         }
@@ -343,7 +349,7 @@ impl Caller {
     pub(crate) fn on_transfer_reply(
         &mut self,
         reply: &ArchivedTransferReply,
-        line: &mut Line,
+        connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
         let Some(at) = self.find(reply.request.to_native()) else {
@@ -352,7 +358,7 @@ impl Caller {
         let outcome = TransferOutcome::from_code(reply.outcome).expect("a known outcome");
         if outcome == TransferOutcome::NotLeader {
             let hint = reply.leader.to_native();
-            return self.refuse(at, Answer::Transfer(outcome), hint, line, context);
+            return self.refuse(at, Answer::Transfer(outcome), hint, connection, context);
         }
         self.end(at, Answer::Transfer(outcome));
     }
@@ -363,7 +369,7 @@ fn texts(payload: &[u8], from: u64) -> Vec<String> {
     let mut texts = Vec::new();
     let mut at = 0;
     while at < payload.len() {
-        let block = Block::check(&payload[at..]).expect("judged before");
+        let block = Block::check(&payload[at..]).expect("checked before");
         at += block.bytes().len();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("scripts append text");
         let records = block.records().filter(|(offset, _)| offset.0 >= from);

@@ -22,7 +22,7 @@ use crate::sim::check::history::History;
 use crate::sim::check::oracle::Oracle;
 use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::marks::Marks;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::world::network::Chunk;
 use crate::sim::world::node::{CLUSTER, Node, party_of};
 use bytes::{Bytes, BytesMut};
@@ -30,14 +30,11 @@ use bytes::{Bytes, BytesMut};
 /// Upper bound on the size of a request's header and body.
 const HEAD_SIZE: usize = 128;
 
-/// An input to a client.
 #[derive(Debug)]
 pub(crate) enum ClientInput {
-    /// Its timer fired.
     Tick,
     /// Its dial succeeded.
     Connected,
-    /// Bytes came.
     Received(Chunk),
     /// Its connection closed or failed.
     Closed,
@@ -58,7 +55,7 @@ pub(crate) enum ClientEffect {
 pub(crate) struct Context<'c> {
     pub(crate) now: Nanos,
     pub(crate) swarm: &'c Swarm,
-    pub(crate) chance: &'c mut Chance,
+    pub(crate) rng: &'c mut Rng,
     pub(crate) oracle: &'c Oracle,
     pub(crate) history: &'c mut History,
     pub(crate) marks: &'c mut Marks,
@@ -71,27 +68,27 @@ pub(crate) struct Context<'c> {
 
 /// The client's end of its connection.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Connection {
     writer: FrameWriter,
     next_request: u64,
     pub(crate) effects: Vec<ClientEffect>,
     /// Descriptions of requests and replies, for the trace.
     pub(crate) notes: Vec<String>,
     /// A requested switch to another node: the given one, or any.
-    turn_to: Option<Option<NodeId>>,
+    redirect: Option<Option<NodeId>>,
 }
 
-impl Line {
+impl Connection {
     /// Sends a request with a new id, and returns the id.
-    pub(crate) fn ask<B: Body>(&mut self, body: impl FnOnce(u64) -> B) -> u64 {
+    pub(crate) fn send_request<B: Body>(&mut self, body: impl FnOnce(u64) -> B) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
         self.send(&body(request), 0, 0, &[]);
         request
     }
 
-    /// As [`Line::ask`], for an append.
-    pub(crate) fn ask_with<B: Body>(
+    /// As [`Connection::ask`], for an append.
+    pub(crate) fn send_append<B: Body>(
         &mut self,
         body: impl FnOnce(u64) -> B,
         token: u64,
@@ -130,8 +127,8 @@ impl Line {
     }
 
     /// Requests a switch to the node `leader`, or to any node if it is 0.
-    pub(crate) fn turn_to(&mut self, leader: u64) {
-        self.turn_to = Some((leader != 0).then_some(NodeId(leader)));
+    pub(crate) fn redirect(&mut self, leader: u64) {
+        self.redirect = Some((leader != 0).then_some(NodeId(leader)));
     }
 }
 
@@ -139,7 +136,7 @@ impl Line {
 enum State {
     Down { until: Nanos },
     Dialling { since: Nanos },
-    Greeting { since: Nanos },
+    Handshake { since: Nanos },
     Up,
 }
 
@@ -151,32 +148,31 @@ pub(crate) enum Role {
     Caller(Caller),
 }
 
-/// One client.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) line: Line,
+    pub(crate) connection: Connection,
     state: State,
     target: usize,
     assembler: Assembler<Bytes>,
     /// Whether the connection has received corrupted bytes, which makes invalid frames expected.
-    is_suspect: bool,
+    has_corruption: bool,
     pub(crate) role: Role,
 }
 
 impl Client {
     pub(crate) fn new(target: usize, role: Role) -> Self {
         Self {
-            line: Line {
+            connection: Connection {
                 writer: FrameWriter::new(ClusterTag::of(CLUSTER)),
                 next_request: 0,
                 effects: Vec::new(),
                 notes: Vec::new(),
-                turn_to: None,
+                redirect: None,
             },
             state: State::Down { until: Nanos(0) },
             target,
             assembler: Assembler::new(TagPolicy::Learn),
-            is_suspect: false,
+            has_corruption: false,
             role,
         }
     }
@@ -190,8 +186,8 @@ impl Client {
             ClientInput::Closed => self.on_closed(context),
         }
         let mut wake_at = self.on_time(context);
-        if let Some(leader) = self.line.turn_to.take() {
-            self.turn(leader, context);
+        if let Some(leader) = self.connection.redirect.take() {
+            self.switch_node(leader, context);
             wake_at = self.on_time(context);
         }
         wake_at
@@ -202,7 +198,7 @@ impl Client {
             matches!(self.state, State::Dialling { .. }),
             "connected without dialling"
         );
-        self.state = State::Greeting { since: now };
+        self.state = State::Handshake { since: now };
         let hello = Hello {
             cluster: ClusterId(0).0.to_le_bytes(),
             lane: Lane::Client.code(),
@@ -210,16 +206,16 @@ impl Client {
             version_max: WIRE_VERSION,
             ..Hello::default()
         };
-        self.line.send(&hello, 0, 0, &[]);
+        self.connection.send(&hello, 0, 0, &[]);
     }
 
     fn on_received(&mut self, chunk: Chunk, context: &mut Context<'_>) {
-        self.is_suspect |= chunk.is_damaged;
+        self.has_corruption |= chunk.is_damaged;
         let Self {
-            line,
+            connection,
             state,
             assembler,
-            is_suspect,
+            has_corruption,
             role,
             target,
             ..
@@ -231,46 +227,46 @@ impl Client {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
                 Err(refusal) => {
-                    assert!(*is_suspect, "a node sent what is no frame: {refusal}");
+                    assert!(*has_corruption, "a node sent an invalid frame: {refusal}");
                     context.marks.corruptions_refused += 1;
-                    line.turn_to(0);
+                    connection.redirect(0);
                     break;
                 }
             };
             let message = frame.message().expect("a node sends well-formed bodies");
             match (&message, &mut *role) {
                 (Message::Welcome(_), _) => *state = State::Up,
-                (Message::Refused(_), _) => line.turn_to(0),
+                (Message::Refused(_), _) => connection.redirect(0),
                 (Message::AppendReply(reply), Role::Producer(producer)) => {
-                    producer.on_reply(reply, line, context);
+                    producer.on_reply(reply, connection, context);
                 }
                 (Message::FetchReply(reply), Role::Reader(reader)) => {
                     // The frame's checksums do not cover blocks, which have their own.
                     let payload = frame.payload().contiguous();
-                    if *is_suspect && !is_whole(&payload) {
+                    if *has_corruption && !has_valid_blocks(&payload) {
                         context.marks.corruptions_refused += 1;
-                        line.turn_to(0);
+                        connection.redirect(0);
                         break;
                     }
-                    reader.on_reply(reply, &payload, is_damaged, line, context);
+                    reader.on_reply(reply, &payload, is_damaged, connection, context);
                 }
                 (Message::TransferReply(_) | Message::Status(_), Role::Reader(reader)) => {
                     reader.on_other_reply(context.now);
                 }
                 (Message::TrimReply(reply), Role::Reader(reader)) => {
-                    reader.on_trim_reply(reply, line, context);
+                    reader.on_trim_reply(reply, connection, context);
                 }
                 (Message::AppendReply(reply), Role::Caller(caller)) => {
-                    caller.on_append_reply(reply, line, context);
+                    caller.on_append_reply(reply, connection, context);
                 }
                 (Message::FetchReply(reply), Role::Caller(caller)) => {
                     let payload = frame.payload().contiguous();
-                    caller.on_fetch_reply(reply, &payload, line, context);
+                    caller.on_fetch_reply(reply, &payload, connection, context);
                 }
                 (Message::TransferReply(reply), Role::Caller(caller)) => {
-                    caller.on_transfer_reply(reply, line, context);
+                    caller.on_transfer_reply(reply, connection, context);
                 }
-                _ => panic!("a node sent a client what is not for it"),
+                _ => panic!("a client received an unexpected frame"),
             }
         }
         assembler.take_released().for_each(drop);
@@ -278,32 +274,32 @@ impl Client {
 
     fn on_closed(&mut self, context: &mut Context<'_>) {
         self.hang_up(context);
-        self.turn(None, context);
+        self.switch_node(None, context);
     }
 
     /// Resets the connection state, and pauses briefly before the next dial.
     fn hang_up(&mut self, context: &mut Context<'_>) {
         let pause = context
-            .chance
+            .rng
             .spread(Nanos::from_millis(1), Nanos::from_millis(5));
         self.state = State::Down {
             until: context.now.after(pause),
         };
         self.assembler = Assembler::new(TagPolicy::Learn);
-        self.is_suspect = false;
-        self.line
+        self.has_corruption = false;
+        self.connection
             .effects
             .retain(|effect| !matches!(effect, ClientEffect::Send(_)));
         match &mut self.role {
-            Role::Producer(producer) => producer.on_line_lost(context.now),
-            Role::Reader(reader) => reader.on_line_lost(context.now),
-            Role::Caller(caller) => caller.on_line_lost(context.now),
+            Role::Producer(producer) => producer.on_disconnect(context.now),
+            Role::Reader(reader) => reader.on_disconnect(context.now),
+            Role::Caller(caller) => caller.on_disconnect(context.now),
         }
     }
 
     /// Switches to `leader`, or to another node if none is known.
-    fn turn(&mut self, leader: Option<NodeId>, context: &mut Context<'_>) {
-        let any = context.chance.below(context.swarm.node_count as u64) as usize;
+    fn switch_node(&mut self, leader: Option<NodeId>, context: &mut Context<'_>) {
+        let any = context.rng.below(context.swarm.node_count as u64) as usize;
         let target = match &self.role {
             // An auditor stays with its replica.
             Role::Reader(reader) if reader.is_audit() => self.target,
@@ -319,39 +315,41 @@ impl Client {
         }
         if !matches!(self.state, State::Down { .. }) {
             self.hang_up(context);
-            self.line.effects.push(ClientEffect::HangUp);
+            self.connection.effects.push(ClientEffect::HangUp);
         }
         self.target = target;
     }
 
     /// Handles timeouts and due requests. Returns the next wake-up time.
     fn on_time(&mut self, context: &mut Context<'_>) -> Nanos {
-        let (now, patience) = (context.now, context.swarm.client_patience);
+        let (now, timeout) = (context.now, context.swarm.client_patience);
         match self.state {
             State::Down { until } if until > now => until,
             State::Down { .. } => {
                 self.state = State::Dialling { since: now };
-                self.line.effects.push(ClientEffect::Dial(self.target));
-                now.after(patience)
+                self.connection
+                    .effects
+                    .push(ClientEffect::Dial(self.target));
+                now.after(timeout)
             }
-            State::Dialling { since } | State::Greeting { since } => {
-                let deadline = since.after(patience);
+            State::Dialling { since } | State::Handshake { since } => {
+                let deadline = since.after(timeout);
                 if deadline <= now {
-                    self.line.turn_to(0);
+                    self.connection.redirect(0);
                 }
                 deadline
             }
             State::Up => match &mut self.role {
-                Role::Producer(producer) => producer.on_time(&mut self.line, context),
-                Role::Reader(reader) => reader.on_time(&mut self.line, context),
-                Role::Caller(caller) => caller.on_time(&mut self.line, context),
+                Role::Producer(producer) => producer.on_time(&mut self.connection, context),
+                Role::Reader(reader) => reader.on_time(&mut self.connection, context),
+                Role::Caller(caller) => caller.on_time(&mut self.connection, context),
             },
         }
     }
 }
 
 /// Whether a payload consists of blocks with valid checksums.
-fn is_whole(payload: &[u8]) -> bool {
+fn has_valid_blocks(payload: &[u8]) -> bool {
     let mut at = 0;
     while at < payload.len() {
         let Ok(block) = Block::check(&payload[at..]) else {

@@ -5,13 +5,13 @@
 
 use std::collections::VecDeque;
 
-use super::model::{Context, Line};
+use super::model::{Connection, Context};
 use crate::frame::client::{Append, ArchivedAppendReply};
 use crate::frame::code::{NotCommittedReason, Outcome};
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos};
 use crate::log::block::write_record;
-use crate::sim::check::history::{Life, RECORD_SIZE_MIN, put_record};
+use crate::sim::check::history::{Identity, RECORD_SIZE_MIN, put_record};
 
 /// Total bytes that producers append at full rate: enough to wrap a large journal, while the simulated disks
 /// still fit in memory.
@@ -39,7 +39,7 @@ struct Pending {
     sent_at: Nanos,
     try_count: u32,
     /// Every attempt was answered "not committed", so no replica can have it.
-    is_nowhere: bool,
+    is_absent: bool,
 }
 
 /// One producer and its log.
@@ -54,13 +54,13 @@ pub(crate) struct Producer {
     next_sequence: u64,
     pending: VecDeque<Pending>,
     /// Request id, producer epoch and sequence number of the latest acknowledged appends.
-    acked: VecDeque<(u64, Life, u64)>,
+    acked: VecDeque<(u64, Identity, u64)>,
     /// Total bytes of all its appends.
-    made_size: usize,
+    created_size: usize,
     append_at: Nanos,
     resend_at: Nanos,
     /// Consecutive unsuccessful replies.
-    setback_count: u32,
+    failure_count: u32,
     /// Whether an append made after the last [`Producer::expect`] was acknowledged.
     fresh_acked: bool,
     fresh_from: u64,
@@ -80,10 +80,10 @@ impl Producer {
             next_sequence: 0,
             pending: VecDeque::new(),
             acked: VecDeque::new(),
-            made_size: 0,
+            created_size: 0,
             append_at: Nanos(0),
             resend_at: Nanos(0),
-            setback_count: 0,
+            failure_count: 0,
             fresh_acked: false,
             fresh_from: 0,
             is_stopped: false,
@@ -91,7 +91,7 @@ impl Producer {
         }
     }
 
-    fn life(&self) -> Life {
+    fn identity(&self) -> Identity {
         (self.id, self.epoch)
     }
 
@@ -127,36 +127,40 @@ impl Producer {
         self.pending.is_empty()
     }
 
-    pub(crate) fn on_line_lost(&mut self, now: Nanos) {
+    pub(crate) fn on_disconnect(&mut self, now: Nanos) {
         for pending in &mut self.pending {
             // The outcome of an append in flight is now unknown.
-            pending.is_nowhere &= pending.request.is_none();
+            pending.is_absent &= pending.request.is_none();
             pending.request = None;
         }
         self.resend_at = now;
     }
 
-    pub(crate) fn on_time(&mut self, line: &mut Line, context: &mut Context<'_>) -> Nanos {
-        let (now, patience) = (context.now, context.swarm.client_patience);
-        let silent =
-            |pending: &Pending| pending.request.is_some() && pending.sent_at.after(patience) <= now;
-        if self.pending.iter().any(silent) {
-            line.turn_to(0);
-            return now.after(patience);
+    pub(crate) fn on_time(
+        &mut self,
+        connection: &mut Connection,
+        context: &mut Context<'_>,
+    ) -> Nanos {
+        let (now, timeout) = (context.now, context.swarm.client_patience);
+        let is_overdue =
+            |pending: &Pending| pending.request.is_some() && pending.sent_at.after(timeout) <= now;
+        if self.pending.iter().any(is_overdue) {
+            connection.redirect(0);
+            return now.after(timeout);
         }
         if self.has_room(context) && self.append_at <= now {
-            self.make_some(context);
+            self.create_appends(context);
         }
         if self.resend_at <= now {
-            self.send_all(line, context);
+            self.send_all(connection, context);
         }
-        let mut wake_at = now.after(patience);
+        let mut wake_at = now.after(timeout);
         if let Some(oldest) = self
             .pending
             .iter()
             .find(|pending| pending.request.is_some())
         {
-            wake_at = wake_at.min(oldest.sent_at.after(patience));
+            wake_at = wake_at.min(oldest.sent_at.after(timeout));
         }
         if self.pending.iter().any(|pending| pending.request.is_none()) {
             wake_at = wake_at.min(self.resend_at);
@@ -178,12 +182,12 @@ impl Producer {
     }
 
     /// Creates a random number of appends, within the window, and lengthens the next pause in proportion.
-    fn make_some(&mut self, context: &mut Context<'_>) {
+    fn create_appends(&mut self, context: &mut Context<'_>) {
         let swarm = context.swarm;
-        let volley = context.chance.between(1, swarm.volley);
+        let volley = context.rng.between(1, swarm.volley);
         let every = if !context.is_loaded {
             swarm.quiet_append_every
-        } else if self.made_size < LOAD_SIZE_MAX / swarm.producer_count {
+        } else if self.created_size < LOAD_SIZE_MAX / swarm.producer_count {
             swarm.append_every
         } else {
             PAUSE_BEYOND
@@ -191,27 +195,27 @@ impl Producer {
         let mut pause = Nanos(0);
         for _ in 0..volley {
             if self.has_room(context) {
-                self.make(context);
-                pause = pause.after(context.chance.about(every));
+                self.create_append(context);
+                pause = pause.after(context.rng.about(every));
                 self.append_at = context.now.after(pause);
             }
         }
     }
 
-    fn make(&mut self, context: &mut Context<'_>) {
+    fn create_append(&mut self, context: &mut Context<'_>) {
         let swarm = context.swarm;
-        if context.chance.per_mille(swarm.epoch_per_mille) {
+        if context.rng.per_mille(swarm.epoch_per_mille) {
             // Forget the appends in flight, as a crashed producer would.
             context.marks.epochs += 1;
             self.begin_epoch();
         }
-        let record_count = context.chance.between(1, swarm.record_count_max) as u32;
+        let record_count = context.rng.between(1, swarm.record_count_max) as u32;
         let sequence = self.next_sequence;
         self.next_sequence += u64::from(record_count);
-        let mut pending = self.sealed(sequence, record_count, 0, context);
+        let mut pending = self.new_append(sequence, record_count, 0, context);
         pending.number = self.next_number;
         self.next_number += 1;
-        self.made_size += pending.payload.len();
+        self.created_size += pending.payload.len();
         self.pending.push_back(pending);
     }
 
@@ -222,7 +226,7 @@ impl Producer {
         self.pending.clear();
     }
 
-    fn sealed(
+    fn new_append(
         &self,
         sequence: u64,
         record_count: u32,
@@ -234,14 +238,14 @@ impl Producer {
         let mut payload = Vec::with_capacity(record_count as usize * (size_max as usize + 8));
         let mut record = Vec::with_capacity(size_max as usize);
         for number in sequence..sequence + u64::from(record_count) {
-            let size = context.chance.below(context.swarm.record_size_max + 1) as usize;
+            let size = context.rng.below(context.swarm.record_size_max + 1) as usize;
             let size = RECORD_SIZE_MIN + size;
-            put_record(&mut record, self.life(), version, number, size);
+            put_record(&mut record, self.identity(), version, number, size);
             write_record(&mut payload, &record);
         }
         context
             .history
-            .on_made(self.life(), sequence, record_count, version);
+            .on_append(self.identity(), sequence, record_count, version);
         Pending {
             number: 0,
             sequence,
@@ -253,11 +257,11 @@ impl Producer {
             request: None,
             sent_at: Nanos(0),
             try_count: 0,
-            is_nowhere: true,
+            is_absent: true,
         }
     }
 
-    fn send_all(&mut self, line: &mut Line, context: &mut Context<'_>) {
+    fn send_all(&mut self, connection: &mut Connection, context: &mut Context<'_>) {
         let (group, producer, epoch) = (self.group.0, self.id, self.epoch);
         for pending in self
             .pending
@@ -279,8 +283,9 @@ impl Producer {
                 record_count,
                 epoch,
             };
-            pending.request = Some(line.ask_with(body, pending.token, sum, &pending.payload));
-            line.note(context, || {
+            pending.request =
+                Some(connection.send_append(body, pending.token, sum, &pending.payload));
+            connection.note(context, || {
                 format!("sends append {sequence} of {record_count} records to log {group}")
             });
             pending.sent_at = context.now;
@@ -292,7 +297,7 @@ impl Producer {
     pub(crate) fn on_reply(
         &mut self,
         reply: &ArchivedAppendReply,
-        line: &mut Line,
+        connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
         let request = reply.request.to_native();
@@ -301,63 +306,63 @@ impl Producer {
             .iter()
             .position(|pending| pending.request == Some(request));
         let Some(at) = found else {
-            return self.on_reply_again(reply, context);
+            return self.on_duplicate_reply(reply, context);
         };
         match Outcome::from_code(reply.outcome).expect("a known outcome") {
             Outcome::Committed => {
                 let (sequence, offset) = (self.pending[at].sequence, reply.offset.to_native());
-                line.note(context, || {
+                connection.note(context, || {
                     format!("append {sequence} is committed at {offset}")
                 });
                 self.on_committed(at, offset, context);
             }
             Outcome::Unknown => {
                 let sequence = self.pending[at].sequence;
-                line.note(context, || format!("append {sequence} is unknown"));
+                connection.note(context, || format!("append {sequence} is unknown"));
                 context.marks.unknown += 1;
                 self.pending[at].request = None;
-                self.pending[at].is_nowhere = false;
-                self.set_back(line, reply.leader.to_native(), context);
+                self.pending[at].is_absent = false;
+                self.back_off(connection, reply.leader.to_native(), context);
             }
-            Outcome::NotCommitted => self.on_refused(at, reply, line, context),
+            Outcome::NotCommitted => self.on_refused(at, reply, connection, context),
         }
     }
 
     /// Checks a further reply to an acknowledged append, caused by a duplicated frame. A committed append
     /// must keep its offset.
-    fn on_reply_again(&mut self, reply: &ArchivedAppendReply, context: &mut Context<'_>) {
+    fn on_duplicate_reply(&mut self, reply: &ArchivedAppendReply, context: &mut Context<'_>) {
         let request = reply.request.to_native();
         let mut acked = self.acked.iter().rev();
         let acked = acked.find(|(of, _, _)| *of == request);
-        let Some((_, life, sequence)) = acked.copied() else {
+        let Some((_, identity, sequence)) = acked.copied() else {
             return;
         };
         if Outcome::from_code(reply.outcome) == Some(Outcome::Committed) {
             let offset = reply.offset.to_native();
             let committed = context.oracle.committed(self.position);
             let history = &mut context.history;
-            let again = history.on_acked(self.position, life, sequence, offset, committed);
-            assert!(again, "it was acknowledged before");
+            let again = history.on_acked(self.position, identity, sequence, offset, committed);
+            assert!(again, "a duplicate acknowledgement has no original");
             context.marks.acked_twice += 1;
         }
     }
 
     fn on_committed(&mut self, at: usize, offset: u64, context: &mut Context<'_>) {
-        self.setback_count = 0;
-        let pending = self.pending.remove(at).expect("found just now");
+        self.failure_count = 0;
+        let pending = self.pending.remove(at).expect("found above");
         if self.acked.len() == ACKED_COUNT_MAX {
             self.acked.pop_front();
         }
-        let request = pending.request.expect("it was found by that");
+        let request = pending.request.expect("it was found by its request id");
         self.acked
-            .push_back((request, self.life(), pending.sequence));
+            .push_back((request, self.identity(), pending.sequence));
         let committed = context.oracle.committed(self.position);
-        let life = self.life();
+        let identity = self.identity();
         let sequence = pending.sequence;
         let again = context
             .history
-            .on_acked(self.position, life, sequence, offset, committed);
-        assert!(!again, "it is acknowledged for the first time");
+            .on_acked(self.position, identity, sequence, offset, committed);
+        assert!(!again, "a pending append was already acknowledged");
         context.marks.acked += 1;
         self.fresh_acked |= sequence >= self.fresh_from;
     }
@@ -366,13 +371,13 @@ impl Producer {
         &mut self,
         at: usize,
         reply: &ArchivedAppendReply,
-        line: &mut Line,
+        connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
         let reason = NotCommittedReason::from_code(reply.reason).expect("a known reason");
         context.marks.refused += 1;
         let sequence = self.pending[at].sequence;
-        line.note(context, || {
+        connection.note(context, || {
             format!("append {sequence} is refused: {reason}")
         });
         self.pending[at].request = None;
@@ -381,13 +386,13 @@ impl Producer {
             NotCommittedReason::NotLeader | NotCommittedReason::Stopping => {
                 self.maybe_replace(at, context);
                 // This node will refuse the other appends in flight too.
-                line.turn_to(leader);
-                self.set_back(line, 0, context);
+                connection.redirect(leader);
+                self.back_off(connection, 0, context);
             }
             // The node detected corruption in transit.
             NotCommittedReason::Malformed if context.marks.corrupted > 0 => {
                 context.marks.corruptions_refused += 1;
-                self.set_back(line, 0, context);
+                self.back_off(connection, 0, context);
             }
             NotCommittedReason::Overloaded
             | NotCommittedReason::DiskFull
@@ -399,26 +404,26 @@ impl Producer {
             }
             NotCommittedReason::SequenceGap => {
                 // An earlier append was refused or lost, or this leader is stale.
-                self.set_back(line, 0, context);
-                if at == 0 && self.setback_count > 3 {
-                    line.turn_to(0);
+                self.back_off(connection, 0, context);
+                if at == 0 && self.failure_count > 3 {
+                    connection.redirect(0);
                 }
             }
             // The node has yet to learn of a new log.
             NotCommittedReason::UnknownLog
                 if self.position >= context.swarm.group_count as usize =>
             {
-                line.turn_to(0);
-                self.set_back(line, 0, context);
+                connection.redirect(0);
+                self.back_off(connection, 0, context);
             }
             NotCommittedReason::Fenced => {
-                context.history.on_stale(self.life(), sequence);
+                context.history.on_stale(self.identity(), sequence);
                 self.begin_epoch();
                 self.fresh_from = 0;
             }
             reason => panic!(
                 "{:?} {} is refused: {reason}",
-                self.life(),
+                self.identity(),
                 self.pending[at].sequence
             ),
         }
@@ -430,26 +435,26 @@ impl Producer {
             sequence,
             record_count,
             version,
-            is_nowhere,
+            is_absent,
             ..
         } = self.pending[at];
-        let is_safe = is_nowhere && !context.swarm.client_faults;
-        if is_safe && context.chance.per_mille(context.swarm.replace_per_mille) {
+        let is_safe = is_absent && !context.swarm.client_faults;
+        if is_safe && context.rng.per_mille(context.swarm.replace_per_mille) {
             context.marks.replaced += 1;
-            let mut pending = self.sealed(sequence, record_count, version + 1, context);
+            let mut pending = self.new_append(sequence, record_count, version + 1, context);
             pending.number = self.pending[at].number;
             pending.try_count = self.pending[at].try_count;
             self.pending[at] = pending;
         }
     }
 
-    fn set_back(&mut self, line: &mut Line, leader: u64, context: &mut Context<'_>) {
-        self.setback_count += 1;
+    fn back_off(&mut self, connection: &mut Connection, leader: u64, context: &mut Context<'_>) {
+        self.failure_count += 1;
         if leader != 0 {
-            line.turn_to(leader);
+            connection.redirect(leader);
         }
         let pause = context
-            .chance
+            .rng
             .spread(Nanos::from_micros(200), Nanos::from_millis(3));
         self.resend_at = context.now.after(pause);
     }

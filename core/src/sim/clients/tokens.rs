@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 
 use crate::id::Nanos;
 use crate::lease::{Answer, Command, DRIFT_PERCENT_MAX, Expiries, Leases, Owner, Tenure};
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 
 const NAME: &str = "writer";
 const TTL_MS: u64 = 100;
 const STEP: Nanos = Nanos::from_millis(1);
 const PARTY_COUNT: usize = 3;
 
-/// A candidate, and a node that proposes expiries whether or not it leads.
+/// A competitor for the lease. It also acts as a node that proposes expiries, whether or not it leads.
 #[derive(Debug, Default)]
 struct Party {
     drift_percent: u64,
     paused_until: Nanos,
-    ask_at: Nanos,
+    acquire_at: Nanos,
     claim: u64,
     token: u64,
     tenure: Option<Tenure>,
@@ -45,9 +45,9 @@ enum Message {
 /// The source of a run's fencing tokens.
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    chance: Chance,
+    rng: Rng,
     now: Nanos,
-    is_hostile: bool,
+    in_burst: bool,
     drift_percent: u64,
     leases: Leases,
     newest: u64,
@@ -59,12 +59,12 @@ pub(crate) struct Tokens {
 
 impl Tokens {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x544f_4b45_4e53);
-        let drift_percent = chance.pick(&[DRIFT_PERCENT_MAX, 10 * DRIFT_PERCENT_MAX]);
+        let mut rng = Rng::new(seed ^ 0x544f_4b45_4e53);
+        let drift_percent = rng.pick(&[DRIFT_PERCENT_MAX, 10 * DRIFT_PERCENT_MAX]);
         Self {
-            chance,
+            rng,
             now: Nanos(0),
-            is_hostile: false,
+            in_burst: false,
             drift_percent,
             leases: Leases::default(),
             newest: 0,
@@ -80,7 +80,7 @@ impl Tokens {
 
     /// The token for a new append. Without faults, all producers share the newest.
     pub(crate) fn of(&self, producer: u64) -> u64 {
-        match self.is_hostile {
+        match self.in_burst {
             true => self.parties[producer as usize % PARTY_COUNT].token,
             false => self.newest,
         }
@@ -91,9 +91,9 @@ impl Tokens {
     }
 
     /// The lease changes hands only during faults.
-    pub(crate) fn advance(&mut self, now: Nanos, is_hostile: bool) {
-        self.is_hostile = is_hostile;
-        if !is_hostile {
+    pub(crate) fn advance(&mut self, now: Nanos, in_burst: bool) {
+        self.in_burst = in_burst;
+        if !in_burst {
             self.now = now;
         }
         while self.now.after(STEP) <= now {
@@ -114,7 +114,7 @@ impl Tokens {
             {
                 assert!(
                     self.drift_percent > DRIFT_PERCENT_MAX,
-                    "tenures do not overlap"
+                    "lease tenures overlap within the drift bound"
                 );
                 self.overlap_count += 1;
             }
@@ -122,9 +122,9 @@ impl Tokens {
     }
 
     fn send(&mut self, party: usize, sent_at: Nanos, message: Message) {
-        let delay_max = Nanos::from_millis(self.chance.pick(&[1, 1, 1, 10, 10, 2 * TTL_MS]));
-        let at = self.now.after(Nanos(self.chance.below(delay_max.0)));
-        if !self.chance.one_in(20) {
+        let delay_max = Nanos::from_millis(self.rng.pick(&[1, 1, 1, 10, 10, 2 * TTL_MS]));
+        let at = self.now.after(Nanos(self.rng.below(delay_max.0)));
+        if !self.rng.one_in(20) {
             self.in_flight.insert(at, (party, sent_at, message));
         }
     }
@@ -141,7 +141,10 @@ impl Tokens {
                     .get(NAME)
                     .filter(|it| before != Some((it.claim, it.token)))
                 {
-                    assert!(lease.token > self.newest, "tokens grow");
+                    assert!(
+                        lease.token > self.newest,
+                        "a fencing token did not increase"
+                    );
                     self.newest = lease.token;
                 }
                 if is_acquire {
@@ -162,24 +165,22 @@ impl Tokens {
 
     fn act(&mut self, number: usize) {
         let party = &mut self.parties[number];
-        if self.chance.one_in(400) {
-            party.paused_until = self
-                .now
-                .after(self.chance.about(Nanos::from_millis(TTL_MS)));
+        if self.rng.one_in(400) {
+            party.paused_until = self.now.after(self.rng.about(Nanos::from_millis(TTL_MS)));
         }
         if self.now < party.paused_until {
             return;
         }
         let (now, name, claim) = (party.clock(self.now), NAME.to_owned(), party.claim);
         let command =
-            if party.tenure.is_some() && (!party.holds(self.now) || self.chance.one_in(1_000)) {
+            if party.tenure.is_some() && (!party.holds(self.now) || self.rng.one_in(1_000)) {
                 (party.tenure, party.claim) = (None, claim + PARTY_COUNT as u64);
                 Some(Command::Release {
                     name,
                     owner: Owner::Claim(claim),
                 })
-            } else if party.ask_at <= now {
-                party.ask_at = now.after(Nanos::from_millis(TTL_MS / 4));
+            } else if party.acquire_at <= now {
+                party.acquire_at = now.after(Nanos::from_millis(TTL_MS / 4));
                 Some(Command::Acquire {
                     name,
                     claim,

@@ -1,104 +1,104 @@
-//! The "last replica standing" fault (KIP-966): two partitions in a row, with corruption of the only node
-//! that belongs to both majorities.
+//! The "last replica standing" fault (KIP-966, option `relay`): two partitions in a row, with corruption of
+//! the only node that belongs to both majorities.
 //!
 //! The other nodes are split into halves. While the first half is cut off, the second commits blocks with the
 //! shared node. Then the halves swap, and the shared node loses data from the start of the first partition.
 //! The connected majority now lacks committed blocks, so the shared node's vote could elect a leader without
-//! them. This is within the limits of `damage`: all other disks are intact, and together hold every
+//! them. This is within the limits of `faults::disk`: all other disks are intact, and together hold every
 //! acknowledged block.
 
 use super::Undo;
 use crate::id::{Lsn, Nanos};
 use crate::raft::Raft;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::world::network::Party;
 use crate::sim::world::{Event, World};
 
 /// A node that has not yet measured latency uses a longer election timeout than a fast network needs.
-const START_PATIENCE: Nanos = Nanos::from_millis(120);
+const INITIAL_ELECTION_TIMEOUT: Nanos = Nanos::from_millis(120);
 
 /// The state needed for the fault's second phase.
 #[derive(Clone, Debug)]
-pub(crate) struct Relay {
-    between: Party,
+pub(crate) struct LastReplica {
+    shared: Party,
     /// The durable end of the shared node's journal when the first partition began.
     from: Lsn,
     /// The links that the first partition blocks.
-    walls: Vec<(Party, Party)>,
+    blocked: Vec<(Party, Party)>,
     /// The nodes that the second partition cuts off.
     next: Vec<Party>,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl World<'_> {
     /// Begins the first partition.
-    pub(crate) fn relay(&mut self, chance: &mut Chance) {
-        let between = self.any_node(chance);
-        let machine = &self.nodes[between];
-        let can_begin = self.relay_end <= self.now && self.can_damage();
+    pub(crate) fn last_replica(&mut self, rng: &mut Rng) {
+        let shared = self.any_node(rng);
+        let machine = &self.nodes[shared];
+        let can_begin = self.last_replica_end <= self.now && self.can_damage();
         if machine.is_damaged || machine.process.is_none() || !can_begin {
             return;
         }
-        let (first, next) = self.halves(between, chance);
-        let walls = self.walls_around(&first);
+        let (first, next) = self.halves(shared, rng);
+        let blocked = self.links_to(&first);
         self.marks.relays += 1;
-        let span = self.relay_span(chance);
-        let relay = Relay {
-            between,
-            from: self.oracle.ledgers[between].end(),
-            walls: walls.clone(),
+        let span = self.partition_span_for_commits(rng);
+        let fault = LastReplica {
+            shared,
+            from: self.oracle.ledgers[shared].end(),
+            blocked: blocked.clone(),
             next,
-            chance: chance.clone(),
+            rng: rng.clone(),
         };
-        self.put_up(&walls);
-        self.relay_end = self.now.after(span);
-        self.plan_undo(span, Undo::Relayed(relay));
+        self.block_links(&blocked);
+        self.last_replica_end = self.now.after(span);
+        self.schedule_undo(span, Undo::LastReplica(fault));
     }
 
     /// Swaps the halves and corrupts the shared node's disk.
-    pub(crate) fn on_relayed(&mut self, relay: Relay) {
-        let Relay {
-            between,
+    pub(crate) fn on_second_partition(&mut self, fault: LastReplica) {
+        let LastReplica {
+            shared,
             from,
-            walls,
+            blocked,
             next,
-            mut chance,
-        } = relay;
-        self.take_down(&walls);
-        let walls = self.walls_around(&next);
-        self.put_up(&walls);
-        let span = Nanos(2 * self.relay_span(&mut chance).0);
-        self.relay_end = self.now.after(span);
-        self.plan_undo(span, Undo::Walls(walls));
-        if self.nodes[between].is_damaged || !self.can_damage() {
+            mut rng,
+        } = fault;
+        self.unblock_links(&blocked);
+        let blocked = self.links_to(&next);
+        self.block_links(&blocked);
+        let span = Nanos(2 * self.partition_span_for_commits(&mut rng).0);
+        self.last_replica_end = self.now.after(span);
+        self.schedule_undo(span, Undo::Unblock(blocked));
+        if self.nodes[shared].is_damaged || !self.can_damage() {
             return;
         }
-        let power = chance.per_mille(self.swarm.power_per_mille);
-        if self.stop(between, power) {
-            let restart = self.swarm.restart_span.min(self.swarm.patience());
-            let at = self.now.after(chance.about(restart));
-            self.plan(at, Event::Start { node: between });
+        let power = rng.per_mille(self.swarm.power_per_mille);
+        if self.stop(shared, power) {
+            let restart = self.swarm.restart_span.min(self.swarm.election_timeout());
+            let at = self.now.after(rng.about(restart));
+            self.schedule(at, Event::Start { node: shared });
         }
-        if chance.one_in(3) {
-            self.nodes[between].next_fuse = Some(chance.below(60));
+        if rng.one_in(3) {
+            self.nodes[shared].next_crash_countdown = Some(rng.below(60));
         }
-        match self.oracle.ledgers[between].witnessed_from(from) {
-            Some(extent) => self.damage_extent(between, extent, &mut chance),
-            None => drop(self.damage_run(between, &mut chance)),
+        match self.oracle.ledgers[shared].confirmed_from(from) {
+            Some(extent) => self.damage_extent(shared, extent, &mut rng),
+            None => drop(self.damage_batch(shared, &mut rng)),
         }
     }
 
     /// Splits the other nodes into random halves, with leaders preferably in the second.
-    fn halves(&self, between: Party, chance: &mut Chance) -> (Vec<Party>, Vec<Party>) {
+    fn halves(&self, shared: Party, rng: &mut Rng) -> (Vec<Party>, Vec<Party>) {
         let leads = |node: &Party| {
             let process = self.nodes[*node].process.as_ref();
             process.is_some_and(|process| process.shard.rafts().any(Raft::is_leader))
         };
         let mut others: Vec<Party> = (0..self.swarm.node_count)
-            .filter(|node| *node != between)
+            .filter(|node| *node != shared)
             .collect();
         for at in (1..others.len()).rev() {
-            others.swap(at, chance.below(at as u64 + 1) as usize);
+            others.swap(at, rng.below(at as u64 + 1) as usize);
         }
         others.sort_by_key(leads);
         let next = others.split_off(others.len() / 2);
@@ -106,7 +106,7 @@ impl World<'_> {
     }
 
     /// All links between `away` and the other nodes, in both directions.
-    fn walls_around(&self, away: &[Party]) -> Vec<(Party, Party)> {
+    fn links_to(&self, away: &[Party]) -> Vec<(Party, Party)> {
         let rest = (0..self.swarm.node_count).filter(|node| !away.contains(node));
         let pairs = rest.flat_map(|node| away.iter().map(move |other| (node, *other)));
         pairs
@@ -115,9 +115,9 @@ impl World<'_> {
     }
 
     /// Long enough for some appends. Twice this allows an election among newly started nodes.
-    fn relay_span(&self, chance: &mut Chance) -> Nanos {
-        let span = self.swarm.patience().max(START_PATIENCE);
-        Nanos(chance.between(span.0 / 2, 2 * span.0))
+    fn partition_span_for_commits(&self, rng: &mut Rng) -> Nanos {
+        let span = self.swarm.election_timeout().max(INITIAL_ELECTION_TIMEOUT);
+        Nanos(rng.between(span.0 / 2, 2 * span.0))
     }
 }
 
@@ -128,16 +128,16 @@ mod tests {
     use crate::sim::run;
 
     #[test]
-    fn a_disk_between_two_halves_is_damaged_and_heals() {
+    fn the_shared_node_is_corrupted_and_recovers() {
         for seed in 1..4 {
             let mut swarm = Swarm::new(seed);
-            swarm.calm();
+            swarm.disable_faults();
             // Without the operator, which may move the logs away.
             swarm.skipped.push(0);
             (swarm.node_count, swarm.relay, swarm.fault_count) = (3, 1, 5);
             swarm.burst_span = Nanos::from_millis(1_500);
             (swarm.burst_every, swarm.fault_span) = (swarm.burst_span, swarm.burst_span);
-            let marks = run(&swarm, None).expect("nothing breaks").marks;
+            let marks = run(&swarm, None).expect("the run passes").marks;
             assert!(marks.relays > 0, "seed {seed}: {marks}");
             assert_eq!(marks.damages, marks.damages_healed, "seed {seed}: {marks}");
         }

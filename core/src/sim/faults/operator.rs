@@ -12,7 +12,7 @@ use crate::sim::clients::model::Role;
 use crate::sim::clients::producer::Producer;
 use crate::sim::clients::tokens::Tokens;
 use crate::sim::report::trace::Lane;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::world::network::Party;
 use crate::sim::world::node::{self, Arrival, Node, party_of};
 use crate::sim::world::{Event, World};
@@ -25,7 +25,7 @@ const NEW_LOG: &str = "new";
 #[derive(Debug)]
 pub(crate) struct Operator {
     catalog: Catalog,
-    chance: Chance,
+    rng: Rng,
     entry_count: u64,
     /// Every topology so far, by revision.
     revisions: BTreeMap<u64, Arc<Topology>>,
@@ -66,9 +66,9 @@ impl Operator {
     }
 
     fn choose(&mut self, founding_count: usize) -> Option<Change> {
-        let (topology, chance) = (self.catalog.topology(), &mut self.chance);
+        let (topology, rng) = (self.catalog.topology(), &mut self.rng);
         let nodes: Vec<_> = topology.nodes.keys().copied().collect();
-        let [node, other] = [(); 2].map(|()| chance.pick(&nodes).to_string());
+        let [node, other] = [(); 2].map(|()| rng.pick(&nodes).to_string());
         let logs: Vec<_> = topology
             .logs
             .range(GroupId(1)..)
@@ -76,11 +76,11 @@ impl Operator {
             .collect();
         let least = if self.allows_small { 1 } else { 3 };
         let options =
-            LogOptions::default().replicas(chance.between(least, nodes.len() as u64) as usize);
+            LogOptions::default().replicas(rng.between(least, nodes.len() as u64) as usize);
         let may_create = topology.next_group.0 as usize <= founding_count + NEW_LOG_COUNT;
-        Some(match chance.below(20) {
+        Some(match rng.below(20) {
             0 | 1 if may_create => Change::CreateLogs(vec![NEW_LOG.into()], options),
-            2 if chance.one_in(3) => Change::DeleteLogs(vec![NEW_LOG.into()]),
+            2 if rng.one_in(3) => Change::DeleteLogs(vec![NEW_LOG.into()]),
             3 => Change::Cancel(self.catalog.running()?.id),
             4 => Change::Drain(node),
             5 | 6 => Change::Undrain(node),
@@ -91,7 +91,7 @@ impl Operator {
                 old: node,
                 new: other,
             },
-            _ => Change::AlterLogs(vec![chance.pick(&logs).clone()], options),
+            _ => Change::AlterLogs(vec![rng.pick(&logs).clone()], options),
         })
     }
 }
@@ -99,10 +99,10 @@ impl Operator {
 impl World<'_> {
     /// Founds the cluster with some of the nodes, and registers the others.
     pub(crate) fn add_operator(&mut self) {
-        let mut chance = Chance::new(self.swarm.seed ^ 0x4f50_4552_4154_4f52);
+        let mut rng = Rng::new(self.swarm.seed ^ 0x4f50_4552_4154_4f52);
         let allows_small = self.swarm.damage + self.swarm.rot + self.swarm.relay == 0
-            && (self.nodes.len() == 3 || chance.one_in(2));
-        self.founder_count = chance.pick(&[3, 3, self.nodes.len()]);
+            && (self.nodes.len() == 3 || rng.one_in(2));
+        self.founder_count = rng.pick(&[3, 3, self.nodes.len()]);
         let config = node::config(0, self.founder_count, &self.groups, 0);
         let mut catalog = Catalog::founding(Topology::fixed(
             &config.voters,
@@ -126,7 +126,7 @@ impl World<'_> {
         self.operator
             .insert(Operator {
                 catalog,
-                chance,
+                rng,
                 entry_count: 0,
                 revisions: BTreeMap::new(),
                 allows_small,
@@ -137,15 +137,15 @@ impl World<'_> {
             .commit(first);
         (self.founder_count..self.nodes.len()).for_each(|node| self.register(node));
         // The uncommitted blocks of one more log must fit the journal.
-        let (count, shape) = (self.groups.len() as u64, &mut self.wild.shape);
+        let (count, shape) = (self.groups.len() as u64, &mut self.burst_swarm.shape);
         let (size, run) = (
             &mut shape.bounds.undecided_size_full,
             shape.ring.run_size as u64,
         );
         *size = (*size + run) * count / (count + 1) - run;
         // These expect that any majority of the nodes can serve every log.
-        (self.wild.calm_stop, self.wild.minority_late) = (false, false);
-        self.swarm = self.wild.clone();
+        (self.burst_swarm.calm_stop, self.burst_swarm.minority_late) = (false, false);
+        self.swarm = self.burst_swarm.clone();
     }
 
     fn operator(&mut self) -> &mut Operator {
@@ -156,24 +156,26 @@ impl World<'_> {
         if let Some(operator) = &mut self.operator
             && !std::mem::replace(&mut operator.is_scheduled, true)
         {
-            let pause = operator.chance.about(Nanos(self.swarm.patience().0 / 10));
-            self.plan(self.now.after(pause), Event::Operate);
+            let pause = operator
+                .rng
+                .about(Nanos(self.swarm.election_timeout().0 / 10));
+            self.schedule(self.now.after(pause), Event::Operate);
         }
     }
 
     pub(crate) fn operate(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.sync_catalog(node));
-        let (is_hostile, founding_count) = (self.is_hostile, self.groups.len());
+        let (in_burst, founding_count) = (self.in_burst, self.groups.len());
         let operator = self.operator();
         operator.is_scheduled = false;
         if let Some((old, is_started)) = operator.lost {
             self.replace_lost(old, is_started);
-        } else if is_hostile && operator.chance.one_in(20) {
+        } else if in_burst && operator.rng.one_in(20) {
             self.maybe_wipe();
-        } else if is_hostile && let Some(change) = operator.choose(founding_count) {
+        } else if in_burst && let Some(change) = operator.choose(founding_count) {
             self.try_change(&change);
         }
-        if is_hostile || !self.are_changes_done() {
+        if in_burst || !self.are_changes_done() {
             self.schedule_operator();
         }
     }
@@ -183,7 +185,7 @@ impl World<'_> {
         self.operator.as_ref().is_none_or(|operator| {
             let revision = Some(operator.topology().revision);
             let has_applied = |node: &Node| {
-                node.is_out
+                node.is_permanently_down
                     || node
                         .process
                         .as_ref()
@@ -203,12 +205,12 @@ impl World<'_> {
         let Some(process) = machine.process.as_mut().filter(|it| it.shard.is_open()) else {
             return;
         };
-        if self.is_hostile && operator.chance.one_in(200) {
+        if self.in_burst && operator.rng.one_in(200) {
             operator.cut_until[node] = self
                 .now
-                .after(operator.chance.about(self.swarm.partition_span));
+                .after(operator.rng.about(self.swarm.partition_span));
         }
-        if self.is_hostile && (self.now < operator.cut_until[node] || operator.chance.one_in(3)) {
+        if self.in_burst && (self.now < operator.cut_until[node] || operator.rng.one_in(3)) {
             return;
         }
         let Reports { applied, settled } = &mut process.reports;
@@ -235,14 +237,14 @@ impl World<'_> {
         let Some(&latest) = later.last() else {
             return;
         };
-        let next = Arc::clone(if operator.chance.one_in(3) {
-            operator.chance.pick(&later)
+        let next = Arc::clone(if operator.rng.one_in(3) {
+            operator.rng.pick(&later)
         } else {
             latest
         });
         machine.topology = Some(Arc::clone(&next));
-        let life = machine.life;
-        self.arrive(node, life, Arrival::Topology(next));
+        let generation = machine.generation;
+        self.arrive(node, generation, Arrival::Topology(next));
     }
 
     /// Returns false if the planner refuses. The planner learns only of lost disks, so that it accepts most
@@ -256,7 +258,7 @@ impl World<'_> {
         };
         operator.commit(action);
         let topology = operator.topology().clone();
-        self.trace.say(
+        self.trace.emit(
             Lane::World,
             "change",
             format_args!("revision {}: {change:?}", topology.revision),
@@ -265,12 +267,16 @@ impl World<'_> {
             let (group, log) = topology.logs.last_key_value().expect("it was just created");
             let position = self.oracle.add_log(*group, &log.founders);
             self.add_client(
-                Role::Producer(Producer::new(self.desks.len() as u64 + 1, *group, position)),
+                Role::Producer(Producer::new(
+                    self.clients.len() as u64 + 1,
+                    *group,
+                    position,
+                )),
                 None,
             );
         }
-        for desk in &mut self.desks {
-            if let Role::Producer(producer) = &mut desk.client.role
+        for host in &mut self.clients {
+            if let Role::Producer(producer) = &mut host.client.role
                 && topology.is_deleted(producer.group)
             {
                 producer.abandon();
@@ -282,26 +288,26 @@ impl World<'_> {
     /// Gives a machine an empty disk and a new id: if it was removed, or rarely as a fault.
     fn maybe_wipe(&mut self) {
         let (count, can_damage) = (self.nodes.len() as u64, self.can_damage());
-        let node = self.operator().chance.below(count) as usize;
+        let node = self.operator().rng.below(count) as usize;
         let old = self.nodes[node].id;
         let operator = self.operator();
         if operator.topology().nodes.contains_key(&old) {
-            if !can_damage || !operator.chance.one_in(8) {
+            if !can_damage || !operator.rng.one_in(8) {
                 return;
             }
             operator.lost = Some((old, false));
         }
         self.stop(node, false);
         self.trace
-            .say(Lane::Node(node), "wiped", format_args!("was node {old}"));
+            .emit(Lane::Node(node), "wiped", format_args!("was node {old}"));
         let id = node::next_id(old);
         self.oracle.on_wiped(node, id, self.swarm.shape.ring);
         self.nodes[node] = Node {
-            life: self.nodes[node].life,
+            generation: self.nodes[node].generation,
             ..Node::new(id, &self.swarm.shape.ring)
         };
         self.register(node);
-        self.plan(self.now, Event::Start { node });
+        self.schedule(self.now, Event::Start { node });
     }
 
     fn register(&mut self, node: Party) {

@@ -15,15 +15,14 @@ const TIME_UNITS: [(&str, u64); 4] = [
 const SIZE_UNITS: [(&str, u64); 3] = [("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// The value of an option.
-pub(crate) trait Shown {
-    /// Formats the value for display.
-    fn shown(&self) -> String;
+pub(crate) trait DisplayValue {
+    fn display(&self) -> String;
 }
 
 macro_rules! plain {
     ($($type:ty),*) => {
-        $(impl Shown for $type {
-            fn shown(&self) -> String {
+        $(impl DisplayValue for $type {
+            fn display(&self) -> String {
                 self.to_string()
             }
         })*
@@ -32,14 +31,14 @@ macro_rules! plain {
 
 plain!(u32, u64, usize, i64);
 
-impl Shown for bool {
-    fn shown(&self) -> String {
+impl DisplayValue for bool {
+    fn display(&self) -> String {
         if *self { "yes" } else { "no" }.to_owned()
     }
 }
 
-impl Shown for Nanos {
-    fn shown(&self) -> String {
+impl DisplayValue for Nanos {
+    fn display(&self) -> String {
         // Use the largest unit that fits, and keep all significant digits.
         let (name, scale) = TIME_UNITS
             .into_iter()
@@ -55,8 +54,8 @@ impl Shown for Nanos {
     }
 }
 
-impl Shown for Vec<u32> {
-    fn shown(&self) -> String {
+impl DisplayValue for Vec<u32> {
+    fn display(&self) -> String {
         if self.is_empty() {
             return "none".to_owned();
         }
@@ -65,8 +64,8 @@ impl Shown for Vec<u32> {
     }
 }
 
-impl Shown for Shape {
-    fn shown(&self) -> String {
+impl DisplayValue for Shape {
+    fn display(&self) -> String {
         let Self {
             ring,
             arena_size,
@@ -120,7 +119,7 @@ mod tests {
             (1_000_000_001, "1.000000001 s"),
             (600_000_000_000, "600 s"),
         ] {
-            assert_eq!(Nanos(nanos).shown(), text);
+            assert_eq!(Nanos(nanos).display(), text);
         }
     }
 
@@ -137,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_lists_are_words() {
-        assert_eq!(true.shown(), "yes");
-        assert_eq!(Vec::<u32>::new().shown(), "none");
-        assert_eq!(vec![3, 17].shown(), "3 17");
+    fn flags_and_lists_are_readable() {
+        assert_eq!(true.display(), "yes");
+        assert_eq!(Vec::<u32>::new().display(), "none");
+        assert_eq!(vec![3, 17].display(), "3 17");
     }
 }

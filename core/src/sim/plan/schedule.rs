@@ -7,11 +7,10 @@ use std::fmt;
 
 use super::swarm::Swarm;
 use crate::id::Nanos;
-use crate::sim::rng::{Chance, mixed};
+use crate::sim::rng::{Rng, hash};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident $word:ident $(as $name:literal)?,)*) => {
-        /// A kind of fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Kind {
             $($(#[$doc])* $kind,)*
@@ -88,12 +87,11 @@ kinds! {
     /// All disks fill up, and all processes crash once the journals have had time to fill.
     Squeeze squeeze,
     /// Two partitions in a row. In between, the only node common to both majorities has its disk corrupted.
-    Relay relay,
-    /// A node's connections reach the wrong peers. `Swarm` cannot grow, so it shares an option.
+    LastReplica relay,
+    /// A node's connections reach the wrong peers. `Swarm` cannot gain a field, so its weight is `reset`.
     Misroute reset as "misroute",
 }
 
-/// A scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Planned {
     pub(crate) number: u32,
@@ -114,7 +112,7 @@ pub(crate) struct Burst {
 
 /// All bursts of a run, in order. None extends beyond `fault_span`.
 pub(crate) fn bursts(swarm: &Swarm) -> Vec<Burst> {
-    let mut chance = Chance::new(swarm.seed ^ 0x5343_4845_4455_4c45);
+    let mut rng = Rng::new(swarm.seed ^ 0x5343_4845_4455_4c45);
     let mut bursts = Vec::new();
     let mut number = 0;
     for slot in 0.. {
@@ -126,8 +124,8 @@ pub(crate) fn bursts(swarm: &Swarm) -> Vec<Burst> {
         let mut faults = Vec::new();
         for _ in 0..swarm.fault_count {
             // Draw even for omitted faults, so that the others do not change.
-            let at = from.after(Nanos(chance.below(swarm.burst_span.0)));
-            let (choice, seed) = (chance.next(), chance.next());
+            let at = from.after(Nanos(rng.below(swarm.burst_span.0)));
+            let (choice, seed) = (rng.next(), rng.next());
             number += 1;
             if at >= until || swarm.skipped.contains(&number) {
                 continue;
@@ -149,13 +147,13 @@ pub(crate) fn bursts(swarm: &Swarm) -> Vec<Burst> {
             faults,
         });
     }
-    unreachable!("time ends")
+    unreachable!("the fault period is finite")
 }
 
 /// Picks a kind by weighted rendezvous hashing, so that disabling one kind changes only the faults of that
 /// kind.
 fn kind_of(swarm: &Swarm, choice: u64) -> Option<Kind> {
-    let draw = |kind: Kind, number: u32| mixed(choice ^ (kind as u64) << 32 ^ u64::from(number));
+    let draw = |kind: Kind, number: u32| hash(choice ^ (kind as u64) << 32 ^ u64::from(number));
     let best = |kind: Kind| {
         (0..kind.weight(swarm))
             .map(|number| draw(kind, number))
@@ -172,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_that_is_left_out_moves_no_other() {
+    fn omitting_a_fault_leaves_the_others_unchanged() {
         let mut swarm = Swarm::new(1);
         (swarm.partition, swarm.crash, swarm.stall) = (1, 2, 1);
         (swarm.fault_count, swarm.burst_span) = (40, Nanos::from_millis(1_000));

@@ -24,7 +24,7 @@ pub struct Shrunk {
 
 impl Shrunk {
     /// Runs `swarm` and adopts it if it has the same kind of failure. Returns whether it did.
-    fn maybe_take(&mut self, swarm: Swarm, shard_count: u16) -> bool {
+    fn try_candidate(&mut self, swarm: Swarm, shard_count: u16) -> bool {
         self.run_count += 1;
         match run_sharded(&swarm, shard_count, None) {
             Err(failure) if failure.is_like(&self.failure) => {
@@ -64,10 +64,10 @@ pub fn shrink_sharded(
                 return shrunk;
             }
             if let Some(less) = shrunk.swarm.without(option.name) {
-                is_smaller |= shrunk.maybe_take(less, shard_count);
+                is_smaller |= shrunk.try_candidate(less, shard_count);
             }
         }
-        is_smaller |= thin(&mut shrunk, shard_count, run_count_max);
+        is_smaller |= omit_faults(&mut shrunk, shard_count, run_count_max);
         shorten(&mut shrunk, shard_count, run_count_max);
         if !is_smaller {
             return shrunk;
@@ -76,7 +76,7 @@ pub fn shrink_sharded(
 }
 
 /// Tries omitting faults in chunks of halving size, down to single faults. Returns whether any were omitted.
-fn thin(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) -> bool {
+fn omit_faults(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) -> bool {
     let numbers = |swarm: &Swarm| -> Vec<u32> {
         let bursts = schedule::bursts(swarm);
         let faults = bursts.iter().flat_map(|burst| &burst.faults);
@@ -94,7 +94,7 @@ fn thin(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) -> bool {
             let mut swarm = shrunk.swarm.clone();
             let end = left.len().min(at + size);
             swarm.skipped.extend(&left[at..end]);
-            if shrunk.maybe_take(swarm, shard_count) {
+            if shrunk.try_candidate(swarm, shard_count) {
                 is_smaller = true;
                 left = numbers(&shrunk.swarm);
             } else {
@@ -121,7 +121,7 @@ fn shorten(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) {
         }
         let mut swarm = shrunk.swarm.clone();
         swarm.fault_span = shorter;
-        if !shrunk.maybe_take(swarm, shard_count) {
+        if !shrunk.try_candidate(swarm, shard_count) {
             return;
         }
     }
@@ -133,18 +133,24 @@ mod tests {
     use crate::sim::run;
 
     #[test]
-    fn what_a_failure_does_not_need_is_taken_away() {
+    fn shrinking_removes_unneeded_faults() {
         let mut swarm = Swarm::new(3);
         // Such a record exceeds the frame limit, so the run fails without any fault.
         swarm.record_size_max = 4 << 20;
-        let failure = run(&swarm, None).expect_err("no frame takes it");
+        let failure = run(&swarm, None).expect_err("the record is too large");
         let shrunk = shrink(&swarm, &failure, 500);
-        assert!(shrunk.failure.is_like(&failure), "it breaks the same");
+        assert!(
+            shrunk.failure.is_like(&failure),
+            "the kind of failure changed"
+        );
         let options = shrunk.swarm.options();
         let troubles: Vec<_> = options.iter().filter(|option| option.is_trouble).collect();
         assert!(troubles.is_empty(), "not needed: {troubles:?}");
-        assert!(shrunk.swarm.fault_span < swarm.fault_span, "nor that long");
+        assert!(
+            shrunk.swarm.fault_span < swarm.fault_span,
+            "the run was not shortened"
+        );
         let again = run(&shrunk.swarm, None).expect_err("it still fails");
-        assert_eq!(*again, shrunk.failure, "and replays");
+        assert_eq!(*again, shrunk.failure, "the failure does not replay");
     }
 }

@@ -5,20 +5,20 @@
 
 use std::fmt;
 
-use super::display::Shown as _;
+use super::display::DisplayValue as _;
 use super::schedule;
 use crate::id::Nanos;
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, RECORD_SIZE_MAX, RUN_SIZE_MAX};
 use crate::log::ring::Ring;
 use crate::raft::Bounds;
 use crate::shard::Shape;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 
 const MICRO: u64 = 1_000;
 const MILLI: u64 = 1_000_000;
 
 /// The maximum election timeout, whatever the latency.
-pub(crate) const PATIENCE_MAX: Nanos = Nanos(3_000 * MILLI);
+pub(crate) const ELECTION_TIMEOUT_MAX: Nanos = Nanos(3_000 * MILLI);
 
 /// One option of a run, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ macro_rules! options {
             pub fn options(&self) -> Vec<Choice> {
                 vec![$(Choice {
                     name: stringify!($name),
-                    value: self.$name.shown(),
+                    value: self.$name.display(),
                     is_trouble: false $(|| self.$name != $off)?,
                 },)*]
             }
@@ -90,17 +90,17 @@ macro_rules! options {
             }
 
             /// Disables all fault options.
-            pub(crate) fn calm(&mut self) {
+            pub(crate) fn disable_faults(&mut self) {
                 $($(self.$name = $off;)?)*
                 // Give clients enough time to reread a whole log.
-                let patience = self.client_patience.max(self.patience());
-                self.client_patience = patience.max(Nanos(500 * MILLI));
+                let timeout = self.client_patience.max(self.election_timeout());
+                self.client_patience = timeout.max(Nanos(500 * MILLI));
             }
         }
 
         impl fmt::Display for Swarm {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                $(writeln!(f, "  {:<22} {}", stringify!($name), self.$name.shown())?;)*
+                $(writeln!(f, "  {:<22} {}", stringify!($name), self.$name.display())?;)*
                 Ok(())
             }
         }
@@ -291,10 +291,10 @@ options! {
 
 /// Picks small sizes, so that journals wrap, caches evict and segments roll. With `is_large`, the largest
 /// records just fit.
-fn shape(chance: &mut Chance, group_count: u32, is_large: bool) -> Shape {
+fn shape(rng: &mut Rng, group_count: u32, is_large: bool) -> Shape {
     let ring = Ring {
         file_size: if is_large { 16 << 20 } else { 512 << 10 },
-        file_count: chance.pick(&[3, 3, 4]),
+        file_count: rng.pick(&[3, 3, 4]),
         run_size: if is_large { RUN_SIZE_MAX } else { 64 << 10 },
     };
     // All uncommitted data must fit in the ring without its oldest and newest files.
@@ -303,13 +303,13 @@ fn shape(chance: &mut Chance, group_count: u32, is_large: bool) -> Shape {
         ring,
         // Just enough for a few write batches.
         arena_size: 4 * ring.run_size,
-        arena_count: chance.between(2, 6) as usize,
-        segment_write_size: chance.pick(&[64 << 10, 128 << 10, 512 << 10]),
-        segment_size_max: chance.pick(&[128 << 10, 400 << 10, 4 << 20]),
-        segment_read_size: ring.run_size + chance.pick(&[8 << 10, 64 << 10, 960 << 10]),
-        catch_up_size: chance.pick(&[1, 64 << 10, 256 << 10]),
+        arena_count: rng.between(2, 6) as usize,
+        segment_write_size: rng.pick(&[64 << 10, 128 << 10, 512 << 10]),
+        segment_size_max: rng.pick(&[128 << 10, 400 << 10, 4 << 20]),
+        segment_read_size: ring.run_size + rng.pick(&[8 << 10, 64 << 10, 960 << 10]),
+        catch_up_size: rng.pick(&[1, 64 << 10, 256 << 10]),
         bounds: Bounds {
-            tail_keep_count: chance.pick(&[0, 10, 100, 1024]),
+            tail_keep_count: rng.pick(&[0, 10, 100, 1024]),
             undecided_size_full: undecided - ring.run_size as u64,
         },
         ..Shape::SMALL
@@ -320,8 +320,8 @@ impl Swarm {
     /// The options of a quick seed: one burst of a second or two on a fast network.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x5357_4152_4d00_0000);
-        let c = &mut chance;
+        let mut rng = Rng::new(seed ^ 0x5357_4152_4d00_0000);
+        let c = &mut rng;
         let unit = if c.one_in(8) {
             10 * MILLI
         } else {
@@ -334,13 +334,13 @@ impl Swarm {
         swarm.fault_span = swarm.burst_span;
         swarm.fault_count = c.pick(&[0, 2, 5, 10, 20, 40]);
         if swarm.relay > 0 {
-            swarm.make_room();
+            swarm.fit_last_replica_faults();
         }
         if c.one_in(100) {
-            swarm.make_large(c);
+            swarm.use_large_records(c);
         } else {
-            swarm.maybe_make_tight();
-            swarm.maybe_make_trimmed();
+            swarm.maybe_fill_journals();
+            swarm.maybe_enable_trims();
         }
         swarm
     }
@@ -350,8 +350,8 @@ impl Swarm {
     /// fewer heartbeats to simulate. One seed in 80 still has a fast network.
     #[must_use]
     pub fn whole(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x5357_4152_4d57_4f4c);
-        let c = &mut chance;
+        let mut rng = Rng::new(seed ^ 0x5357_4152_4d57_4f4c);
+        let c = &mut rng;
         let unit = match c.below(400) {
             0 => 2,
             1..=4 => 10,
@@ -375,7 +375,7 @@ impl Swarm {
         let burst_count = c.between(4, 6);
         swarm.fault_span = Nanos(600_000 * MILLI);
         swarm.burst_every = Nanos(swarm.fault_span.0 / burst_count);
-        swarm.burst_span = Nanos(swarm.patience().0 * c.between(4, 10));
+        swarm.burst_span = Nanos(swarm.election_timeout().0 * c.between(4, 10));
         swarm.quota = 2_000 / burst_count + 20;
         // Scale the idle intervals with the slower network.
         swarm.turn_span = Nanos(swarm.turn_span.0 * stretch);
@@ -390,7 +390,7 @@ impl Swarm {
         swarm.append_every = Nanos(append_span / swarm.quota);
         swarm.record_count_max = c.pick(&[1, 3, 10]);
         swarm.record_size_max = c.pick(&[20, 200, 1_000]);
-        swarm.maybe_make_trimmed();
+        swarm.maybe_enable_trims();
         swarm
     }
 
@@ -419,7 +419,7 @@ impl Swarm {
     /// too costly or rare in whole ones: fast networks, single nodes and the largest records.
     #[must_use]
     pub fn mixed(seed: u64) -> Self {
-        if Chance::new(seed ^ 0x5357_4152_4d4d_4958).one_in(5) {
+        if Rng::new(seed ^ 0x5357_4152_4d4d_4958).one_in(5) {
             Self::new(seed)
         } else {
             Self::whole(seed)
@@ -427,13 +427,13 @@ impl Swarm {
     }
 
     /// The approximate election timeout on this network.
-    pub(crate) fn patience(&self) -> Nanos {
+    pub(crate) fn election_timeout(&self) -> Nanos {
         let round_trip = 2 * (self.delay.0 + self.delay_spread.0);
-        Nanos((10 * round_trip).clamp(30 * MILLI, PATIENCE_MAX.0))
+        Nanos((10 * round_trip).clamp(30 * MILLI, ELECTION_TIMEOUT_MAX.0))
     }
 
-    /// Whether an operator changes logs and members, as in half of the seeds with faults. This type
-    /// cannot grow, so the operator counts as fault number 0.
+    /// Whether an operator changes logs and members, as in half of the seeds with faults. `Swarm` is released
+    /// and cannot gain a field, so the operator is disabled as fault number 0.
     pub(crate) fn has_changes(&self) -> bool {
         self.seed.is_multiple_of(2)
             && self.node_count >= 3
@@ -458,7 +458,7 @@ impl Swarm {
         let factor = if self.freeze > 0 { 12 } else { 4 };
         let is_on = self.drift <= 10 && self.clock_jump == 0 && self.seed % 3 == 2;
         Nanos(if is_on {
-            (factor * self.patience().0).min(PATIENCE_MAX.0)
+            (factor * self.election_timeout().0).min(ELECTION_TIMEOUT_MAX.0)
         } else {
             0
         })
@@ -466,7 +466,7 @@ impl Swarm {
 
     /// Adapts the burst to `relay` faults. Each needs two elections and other faults can spoil it, so make
     /// most faults relays, which never overlap.
-    fn make_room(&mut self) {
+    fn fit_last_replica_faults(&mut self) {
         self.relay *= 8;
         self.fault_count = self.fault_count.min(10);
         self.burst_span = self.burst_span.max(Nanos(1_200 * MILLI));
@@ -474,11 +474,11 @@ impl Swarm {
     }
 
     /// Uses records near the size limit, with buffers that just fit them.
-    fn make_large(&mut self, chance: &mut Chance) {
+    fn use_large_records(&mut self, rng: &mut Rng) {
         // Each simulated disk needs hundreds of megabytes of memory.
         self.node_count = self.node_count.min(3);
         self.group_count = 1;
-        self.shape = shape(chance, 1, true);
+        self.shape = shape(rng, 1, true);
         self.record_count_max = 1;
         self.record_size_max = RECORD_SIZE_MAX as u64 - 64;
         self.append_every = Nanos(10 * MILLI);
@@ -490,14 +490,14 @@ impl Swarm {
 
     /// For one seed in 12, appends so fast that journals fill as soon as segment writes fail. After a restart
     /// they are then full of blocks that are not known to be committed.
-    fn maybe_make_tight(&mut self) {
+    fn maybe_fill_journals(&mut self) {
         // A separate generator keeps the seed's other options unchanged.
-        let chance = &mut Chance::new(self.seed ^ 0x5449_4748_5400_0000);
-        if !chance.one_in(12) {
+        let rng = &mut Rng::new(self.seed ^ 0x5449_4748_5400_0000);
+        if !rng.one_in(12) {
             return;
         }
         self.squeeze = 3;
-        self.full_span = Nanos(chance.between(200, 500) * MILLI);
+        self.full_span = Nanos(rng.between(200, 500) * MILLI);
         self.fault_count = self.fault_count.max(5);
         self.burst_span = self.burst_span.max(Nanos(1_000 * MILLI));
         (self.burst_every, self.fault_span) = (self.burst_span, self.burst_span);
@@ -508,30 +508,30 @@ impl Swarm {
 
     /// For one seed in 8, enables trims by clients or by retention. Segments are usually so small that an
     /// absent replica falls behind the log's start.
-    fn maybe_make_trimmed(&mut self) {
-        let chance = &mut Chance::new(self.seed ^ 0x5452_494d_5300_0000);
-        if !chance.one_in(8) {
+    fn maybe_enable_trims(&mut self) {
+        let rng = &mut Rng::new(self.seed ^ 0x5452_494d_5300_0000);
+        if !rng.one_in(8) {
             return;
         }
-        let who = chance.below(3);
+        let who = rng.below(3);
         if who != 0 {
-            self.trim_per_mille = chance.pick(&[50, 200, 600]);
+            self.trim_per_mille = rng.pick(&[50, 200, 600]);
         }
         if who != 1 {
-            self.retained_size = chance.pick(&[1, 16 << 10, 64 << 10]);
-            let by_age = &mut Chance::new(self.seed ^ 0x4147_4544_0000_0000);
+            self.retained_size = rng.pick(&[1, 16 << 10, 64 << 10]);
+            let by_age = &mut Rng::new(self.seed ^ 0x4147_4544_0000_0000);
             if by_age.one_in(2) {
                 (self.retained_size, self.retained_age_s) = (0, by_age.pick(&[1, 20, 100]));
             }
         }
-        if chance.one_in(4) {
+        if rng.one_in(4) {
             return;
         }
-        self.shape.segment_write_size = chance.pick(&[4 << 10, 16 << 10, 32 << 10]);
-        self.shape.segment_size_max = chance.pick(&[8 << 10, 32 << 10, 96 << 10]);
-        self.record_size_max = self.record_size_max.max(chance.pick(&[500, 2_000]));
+        self.shape.segment_write_size = rng.pick(&[4 << 10, 16 << 10, 32 << 10]);
+        self.shape.segment_size_max = rng.pick(&[8 << 10, 32 << 10, 96 << 10]);
+        self.record_size_max = self.record_size_max.max(rng.pick(&[500, 2_000]));
         self.record_count_max = self.record_count_max.max(3);
-        self.crash += chance.between(2, 8) as u32;
+        self.crash += rng.between(2, 8) as u32;
         self.crash_twice += 1;
         self.partition += 2;
         // Outages must last long enough for the others to write whole segments.
@@ -543,18 +543,17 @@ impl Swarm {
 
     /// Draws options for a network with a latency of about `unit` nanoseconds. `stretch` multiplies the
     /// durations of faults.
-    fn drawn(seed: u64, node_count: usize, unit: u64, stretch: u64, c: &mut Chance) -> Self {
-        let some = |c: &mut Chance, one_in: u64, low: u64, high: u64| {
+    fn drawn(seed: u64, node_count: usize, unit: u64, stretch: u64, c: &mut Rng) -> Self {
+        let some = |c: &mut Rng, one_in: u64, low: u64, high: u64| {
             if c.one_in(one_in) {
                 c.between(low, high) as u32
             } else {
                 0
             }
         };
-        let span =
-            |c: &mut Chance, low: u64, high: u64| Nanos(c.between(low, high) * MILLI * stretch);
+        let span = |c: &mut Rng, low: u64, high: u64| Nanos(c.between(low, high) * MILLI * stretch);
         // A separate generator keeps the seed's other options unchanged.
-        let later = &mut Chance::new(seed ^ 0x4c41_5445_5200_0000);
+        let later = &mut Rng::new(seed ^ 0x4c41_5445_5200_0000);
         let quick = c.one_in(4);
         let group_count = c.pick(&[1, 1, 2, 3]);
         Self {
@@ -627,11 +626,11 @@ impl Swarm {
             disk_stall: some(c, 4, 1, 2),
             damage: some(c, 4, 1, 2),
             rot: some(later, 4, 1, 3),
-            relay: some(&mut Chance::new(seed ^ 0x5245_4c41_5900_0000), 6, 1, 3),
+            relay: some(&mut Rng::new(seed ^ 0x5245_4c41_5900_0000), 6, 1, 3),
             damage_last: false,
-            segment_damage: Chance::new(seed ^ 0x5345_474d).one_in(4),
+            segment_damage: Rng::new(seed ^ 0x5345_474d).one_in(4),
             ruin: later.one_in(4),
-            minority_late: Chance::new(seed ^ 0x4c41_5445_4d49).one_in(4),
+            minority_late: Rng::new(seed ^ 0x4c41_5445_4d49).one_in(4),
             is_watched: later.one_in(16),
 
             append_every: Nanos(if quick {
@@ -665,7 +664,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_campaign_is_most_of_it_whole() {
+    fn four_in_five_campaign_seeds_are_whole() {
         let is_quick = |seed: &u64| Swarm::mixed(*seed) == Swarm::new(*seed);
         let quick_count = (0..1_000).filter(is_quick).count();
         assert!((150..250).contains(&quick_count), "{quick_count}");

@@ -33,9 +33,9 @@ impl Failure {
     /// The invariant up to its first colon, with each number replaced by `#`.
     #[must_use]
     pub fn kind(&self) -> String {
-        let sentence = self.invariant.split(": ").next().unwrap_or_default();
-        let mut kind = String::with_capacity(sentence.len());
-        for letter in sentence.chars() {
+        let message = self.invariant.split(": ").next().unwrap_or_default();
+        let mut kind = String::with_capacity(message.len());
+        for letter in message.chars() {
             let letter = if letter.is_ascii_digit() { '#' } else { letter };
             if letter != '#' || !kind.ends_with('#') {
                 kind.push(letter);
@@ -76,22 +76,22 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 /// An assertion's message, split into its first line and the rest.
-pub(crate) struct Broken {
+pub(crate) struct Violation {
     pub(crate) invariant: String,
     pub(crate) detail: String,
 }
 
 /// Runs `act` and catches a failed assertion.
-pub(crate) fn caught<T>(act: impl FnOnce() -> T) -> Result<T, Broken> {
+pub(crate) fn caught<T>(act: impl FnOnce() -> T) -> Result<T, Violation> {
     // After a panic, only the world's time, trace and counters are used.
-    catch_unwind(AssertUnwindSafe(act)).map_err(|cause| Broken::of(&*cause))
+    catch_unwind(AssertUnwindSafe(act)).map_err(|cause| Violation::of(&*cause))
 }
 
-impl Broken {
+impl Violation {
     fn of(cause: &(dyn Any + Send)) -> Self {
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| cause.downcast_ref::<&str>().copied());
-        let text = text.unwrap_or("a panic without words");
+        let text = text.unwrap_or("a panic without a message");
         // `assert_eq!` puts a prefix before the message, and the values after it.
         let (text, values) = match text.strip_prefix("assertion `") {
             Some(rest) => match rest.split_once("failed: ") {
@@ -112,8 +112,8 @@ impl Broken {
 mod tests {
     use super::*;
 
-    fn broken(text: &str) -> Broken {
-        Broken::of(&text.to_owned())
+    fn violation(text: &str) -> Violation {
+        Violation::of(&text.to_owned())
     }
 
     fn failure(invariant: &str) -> Failure {
@@ -129,21 +129,21 @@ mod tests {
     }
 
     #[test]
-    fn an_assertion_is_cut_into_its_sentence_and_its_values() {
-        let plain = broken("two leaders of term 3: 0 and 2");
+    fn an_assertion_is_split_into_invariant_and_detail() {
+        let plain = violation("two leaders of term 3: 0 and 2");
         assert_eq!(plain.invariant, "two leaders of term 3: 0 and 2");
         assert_eq!(plain.detail, "");
         let values =
-            broken("assertion `left == right` failed: all hold the same\n  left: 1\n right: 2");
+            violation("assertion `left == right` failed: all hold the same\n  left: 1\n right: 2");
         assert_eq!(values.invariant, "all hold the same");
         assert_eq!(values.detail, "  left: 1\n right: 2");
-        let lines = broken("not healed in time\n  node 0 follows");
-        assert_eq!(lines.invariant, "not healed in time");
+        let lines = violation("recovery timed out\n  node 0 follows");
+        assert_eq!(lines.invariant, "recovery timed out");
         assert_eq!(lines.detail, "  node 0 follows");
     }
 
     #[test]
-    fn failures_are_alike_whatever_their_numbers() {
+    fn a_failure_kind_ignores_numbers() {
         let first = failure("two leaders of term 3: 0 and 2");
         assert!(first.is_like(&failure("two leaders of term 1234: 1 and 0")));
         assert!(!first.is_like(&failure("two blocks of term 3: 0 and 2")));

@@ -107,7 +107,6 @@ impl<'s> Trace<'s> {
         }
     }
 
-    /// The next event begins.
     pub(crate) fn begin(&mut self, at: Nanos) {
         self.at = at;
         self.event += 1;
@@ -127,12 +126,12 @@ impl<'s> Trace<'s> {
     }
 
     /// Emits a record if there is a sink.
-    pub(crate) fn say(&mut self, lane: Lane, kind: &'static str, text: Arguments<'_>) {
-        self.tell(lane, kind, None, text);
+    pub(crate) fn emit(&mut self, lane: Lane, kind: &'static str, text: Arguments<'_>) {
+        self.emit_with_state(lane, kind, None, text);
     }
 
-    /// Like `say`, with a replica's state.
-    pub(crate) fn tell(
+    /// Like `emit`, with a replica's state.
+    pub(crate) fn emit_with_state(
         &mut self,
         lane: Lane,
         kind: &'static str,
@@ -152,21 +151,21 @@ impl<'s> Trace<'s> {
     }
 
     /// Emits a record if a replica's state has changed.
-    pub(crate) fn stand(&mut self, node: usize, role: Role, standing: Standing) {
+    pub(crate) fn on_state(&mut self, node: usize, role: Role, standing: Standing) {
         let before = self.known.insert((node, standing.group), (role, standing));
         if before == Some((role, standing)) {
             return;
         }
-        let is_turn =
+        let is_new_role =
             before.is_none_or(|(was, before)| was != role || before.term != standing.term);
         let (kind, text) = match role {
-            _ if !is_turn => ("log", ""),
+            _ if !is_new_role => ("log", ""),
             Role::Follower => ("role", "follows"),
-            Role::PreCandidate => ("role", "asks whether to stand"),
+            Role::PreCandidate => ("role", "starts a pre-vote"),
             Role::Candidate => ("role", "stands for election"),
             Role::Leader => ("role", "leads"),
         };
-        self.tell(
+        self.emit_with_state(
             Lane::Node(node),
             kind,
             Some(standing),
@@ -174,7 +173,7 @@ impl<'s> Trace<'s> {
         );
     }
 
-    pub(crate) fn is_read(&self) -> bool {
+    pub(crate) fn has_sink(&self) -> bool {
         self.sink.is_some()
     }
 
@@ -188,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bit_of_every_number_counts() {
+    fn every_input_bit_changes_the_digest() {
         let sum_of = |numbers: &[u64]| {
             let mut trace = Trace::new(None);
             numbers.iter().for_each(|number| trace.mix(*number));
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_one_line_in_its_lane() {
+    fn a_record_is_displayed_as_one_line() {
         let record = Record {
             at: Nanos(1_234_567_890),
             event: 7,

@@ -14,7 +14,7 @@ pub(super) enum Verb {
     DeleteLog,
     Acquire(usize),
     Release(usize),
-    /// A read of the owner. A log's is 0.
+    /// A read of the owner. An existing log has owner 0.
     Saw(Option<usize>),
 }
 

@@ -17,7 +17,7 @@ use crate::catalog::{Action, Catalog, Change, Check, Entry, Health, LogOptions, 
 use crate::id::{Nanos, UnixSeconds};
 use crate::lease::{Answer, Command, NAMED_CLAIM, Owner};
 use crate::placement::Placement;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::world::node;
 use crate::topology::Topology;
 
@@ -27,7 +27,7 @@ const REQUEST_COUNT: usize = 60;
 const NAME: &str = "x";
 const SECOND: Nanos = Nanos::from_millis(1_000);
 
-/// One copy of a write.
+/// One attempt of a request that changes the catalog.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     client: usize,
@@ -41,7 +41,7 @@ struct Write {
 
 #[derive(Debug)]
 enum Message {
-    AskStamp(usize, u64),
+    StampRequest(usize, u64),
     Write(Write),
     /// The log has grown.
     Follow,
@@ -90,7 +90,7 @@ struct Client {
 }
 
 struct World {
-    chance: Chance,
+    rng: Rng,
     now: Nanos,
     events: BTreeMap<(Nanos, u64), Event>,
     last_id: u64,
@@ -100,7 +100,7 @@ struct World {
     nodes: Vec<Node>,
     clients: Vec<Client>,
     started_count: usize,
-    /// Of the log, and of the lease.
+    /// The operations on the log name, and those on the lease.
     histories: [Vec<Operation>; 2],
 }
 
@@ -137,7 +137,7 @@ pub(super) fn run(seed: u64) -> usize {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x5245_5155_4553_5453);
+        let mut rng = Rng::new(seed ^ 0x5245_5155_4553_5453);
         let voters: Vec<_> = (0..NODE_COUNT).map(node::voter).collect();
         let mut head = Catalog::founding(Topology::fixed(&voters, &[], &Placement::SINGLE));
         head.enable();
@@ -146,7 +146,7 @@ impl World {
         let node = |_| Node {
             catalog: head.clone(),
             applied_count: 0,
-            clock_offset: chance.about(Nanos(1_000 * SECOND.0)),
+            clock_offset: rng.about(Nanos(1_000 * SECOND.0)),
             paused_until: Nanos(0),
             stamps: Stamps::default(),
             waiters: BTreeMap::new(),
@@ -156,12 +156,12 @@ impl World {
             .iter_mut()
             .for_each(|it| it.stamps.record(head.stamp(Nanos(0))));
         let client = |_| Client {
-            is_unguarded: chance.one_in(4),
+            is_unguarded: rng.one_in(4),
             ..Client::default()
         };
         Self {
             clients: (0..CLIENT_COUNT).map(client).collect(),
-            chance,
+            rng,
             now: Nanos(0),
             events: BTreeMap::new(),
             last_id: 0,
@@ -185,13 +185,13 @@ impl World {
 
     /// Most messages take about a millisecond. Some take seconds or minutes, and some are lost.
     fn send(&mut self, event: Event) {
-        let mean_ms = match self.chance.below(40) {
+        let mean_ms = match self.rng.below(40) {
             0 => return,
             1 => 120_000,
             2 | 3 => 4_000,
             _ => 1,
         };
-        let delay = self.chance.about(Nanos::from_millis(mean_ms));
+        let delay = self.rng.about(Nanos::from_millis(mean_ms));
         self.schedule(self.now.after(delay), event);
     }
 
@@ -222,7 +222,7 @@ impl World {
         let _ = self.head.apply(entry.clone());
         self.log.push(entry);
         for node in 0..NODE_COUNT {
-            let at = self.now.after(self.chance.about(Nanos::from_millis(2)));
+            let at = self.now.after(self.rng.about(Nanos::from_millis(2)));
             self.schedule(at, Event::AtNode(node, Message::Follow));
         }
     }
@@ -251,11 +251,11 @@ impl World {
         ];
         let (timeout, hedge) = (
             Nanos(5 * SECOND.0),
-            self.chance.pick(&[Nanos(SECOND.0 / 8), SECOND]),
+            self.rng.pick(&[Nanos(SECOND.0 / 8), SECOND]),
         );
         self.clients[client].request = Some(Request {
             id: self.next_id(),
-            verb: self.chance.pick(&verbs),
+            verb: self.rng.pick(&verbs),
             started_at: self.now,
             deadline: self.now.after(timeout).after(hedge),
             caller: Caller::new(self.now, NODE_COUNT, timeout, hedge),
@@ -276,8 +276,7 @@ impl World {
                 Next::Ask(node) => {
                     let id = request.id;
                     let it = &mut self.clients[client];
-                    match it.greeted_at[node].filter(|_| it.is_unguarded && !self.chance.one_in(3))
-                    {
+                    match it.greeted_at[node].filter(|_| it.is_unguarded && !self.rng.one_in(3)) {
                         Some(greeted_at) => self.send_write(
                             client,
                             node,
@@ -286,7 +285,7 @@ impl World {
                                 now: greeted_at,
                             },
                         ),
-                        None => self.send(Event::AtNode(node, Message::AskStamp(client, id))),
+                        None => self.send(Event::AtNode(node, Message::StampRequest(client, id))),
                     }
                 }
                 Next::Fail(failure) => {
@@ -380,7 +379,7 @@ impl World {
         self.read(register);
         // TCP does not duplicate, and the check of a 0.1.1 client's retry relies on that.
         for (node, write) in request.sent {
-            if ending.is_some() && write.guard.is_ok() && self.chance.one_in(4) {
+            if ending.is_some() && write.guard.is_ok() && self.rng.one_in(4) {
                 self.send(Event::AtNode(node, Message::Write(write)));
             }
         }
@@ -389,14 +388,12 @@ impl World {
             .clients
             .iter()
             .all(|it| !it.is_unguarded || it.request.is_none())
-            && self.chance.one_in(8)
+            && self.rng.one_in(8)
         {
             self.flood();
         }
-        let mean = self
-            .chance
-            .pick(&[Nanos(1_000), SECOND, Nanos(20 * SECOND.0)]);
-        let at = self.now.after(Nanos(1)).after(self.chance.about(mean));
+        let mean = self.rng.pick(&[Nanos(1_000), SECOND, Nanos(20 * SECOND.0)]);
+        let at = self.now.after(Nanos(1)).after(self.rng.about(mean));
         self.clients[client].idle_until = at;
         self.schedule(at, Event::Wake(client));
     }
@@ -411,19 +408,17 @@ impl World {
     fn at_node(&mut self, node: usize, message: Message) {
         if matches!(message, Message::Write(_))
             && self.now > self.nodes[node].paused_until
-            && self.chance.one_in(20)
+            && self.rng.one_in(20)
         {
-            let mean = self.chance.pick(&[SECOND, Nanos(60 * SECOND.0)]);
-            self.nodes[node].paused_until = self.now.after(self.chance.about(mean));
+            let mean = self.rng.pick(&[SECOND, Nanos(60 * SECOND.0)]);
+            self.nodes[node].paused_until = self.now.after(self.rng.about(mean));
         }
         if self.now < self.nodes[node].paused_until {
-            let at = self
-                .chance
-                .spread(self.nodes[node].paused_until, Nanos(1_000));
+            let at = self.rng.spread(self.nodes[node].paused_until, Nanos(1_000));
             return self.schedule(at, Event::AtNode(node, message));
         }
         match message {
-            Message::AskStamp(client, id) => {
+            Message::StampRequest(client, id) => {
                 let stamp = self.nodes[node].catalog.stamp(self.clock(node));
                 self.send(Event::Stamp(client, id, node, stamp));
             }
@@ -452,7 +447,7 @@ impl World {
             .unwrap_or_else(|origin| stamps.guard(now, origin));
         // A node that sees no other refuses to create a log, which another node may accept.
         let mut health = Health::default();
-        if self.chance.one_in(4) {
+        if self.rng.one_in(4) {
             health.down.extend(catalog.topology().nodes.keys());
         }
         let change =

@@ -14,13 +14,13 @@ pub(crate) type Refusal = String;
 
 /// An event for the transcript.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Observation {
     /// A node became leader. A bully election has no terms.
     Leads { node: Party, term: Option<Term> },
     /// A node stopped being leader.
-    Yields { node: Party },
+    StepsDown { node: Party },
     /// A client's operation completed.
-    Told {
+    Completed {
         client: usize,
         operation: Operation,
         answer: Answer,
@@ -29,7 +29,7 @@ pub(crate) enum News {
 
 /// A node's state and its view of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum NodeState {
     Leads {
         term: Option<Term>,
     },
@@ -50,7 +50,7 @@ pub(crate) struct Replica {
     /// Records that the node knows to be committed.
     pub(crate) records: Vec<String>,
     /// Number of uncommitted records after them.
-    pub(crate) undecided_count: u64,
+    pub(crate) uncommitted_count: u64,
 }
 
 impl fmt::Display for Replica {
@@ -59,7 +59,7 @@ impl fmt::Display for Replica {
             [] => f.write_str("nothing")?,
             records => f.write_str(&records.join(" "))?,
         }
-        match self.undecided_count {
+        match self.uncommitted_count {
             0 => Ok(()),
             count => write!(f, ", and {count} undecided"),
         }
@@ -68,7 +68,7 @@ impl fmt::Display for Replica {
 
 /// A fault or restart applied to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum NodeAction {
     /// Kills its process.
     Crash,
     /// Cuts its machine's power.
@@ -80,31 +80,28 @@ pub(crate) enum Deed {
     Drift {
         per_mille: i64,
     },
-    /// Its clock jumps ahead.
     Jump(Nanos),
     /// Adds this latency to each disk operation.
     SlowDisk(Nanos),
 }
 
 /// A cluster that a script controls.
-pub(crate) trait Stage {
-    /// The number of nodes.
+pub(crate) trait Backend {
     fn node_count(&self) -> usize;
 
-    /// The current virtual time.
     fn now(&self) -> Nanos;
 
     /// Advances virtual time.
     fn run_for(&mut self, span: Nanos);
 
     /// What happened since the last call, in order.
-    fn take_news(&mut self) -> Vec<News>;
+    fn take_observations(&mut self) -> Vec<Observation>;
 
     /// Blocks (`is_up`) or unblocks a directed link. Clients are numbered after the nodes.
-    fn wall(&mut self, from: Party, to: Party, is_up: bool);
+    fn set_blocked(&mut self, from: Party, to: Party, is_blocked: bool);
 
     /// Applies a fault or restart to a node.
-    fn act(&mut self, node: Party, deed: Deed) -> Result<(), Refusal>;
+    fn act(&mut self, node: Party, action: NodeAction) -> Result<(), Refusal>;
 
     /// Adds a client, bound to `home` if given. Clients are numbered from 0.
     fn add_client(&mut self, home: Option<Party>);
@@ -113,13 +110,13 @@ pub(crate) trait Stage {
     fn move_client(&mut self, client: usize, home: Option<Party>);
 
     /// Queues an operation on a client.
-    fn bid(&mut self, client: usize, operation: Operation) -> Result<(), Refusal>;
+    fn submit(&mut self, client: usize, operation: Operation) -> Result<(), Refusal>;
 
     /// A client's operations that have no result yet.
     fn pending(&self, client: usize) -> Vec<Operation>;
 
     /// A node's state and its view of the leader.
-    fn standing(&self, node: Party) -> Standing;
+    fn node_state(&self, node: Party) -> NodeState;
 
     /// The highest term of any node that is up, where there are terms.
     fn term_max(&self) -> Option<Term>;

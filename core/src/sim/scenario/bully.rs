@@ -5,17 +5,16 @@
 //! node's whole log. There are no terms, votes or quorums, so a partition creates two leaders, and the
 //! records that one acknowledged are lost when it heals.
 
-use super::backend::{Deed, News, Refusal, Replica, Stage, Standing};
+use super::backend::{Backend, NodeAction, NodeState, Observation, Refusal, Replica};
 use super::live::{Entry, NodeView, Role, Status, Watched};
 use crate::id::{Nanos, Term};
 use crate::sim::clients::caller::{Answer, Operation};
 use crate::sim::world::network::Party;
 
-/// Heartbeat interval.
 const BEAT: Nanos = Nanos::from_millis(10);
 
 /// A node that is silent for this long is considered dead.
-const PATIENCE: Nanos = Nanos::from_millis(100);
+const FAILURE_TIMEOUT: Nanos = Nanos::from_millis(100);
 
 /// The initial time. As in the Raft cluster, nodes are connected before the script begins.
 const START: Nanos = Nanos::from_millis(1_000);
@@ -45,8 +44,8 @@ pub(super) struct Bullies {
     members: Vec<Member>,
     clients: Vec<Client>,
     /// Blocked links, as sender and receiver. Clients are numbered after the nodes.
-    walls: Vec<[Party; 2]>,
-    news: Vec<News>,
+    blocked: Vec<[Party; 2]>,
+    observations: Vec<Observation>,
 }
 
 impl Bullies {
@@ -63,8 +62,8 @@ impl Bullies {
             beat_at: START,
             members: (0..node_count).map(member).collect(),
             clients: Vec::new(),
-            walls: Vec::new(),
-            news: vec![News::Leads {
+            blocked: Vec::new(),
+            observations: vec![Observation::Leads {
                 node: 0,
                 term: None,
             }],
@@ -76,7 +75,7 @@ impl Bullies {
     }
 
     fn hears(&self, to: Party, from: Party) -> bool {
-        !self.walls.contains(&[from, to])
+        !self.blocked.contains(&[from, to])
     }
 
     fn leads(&self, node: Party) -> bool {
@@ -107,14 +106,15 @@ impl Bullies {
     /// Makes `node` follow the lowest-numbered node that it considers alive.
     fn elect(&mut self, node: Party) {
         let heard_at = &self.members[node].heard_at;
-        let is_alive = |peer: &Party| heard_at[*peer].after(PATIENCE) >= self.now;
+        let is_alive = |peer: &Party| heard_at[*peer].after(FAILURE_TIMEOUT) >= self.now;
         let best = (0..=node).find(is_alive).unwrap_or(node);
         let before = std::mem::replace(&mut self.members[node].leader, best);
         if before == node && best != node {
-            self.news.push(News::Yields { node });
+            self.observations.push(Observation::StepsDown { node });
         }
         if before != node && best == node {
-            self.news.push(News::Leads { node, term: None });
+            self.observations
+                .push(Observation::Leads { node, term: None });
         }
     }
 
@@ -155,7 +155,7 @@ impl Bullies {
                 }
                 Operation::Read(_) | Operation::Transfer(_) => Answer::Read(log.clone()),
             };
-            self.news.push(News::Told {
+            self.observations.push(Observation::Completed {
                 client,
                 operation,
                 answer,
@@ -167,7 +167,7 @@ impl Bullies {
     }
 }
 
-impl Stage for Bullies {
+impl Backend for Bullies {
     fn node_count(&self) -> usize {
         self.members.len()
     }
@@ -186,25 +186,27 @@ impl Stage for Bullies {
         self.now = end;
     }
 
-    fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    fn take_observations(&mut self) -> Vec<Observation> {
+        std::mem::take(&mut self.observations)
     }
 
-    fn wall(&mut self, from: Party, to: Party, is_up: bool) {
+    fn set_blocked(&mut self, from: Party, to: Party, is_up: bool) {
         if is_up {
-            self.walls.push([from, to]);
-        } else if let Some(at) = self.walls.iter().position(|wall| *wall == [from, to]) {
-            self.walls.remove(at);
+            self.blocked.push([from, to]);
+        } else if let Some(at) = self.blocked.iter().position(|link| *link == [from, to]) {
+            self.blocked.remove(at);
         }
     }
 
-    fn act(&mut self, node: Party, deed: Deed) -> Result<(), Refusal> {
-        match deed {
-            Deed::Crash | Deed::LosePower => self.members[node].is_up = false,
-            Deed::Restart => self.members[node].is_up = true,
-            Deed::Pause(span) => self.members[node].paused_until = self.now.after(span),
-            Deed::Drift { .. } | Deed::Jump(_) => return Err("bullies have one clock".to_owned()),
-            Deed::SlowDisk(_) => return Err("bullies have no disks".to_owned()),
+    fn act(&mut self, node: Party, action: NodeAction) -> Result<(), Refusal> {
+        match action {
+            NodeAction::Crash | NodeAction::LosePower => self.members[node].is_up = false,
+            NodeAction::Restart => self.members[node].is_up = true,
+            NodeAction::Pause(span) => self.members[node].paused_until = self.now.after(span),
+            NodeAction::Drift { .. } | NodeAction::Jump(_) => {
+                return Err("bullies have one clock".to_owned());
+            }
+            NodeAction::SlowDisk(_) => return Err("bullies have no disks".to_owned()),
         }
         Ok(())
     }
@@ -220,7 +222,7 @@ impl Stage for Bullies {
         self.clients[client].home = home;
     }
 
-    fn bid(&mut self, client: usize, operation: Operation) -> Result<(), Refusal> {
+    fn submit(&mut self, client: usize, operation: Operation) -> Result<(), Refusal> {
         if matches!(operation, Operation::Transfer(_)) {
             return Err("rank cannot be handed over".to_owned());
         }
@@ -232,13 +234,13 @@ impl Stage for Bullies {
         self.clients[client].pending.clone()
     }
 
-    fn standing(&self, node: Party) -> Standing {
+    fn node_state(&self, node: Party) -> NodeState {
         let member = &self.members[node];
         match member.leader {
-            _ if !member.is_up => Standing::Down,
-            _ if !self.is_awake(node) => Standing::Paused,
-            leader if leader == node => Standing::Leads { term: None },
-            leader => Standing::Follows { leader },
+            _ if !member.is_up => NodeState::Down,
+            _ if !self.is_awake(node) => NodeState::Paused,
+            leader if leader == node => NodeState::Leads { term: None },
+            leader => NodeState::Follows { leader },
         }
     }
 
@@ -249,7 +251,7 @@ impl Stage for Bullies {
     fn replica(&mut self, node: Party) -> Option<Replica> {
         self.is_awake(node).then(|| Replica {
             records: self.members[node].log.clone(),
-            undecided_count: 0,
+            uncommitted_count: 0,
         })
     }
 

@@ -3,7 +3,7 @@
 
 mod watch;
 
-use super::backend::{Deed, News, Refusal, Replica, Stage, Standing};
+use super::backend::{Backend, NodeAction, NodeState, Observation, Refusal, Replica};
 use crate::frame::code::ReadMode;
 use crate::id::{Index, Nanos, Term};
 use crate::log::ring::Ring;
@@ -27,7 +27,7 @@ const MEASURE_SPAN: Nanos = Nanos::from_millis(1_000);
 const TRANSFER_COUNT_MAX: usize = 5;
 
 /// Timeout for a probe: the internal client that reads one node's log.
-const PROBE_PATIENCE: Nanos = Nanos::from_millis(1_000);
+const PROBE_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
 /// Size of each client's range of producer ids.
 const PRODUCERS_PER_CLIENT: u64 = 1_000;
@@ -67,13 +67,13 @@ pub(crate) struct Cluster<'s> {
     paused_until: Vec<Nanos>,
     /// Terms before node 1 became leader. Scripts subtract them, so that setup retries do not show.
     term_base: u64,
-    news: Vec<News>,
+    observations: Vec<Observation>,
     client_count: usize,
 }
 
-fn calm(plan: &Plan) -> Swarm {
+fn fault_free(plan: &Plan) -> Swarm {
     let mut swarm = Swarm::new(plan.seed);
-    swarm.calm();
+    swarm.disable_faults();
     swarm.node_count = plan.node_count;
     swarm.group_count = 1;
     swarm.producer_count = 0;
@@ -99,12 +99,12 @@ impl<'s> Cluster<'s> {
     /// Starts a cluster, lets it measure its links, and makes node 1 the leader. The script sees that term as
     /// term 1.
     pub(crate) fn new(plan: &Plan, sink: Option<Sink<'s>>) -> Self {
-        Self::start(plan, World::new(calm(plan), Trace::new(sink)))
+        Self::start(plan, World::new(fault_free(plan), Trace::new(sink)))
     }
 
     /// Like `new`, with a tap and with a ceiling on the election timeout, as `serve` can set it.
     pub(super) fn watched(plan: &Plan, timeout_max: Nanos) -> Self {
-        let mut world = World::new(calm(plan), Trace::new(None));
+        let mut world = World::new(fault_free(plan), Trace::new(None));
         world.tap = Some(Tap::default());
         world.timeout_max = Some(timeout_max);
         Self::start(plan, world)
@@ -112,14 +112,14 @@ impl<'s> Cluster<'s> {
 
     fn start(plan: &Plan, mut world: World<'s>) -> Self {
         for node in 0..plan.node_count {
-            world.plan(Nanos(0), Event::Start { node });
+            world.schedule(Nanos(0), Event::Start { node });
         }
         let mut cluster = Self {
             world,
             led: vec![None; plan.node_count],
             paused_until: vec![Nanos(0); plan.node_count],
             term_base: 0,
-            news: Vec::new(),
+            observations: Vec::new(),
             client_count: 0,
         };
         // The first clients are the probes, one per node. Partitions never affect them.
@@ -130,20 +130,20 @@ impl<'s> Cluster<'s> {
         for _ in 0..TRANSFER_COUNT_MAX {
             if let Some(term) = cluster.led[0] {
                 cluster.term_base = term.0 - 1;
-                cluster.news = vec![News::Leads {
+                cluster.observations = vec![Observation::Leads {
                     node: 0,
                     term: Some(Term(1)),
                 }];
                 return cluster;
             }
             if let Some(leader) = cluster.led.iter().position(Option::is_some) {
-                cluster.caller(leader).bid(Operation::Transfer(0));
+                cluster.caller(leader).submit(Operation::Transfer(0));
                 cluster.world.wake(leader, cluster.world.now);
             }
             cluster.run_for(MEASURE_SPAN);
-            (0..plan.node_count).for_each(|probe| drop(cluster.caller(probe).take_notes()));
+            (0..plan.node_count).for_each(|probe| drop(cluster.caller(probe).take_results()));
         }
-        panic!("a calm cluster follows its first node");
+        panic!("node 1 did not become leader of a fault-free cluster");
     }
 
     /// The longest election timeout of any node, including jitter.
@@ -154,30 +154,30 @@ impl<'s> Cluster<'s> {
     }
 
     fn add_caller(&mut self, home: Option<Party>) {
-        let first_producer = 1 + self.world.desks.len() as u64 * PRODUCERS_PER_CLIENT;
+        let first_producer = 1 + self.world.clients.len() as u64 * PRODUCERS_PER_CLIENT;
         let caller = Caller::new(self.world.groups[0], home, first_producer);
         let target = home.unwrap_or(0);
         self.world.add_client(Role::Caller(caller), Some(target));
     }
 
-    fn caller(&mut self, desk: usize) -> &mut Caller {
-        match &mut self.world.desks[desk].client.role {
+    fn caller(&mut self, index: usize) -> &mut Caller {
+        match &mut self.world.clients[index].client.role {
             Role::Caller(caller) => caller,
             Role::Producer(_) | Role::Reader(_) => panic!("scripts have callers only"),
         }
     }
 
     /// Closes a caller's connection, and binds it to `home` or unbinds it.
-    fn move_caller(&mut self, desk: usize, home: Option<Party>) {
-        self.caller(desk).set_home(home);
-        self.world.desks[desk].client.line.turn_to(0);
-        self.world.wake(desk, self.world.now);
+    fn move_caller(&mut self, index: usize, home: Option<Party>) {
+        self.caller(index).set_home(home);
+        self.world.clients[index].client.connection.redirect(0);
+        self.world.wake(index, self.world.now);
         // Let the move take effect before the next operation.
         self.run_for(Nanos(1));
     }
 
-    /// The index of a script's client in `World::desks`.
-    fn desk(&self, client: usize) -> usize {
+    /// The index of a script's client in `World::clients`.
+    fn client_index(&self, client: usize) -> usize {
         self.node_count() + client
     }
 
@@ -187,12 +187,12 @@ impl<'s> Cluster<'s> {
     }
 
     /// Converts a real term to the script's numbering.
-    fn story_term(&self, term: Term) -> Term {
+    fn script_term(&self, term: Term) -> Term {
         Term(term.0.saturating_sub(self.term_base))
     }
 
     /// Records leadership changes and client results after an event.
-    fn look(&mut self) {
+    fn observe(&mut self) {
         for node in 0..self.node_count() {
             let term = |raft: &Raft| raft.is_leader().then(|| raft.term());
             let leads = self.raft(node).and_then(term);
@@ -200,29 +200,31 @@ impl<'s> Cluster<'s> {
             if led == leads {
                 continue;
             }
-            self.news.push(match leads {
-                Some(term) => News::Leads {
+            self.observations.push(match leads {
+                Some(term) => Observation::Leads {
                     node,
-                    term: Some(self.story_term(term)),
+                    term: Some(self.script_term(term)),
                 },
-                None => News::Yields { node },
+                None => Observation::StepsDown { node },
             });
         }
         for client in 0..self.client_count {
-            let notes = self.caller(self.desk(client)).take_notes();
-            let told = notes.into_iter().map(|(operation, answer)| News::Told {
-                client,
-                operation,
-                answer,
-            });
-            self.news.extend(told);
+            let results = self.caller(self.client_index(client)).take_results();
+            let completed = results
+                .into_iter()
+                .map(|(operation, answer)| Observation::Completed {
+                    client,
+                    operation,
+                    answer,
+                });
+            self.observations.extend(completed);
         }
     }
 
     fn run_until(&mut self, end: Nanos) {
         while self.world.due_at().is_some_and(|at| at <= end) {
             assert!(self.world.next(), "an event is due");
-            self.look();
+            self.observe();
         }
         self.world.now = end;
     }
@@ -235,12 +237,12 @@ impl<'s> Cluster<'s> {
             let drift = per_mille * RATE as i64 / 1000;
             process.clock = Clock::new(now, local, drift);
             // The next turn was scheduled by the old clock.
-            self.world.plan_turn_anew(node, now);
+            self.world.reschedule_turn(node, now);
         }
     }
 }
 
-impl Stage for Cluster<'_> {
+impl Backend for Cluster<'_> {
     fn node_count(&self) -> usize {
         self.world.swarm.node_count
     }
@@ -253,52 +255,54 @@ impl Stage for Cluster<'_> {
         self.run_until(self.world.now.after(span));
     }
 
-    fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    fn take_observations(&mut self) -> Vec<Observation> {
+        std::mem::take(&mut self.observations)
     }
 
-    fn wall(&mut self, from: Party, to: Party, is_up: bool) {
+    fn set_blocked(&mut self, from: Party, to: Party, is_blocked: bool) {
         // Skip the probes, which are numbered between the nodes and the script's clients.
         let node_count = self.node_count();
-        let place = |party: Party| {
+        let party_of_script = |party: Party| {
             if party < node_count {
                 party
             } else {
                 party + node_count
             }
         };
-        self.world.network.wall(place(from), place(to), is_up);
+        self.world
+            .network
+            .set_blocked(party_of_script(from), party_of_script(to), is_blocked);
     }
 
-    fn act(&mut self, node: Party, deed: Deed) -> Result<(), Refusal> {
-        match deed {
-            Deed::Crash | Deed::LosePower => {
-                if !self.world.stop(node, deed == Deed::LosePower) {
+    fn act(&mut self, node: Party, action: NodeAction) -> Result<(), Refusal> {
+        match action {
+            NodeAction::Crash | NodeAction::LosePower => {
+                if !self.world.stop(node, action == NodeAction::LosePower) {
                     return Err("it is down already".to_owned());
                 }
                 self.paused_until[node] = Nanos(0);
-                self.look();
+                self.observe();
             }
-            Deed::Restart => {
+            NodeAction::Restart => {
                 if self.world.nodes[node].process.is_some() {
                     return Err("it is up already".to_owned());
                 }
-                self.world.plan(self.world.now, Event::Start { node });
+                self.world.schedule(self.world.now, Event::Start { node });
                 // Reconnect the probe, because a power loss leaves its connection half-open.
                 self.move_caller(node, Some(node));
             }
-            Deed::Pause(span) => {
+            NodeAction::Pause(span) => {
                 let until = self.world.now.after(span);
                 let Some(process) = &mut self.world.nodes[node].process else {
                     return Err("it is down".to_owned());
                 };
                 process.busy_until = until;
                 self.paused_until[node] = until;
-                self.world.plan_turn_anew(node, until);
+                self.world.reschedule_turn(node, until);
             }
-            Deed::Drift { per_mille } => self.set_clock(node, Nanos(0), per_mille),
-            Deed::Jump(span) => self.set_clock(node, span, 0),
-            Deed::SlowDisk(lag) => self.world.nodes[node].store_lag = lag,
+            NodeAction::Drift { per_mille } => self.set_clock(node, Nanos(0), per_mille),
+            NodeAction::Jump(span) => self.set_clock(node, span, 0),
+            NodeAction::SlowDisk(lag) => self.world.nodes[node].store_lag = lag,
         }
         Ok(())
     }
@@ -309,57 +313,58 @@ impl Stage for Cluster<'_> {
     }
 
     fn move_client(&mut self, client: usize, home: Option<Party>) {
-        self.move_caller(self.desk(client), home);
+        self.move_caller(self.client_index(client), home);
     }
 
-    fn bid(&mut self, client: usize, operation: Operation) -> Result<(), Refusal> {
-        let desk = self.desk(client);
-        self.caller(desk).bid(operation);
-        self.world.wake(desk, self.world.now);
+    fn submit(&mut self, client: usize, operation: Operation) -> Result<(), Refusal> {
+        let index = self.client_index(client);
+        self.caller(index).submit(operation);
+        self.world.wake(index, self.world.now);
         Ok(())
     }
 
     fn pending(&self, client: usize) -> Vec<Operation> {
-        match &self.world.desks[self.desk(client)].client.role {
+        match &self.world.clients[self.client_index(client)].client.role {
             Role::Caller(caller) => caller.pending().cloned().collect(),
             Role::Producer(_) | Role::Reader(_) => panic!("scripts have callers only"),
         }
     }
 
-    fn standing(&self, node: Party) -> Standing {
+    fn node_state(&self, node: Party) -> NodeState {
         let Some(raft) = self.raft(node) else {
-            return Standing::Down;
+            return NodeState::Down;
         };
         if self.paused_until[node] > self.world.now {
-            return Standing::Paused;
+            return NodeState::Paused;
         }
         match raft.leader() {
-            Some(_) if raft.is_leader() => Standing::Leads {
-                term: Some(self.story_term(raft.term())),
+            Some(_) if raft.is_leader() => NodeState::Leads {
+                term: Some(self.script_term(raft.term())),
             },
-            Some(leader) => Standing::Follows {
+            Some(leader) => NodeState::Follows {
                 leader: party_of(leader),
             },
-            None => Standing::Waits,
+            None => NodeState::Waits,
         }
     }
 
     fn term_max(&self) -> Option<Term> {
         let nodes = 0..self.node_count();
         let rafts = nodes.filter_map(|node| self.raft(node));
-        rafts.map(|raft| self.story_term(raft.term())).max()
+        rafts.map(|raft| self.script_term(raft.term())).max()
     }
 
     fn replica(&mut self, node: Party) -> Option<Replica> {
-        if matches!(self.standing(node), Standing::Down | Standing::Paused) {
+        if matches!(self.node_state(node), NodeState::Down | NodeState::Paused) {
             return None;
         }
-        self.caller(node).bid(Operation::Read(ReadMode::AnyReplica));
+        self.caller(node)
+            .submit(Operation::Read(ReadMode::AnyReplica));
         self.world.wake(node, self.world.now);
-        let deadline = self.world.now.after(PROBE_PATIENCE);
+        let deadline = self.world.now.after(PROBE_TIMEOUT);
         let records = loop {
-            let notes = self.caller(node).take_notes();
-            if let Some((_, answer)) = notes.into_iter().next() {
+            let results = self.caller(node).take_results();
+            if let Some((_, answer)) = results.into_iter().next() {
                 let Answer::Read(records) = answer else {
                     return None;
                 };
@@ -372,7 +377,7 @@ impl Stage for Cluster<'_> {
         };
         let end = self.raft(node)?.tail().next_offset().0;
         Some(Replica {
-            undecided_count: end - records.len() as u64,
+            uncommitted_count: end - records.len() as u64,
             records,
         })
     }

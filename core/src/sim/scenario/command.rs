@@ -2,7 +2,7 @@
 //!
 //! Nodes are numbered from 1 in scripts, and from 0 in the code.
 
-use super::backend::Deed;
+use super::backend::NodeAction;
 use crate::frame::code::ReadMode;
 use crate::id::{Nanos, Term};
 use crate::sim::world::network::Party;
@@ -33,14 +33,13 @@ pub(super) enum Expectation {
         records: Vec<String>,
     },
     /// The last reply to the append of `text` starts with `answer`.
-    Told {
+    Reply {
         client: String,
         text: String,
         answer: String,
     },
 }
 
-/// One line of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Nodes {
@@ -84,7 +83,7 @@ pub(super) enum Command {
     },
     Act {
         nodes: Vec<Party>,
-        deed: Deed,
+        action: NodeAction,
     },
     Run(Nanos),
     Settle,
@@ -163,17 +162,19 @@ pub(super) fn read(line: &str) -> Result<Command, String> {
                 span: span(span_word)?,
             }
         }
-        ["crash", nodes_word] => act(nodes_word, Deed::Crash)?,
-        ["power", nodes_word] => act(nodes_word, Deed::LosePower)?,
-        ["restart", nodes_word] => act(nodes_word, Deed::Restart)?,
-        ["pause", nodes_word, "for", time] => act(nodes_word, Deed::Pause(span(time)?))?,
-        ["clock", nodes_word, "jumps", time] => act(nodes_word, Deed::Jump(span(time)?))?,
+        ["crash", nodes_word] => act(nodes_word, NodeAction::Crash)?,
+        ["power", nodes_word] => act(nodes_word, NodeAction::LosePower)?,
+        ["restart", nodes_word] => act(nodes_word, NodeAction::Restart)?,
+        ["pause", nodes_word, "for", time] => act(nodes_word, NodeAction::Pause(span(time)?))?,
+        ["clock", nodes_word, "jumps", time] => act(nodes_word, NodeAction::Jump(span(time)?))?,
         ["clock", nodes_word, "gains", gain] => {
             let per_mille = gain.strip_suffix("/1000").unwrap_or(gain);
             let per_mille = per_mille.parse().map_err(|_| "a gain, as in -50/1000")?;
-            act(nodes_word, Deed::Drift { per_mille })?
+            act(nodes_word, NodeAction::Drift { per_mille })?
         }
-        ["disk", nodes_word, "slower", "by", time] => act(nodes_word, Deed::SlowDisk(span(time)?))?,
+        ["disk", nodes_word, "slower", "by", time] => {
+            act(nodes_word, NodeAction::SlowDisk(span(time)?))?
+        }
         ["run", time] => Command::Run(span(time)?),
         ["settle"] => Command::Settle,
         ["logs"] => Command::Logs,
@@ -198,7 +199,7 @@ fn expect(words: &[&str]) -> Result<Expectation, String> {
             nodes: nodes(nodes_word)?,
             records: owned(records),
         },
-        ["told", client, text, "is", answer @ ..] if !answer.is_empty() => Expectation::Told {
+        ["told", client, text, "is", answer @ ..] if !answer.is_empty() => Expectation::Reply {
             client: client.to_string(),
             text: text.to_string(),
             answer: answer.join(" "),
@@ -207,9 +208,9 @@ fn expect(words: &[&str]) -> Result<Expectation, String> {
     })
 }
 
-fn act(nodes_word: &str, deed: Deed) -> Result<Command, String> {
+fn act(nodes_word: &str, action: NodeAction) -> Result<Command, String> {
     let nodes = nodes(nodes_word)?;
-    Ok(Command::Act { nodes, deed })
+    Ok(Command::Act { nodes, action })
 }
 
 fn owned(words: &[&str]) -> Vec<String> {
@@ -217,7 +218,7 @@ fn owned(words: &[&str]) -> Vec<String> {
 }
 
 fn number(word: &str) -> Result<usize, String> {
-    word.parse().map_err(|_| format!("{word} is no number"))
+    word.parse().map_err(|_| format!("{word} is not a number"))
 }
 
 fn node(word: &str) -> Result<Party, String> {
@@ -245,7 +246,7 @@ fn places(word: &str) -> Result<Vec<Place>, String> {
 fn nodes(word: &str) -> Result<Vec<Party>, String> {
     let only_node = |place| match place {
         Place::Node(node) => Ok(node),
-        Place::Client(name) => Err(format!("{name} is no node")),
+        Place::Client(name) => Err(format!("{name} is not a node")),
     };
     places(word)?.into_iter().map(only_node).collect()
 }
@@ -257,14 +258,14 @@ fn span(word: &str) -> Result<Nanos, String> {
             return Ok(Nanos(count * nanos));
         }
     }
-    Err(format!("{word} is no time, as in 80ms"))
+    Err(format!("{word} is not a duration such as 80ms"))
 }
 
 fn read_mode(word: &str) -> Result<ReadMode, String> {
     let found = ReadMode::ALL.iter().find(|mode| mode.word() == word);
     found
         .copied()
-        .ok_or_else(|| format!("{word} is no way to read"))
+        .ok_or_else(|| format!("{word} is not a read mode"))
 }
 
 #[cfg(test)]
@@ -272,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_read_or_refused_with_a_reason() {
+    fn commands_are_parsed_or_rejected() {
         let cut = Command::Cut {
             from: vec![Place::Node(0), Place::Client("c1".to_owned())],
             to: vec![Place::Node(2)],
@@ -283,10 +284,10 @@ mod tests {
             read("run 43s"),
             Ok(Command::Run(Nanos::from_millis(43_000)))
         );
-        let drift = Deed::Drift { per_mille: -50 };
+        let drift = NodeAction::Drift { per_mille: -50 };
         let clock = Command::Act {
             nodes: vec![1, 2],
-            deed: drift,
+            action: drift,
         };
         assert_eq!(read("clock {2,3} gains -50/1000"), Ok(clock));
         for wrong in [

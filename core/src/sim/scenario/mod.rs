@@ -39,13 +39,13 @@ mod script;
 
 use std::fmt;
 
-use crate::sim::report::failure::{Broken, caught};
+use crate::sim::report::failure::{Violation, caught};
 use crate::sim::report::trace::Sink;
-use backend::Stage;
+use backend::Backend;
 use bully::Bullies;
 use cluster::{Cluster, Plan};
 use command::Command;
-use runner::Player;
+use runner::Runner;
 use script::{Line, Writer};
 
 use crate::limits::VOTER_COUNT_MAX;
@@ -160,7 +160,7 @@ impl fmt::Display for Failure {
 pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let plan = plan(&lines)?;
-    let played = tell(&lines, Box::new(Cluster::new(&plan, sink)), Telling::Whole)?;
+    let played = run_lines(&lines, Box::new(Cluster::new(&plan, sink)), Mode::Whole)?;
     let (lost_count, doubled_count) = (played.lost_count, played.doubled_count);
     if lost_count + doubled_count > 0 {
         return Err(Failure {
@@ -181,12 +181,12 @@ pub fn play(script: &str, sink: Option<Sink<'_>>) -> Result<Played, Failure> {
 pub fn play_foil(script: &str) -> Result<Played, Failure> {
     let lines = script::read(script)?;
     let node_count = plan(&lines)?.node_count;
-    tell(&lines, Box::new(Bullies::new(node_count)), Telling::Foil)
+    run_lines(&lines, Box::new(Bullies::new(node_count)), Mode::Foil)
 }
 
 /// Which lines of a script are run and copied to the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Telling {
+enum Mode {
     Whole,
     /// Omits expectations and comments, which describe the Raft cluster.
     Foil,
@@ -221,37 +221,37 @@ fn plan(lines: &[Line<'_>]) -> Result<Plan, Failure> {
     }
 }
 
-fn tell(
+fn run_lines(
     lines: &[Line<'_>],
-    stage: Box<dyn Stage + '_>,
-    telling: Telling,
+    backend: Box<dyn Backend + '_>,
+    mode: Mode,
 ) -> Result<Played, Failure> {
-    let mut player = Player::new(stage);
+    let mut runner = Runner::new(backend);
     let mut writer = Writer::default();
-    if telling == Telling::Foil {
+    if mode == Mode::Foil {
         writer.line(FOIL_TITLE);
         writer.end("");
     }
     for line in lines {
         match line {
-            Line::Comment(text) if telling == Telling::Whole => writer.line(text),
+            Line::Comment(text) if mode == Mode::Whole => writer.line(text),
             Line::Comment(_) => {}
             Line::Command {
                 command: Command::Expect(_),
                 ..
-            } if telling == Telling::Foil => {}
+            } if mode == Mode::Foil => {}
             Line::Command {
                 number,
                 text,
                 command,
             } => {
                 writer.line(text);
-                let done = caught(|| player.play(command));
-                let done = done.map_err(|Broken { invariant, detail }| {
+                let done = caught(|| runner.play(command));
+                let done = done.map_err(|Violation { invariant, detail }| {
                     format!("broken: {invariant}\n{detail}")
                 });
                 if let Err(cause) = done.and_then(|done| done) {
-                    writer.end(&player.end_block());
+                    writer.end(&runner.end_block());
                     return Err(Failure {
                         line: *number,
                         cause: format!("{text}: {cause}"),
@@ -259,13 +259,13 @@ fn tell(
                     });
                 }
             }
-            Line::End => writer.end(&player.end_block()),
+            Line::End => writer.end(&runner.end_block()),
         }
     }
     Ok(Played {
-        two_leaders: player.has_seen_two(),
-        lost_count: player.lost_count(),
-        doubled_count: player.doubled_count(),
+        two_leaders: runner.has_seen_two(),
+        lost_count: runner.lost_count(),
+        doubled_count: runner.doubled_count(),
         text: writer.finish(),
     })
 }

@@ -1,4 +1,4 @@
-//! Runs a script's commands on a `Stage`, and writes the transcript.
+//! Runs a script's commands on a `Backend`, and writes the transcript.
 //!
 //! The transcript shows leaders, client results and logs. It omits times, which would change with every
 //! tuning constant.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::backend::{Deed, News, Replica, Stage, Standing};
+use super::backend::{Backend, NodeAction, NodeState, Observation, Replica};
 use super::command::{Command, Expectation, Place};
 use crate::id::{Nanos, Term};
 use crate::sim::clients::caller::{Answer, Operation};
@@ -23,48 +23,47 @@ const SETTLE_STEP: Nanos = Nanos::from_millis(10);
 struct Toggle {
     at: Nanos,
     ends: [Party; 2],
-    is_up: bool,
+    is_blocked: bool,
 }
 
 /// A command's error message.
-type Wrong = String;
+type CommandError = String;
 
-/// A script in progress.
-pub(super) struct Player<S: ?Sized> {
-    pub(super) stage: Box<S>,
+pub(super) struct Runner<S: ?Sized> {
+    pub(super) backend: Box<S>,
     has_begun: bool,
     /// Names of clients, by number.
     clients: Vec<String>,
     /// Sorted by time.
     toggles: Vec<Toggle>,
-    walls: Vec<[Party; 2]>,
+    blocked: Vec<[Party; 2]>,
     /// The last answer about each append.
     answers: BTreeMap<String, (usize, Answer)>,
     appended: Vec<String>,
     /// Whether a leader was elected during this block of the script.
     has_new_leader: bool,
     text: String,
-    /// What the transcript has recorded since `take_news`.
-    news: Vec<News>,
+    /// What the transcript has recorded since `take_observations`.
+    observations: Vec<Observation>,
     /// Whether a `leaders` command saw two leaders at once.
     has_seen_two: bool,
     lost_count: usize,
     doubled_count: usize,
 }
 
-impl<S: Stage + ?Sized> Player<S> {
-    pub(super) fn new(stage: Box<S>) -> Self {
+impl<S: Backend + ?Sized> Runner<S> {
+    pub(super) fn new(backend: Box<S>) -> Self {
         Self {
-            stage,
+            backend,
             has_begun: false,
             clients: Vec::new(),
             toggles: Vec::new(),
-            walls: Vec::new(),
+            blocked: Vec::new(),
             answers: BTreeMap::new(),
             appended: Vec::new(),
             has_new_leader: false,
             text: String::new(),
-            news: Vec::new(),
+            observations: Vec::new(),
             has_seen_two: false,
             lost_count: 0,
             doubled_count: 0,
@@ -74,9 +73,10 @@ impl<S: Stage + ?Sized> Player<S> {
     /// Ends a block of the script and returns its transcript.
     pub(super) fn end_block(&mut self) -> String {
         for client in 0..self.clients.len() {
-            for operation in self.stage.pending(client) {
+            for operation in self.backend.pending(client) {
                 let (name, what) = (&self.clients[client], words(&operation));
-                writeln!(self.text, "{name} {what}: no answer yet").expect("a string grows");
+                writeln!(self.text, "{name} {what}: no answer yet")
+                    .expect("writing to a string cannot fail");
             }
         }
         self.has_new_leader = false;
@@ -98,16 +98,16 @@ impl<S: Stage + ?Sized> Player<S> {
         self.doubled_count
     }
 
-    pub(super) fn play(&mut self, command: &Command) -> Result<(), Wrong> {
+    pub(super) fn play(&mut self, command: &Command) -> Result<(), CommandError> {
         match command {
             // The stage was already built from this command.
             Command::Nodes { .. } if !self.has_begun => self.has_begun = true,
-            Command::Nodes { .. } => return Err("nodes are said once".to_owned()),
+            Command::Nodes { .. } => return Err("a script has only one nodes command".to_owned()),
             Command::Client { name, home } => self.add_client(name, *home)?,
             Command::Move { name, home } => {
                 let client = self.client(name)?;
                 let home = home.map(|home| self.checked(home)).transpose()?;
-                self.stage.move_client(client, home);
+                self.backend.move_client(client, home);
             }
             Command::Append { client, texts } => {
                 let client = self.client(client)?;
@@ -116,7 +116,8 @@ impl<S: Stage + ?Sized> Player<S> {
                         return Err(format!("{text} was appended before; retry it"));
                     }
                     self.appended.push(text.clone());
-                    self.stage.bid(client, Operation::Append(text.clone()))?;
+                    self.backend
+                        .submit(client, Operation::Append(text.clone()))?;
                 }
             }
             Command::Retry { client, text } => {
@@ -124,15 +125,16 @@ impl<S: Stage + ?Sized> Player<S> {
                 if !self.appended.contains(text) {
                     return Err(format!("{text} was never appended"));
                 }
-                self.stage.bid(client, Operation::Append(text.clone()))?;
+                self.backend
+                    .submit(client, Operation::Append(text.clone()))?;
             }
             Command::Read { client, mode } => {
                 let client = self.client(client)?;
-                self.stage.bid(client, Operation::Read(*mode))?;
+                self.backend.submit(client, Operation::Read(*mode))?;
             }
             Command::Transfer { client, to } => {
                 let (client, to) = (self.client(client)?, self.checked(*to)?);
-                self.stage.bid(client, Operation::Transfer(to))?;
+                self.backend.submit(client, Operation::Transfer(to))?;
             }
             Command::Cut {
                 from,
@@ -140,58 +142,58 @@ impl<S: Stage + ?Sized> Player<S> {
                 is_one_way,
             } => self.cut(from, to, *is_one_way)?,
             Command::Heal => {
-                for [from, to] in std::mem::take(&mut self.walls) {
-                    self.stage.wall(from, to, false);
+                for [from, to] in std::mem::take(&mut self.blocked) {
+                    self.backend.set_blocked(from, to, false);
                 }
             }
             Command::Flap { ends, period, span } => self.flap(ends, *period, *span)?,
-            Command::Act { nodes, deed } => self.act(nodes, *deed)?,
+            Command::Act { nodes, action } => self.act(nodes, *action)?,
             Command::Run(span) => self.run_for(*span),
             Command::Settle => self.settle()?,
             Command::Logs => self.write_logs(),
             Command::Leaders => self.write_leaders(),
             Command::Expect(expectation) => self.expect(expectation)?,
         }
-        self.write_news();
+        self.write_observations();
         Ok(())
     }
 
-    fn checked(&self, node: Party) -> Result<Party, Wrong> {
-        let is_there = node < self.stage.node_count();
+    fn checked(&self, node: Party) -> Result<Party, CommandError> {
+        let is_there = node < self.backend.node_count();
         let there = is_there.then_some(node);
         there.ok_or_else(|| format!("there is no node {}", node + 1))
     }
 
-    fn client(&self, name: &str) -> Result<usize, Wrong> {
+    fn client(&self, name: &str) -> Result<usize, CommandError> {
         let found = self.clients.iter().position(|known| known == name);
         found.ok_or_else(|| format!("there is no client {name}"))
     }
 
-    fn party(&self, place: &Place) -> Result<Party, Wrong> {
+    fn party(&self, place: &Place) -> Result<Party, CommandError> {
         match place {
             Place::Node(node) => self.checked(*node),
-            Place::Client(name) => Ok(self.stage.node_count() + self.client(name)?),
+            Place::Client(name) => Ok(self.backend.node_count() + self.client(name)?),
         }
     }
 
-    fn add_client(&mut self, name: &str, home: Option<Party>) -> Result<(), Wrong> {
+    fn add_client(&mut self, name: &str, home: Option<Party>) -> Result<(), CommandError> {
         if self.client(name).is_ok() {
             return Err(format!("there is a client {name}"));
         }
         let home = home.map(|home| self.checked(home)).transpose()?;
         self.clients.push(name.to_owned());
-        self.stage.add_client(home);
+        self.backend.add_client(home);
         Ok(())
     }
 
-    fn cut(&mut self, from: &[Place], to: &[Place], is_one_way: bool) -> Result<(), Wrong> {
+    fn cut(&mut self, from: &[Place], to: &[Place], is_one_way: bool) -> Result<(), CommandError> {
         for from in from {
             for to in to {
                 let (from, to) = (self.party(from)?, self.party(to)?);
                 let back = (!is_one_way).then_some([to, from]);
-                for wall in [[from, to]].into_iter().chain(back) {
-                    self.stage.wall(wall[0], wall[1], true);
-                    self.walls.push(wall);
+                for link in [[from, to]].into_iter().chain(back) {
+                    self.backend.set_blocked(link[0], link[1], true);
+                    self.blocked.push(link);
                 }
             }
         }
@@ -199,16 +201,20 @@ impl<S: Stage + ?Sized> Player<S> {
     }
 
     /// Schedules a link to be down for the first half of each period.
-    fn flap(&mut self, ends: &[Place; 2], period: Nanos, span: Nanos) -> Result<(), Wrong> {
+    fn flap(&mut self, ends: &[Place; 2], period: Nanos, span: Nanos) -> Result<(), CommandError> {
         let ends = [self.party(&ends[0])?, self.party(&ends[1])?];
         if period.0 < 2 {
             return Err("a period has two halves".to_owned());
         }
-        let mut at = self.stage.now();
+        let mut at = self.backend.now();
         let end = at.after(span);
         while at < end {
-            for (at, is_up) in [(at, true), (at.after(Nanos(period.0 / 2)), false)] {
-                self.toggles.push(Toggle { at, ends, is_up });
+            for (at, is_blocked) in [(at, true), (at.after(Nanos(period.0 / 2)), false)] {
+                self.toggles.push(Toggle {
+                    at,
+                    ends,
+                    is_blocked,
+                });
             }
             at = at.after(period);
         }
@@ -216,40 +222,40 @@ impl<S: Stage + ?Sized> Player<S> {
         Ok(())
     }
 
-    fn act(&mut self, nodes: &[Party], deed: Deed) -> Result<(), Wrong> {
+    fn act(&mut self, nodes: &[Party], action: NodeAction) -> Result<(), CommandError> {
         for node in nodes {
             let node = self.checked(*node)?;
-            let done = self.stage.act(node, deed);
+            let done = self.backend.act(node, action);
             done.map_err(|refusal| format!("node {}: {refusal}", node + 1))?;
         }
         Ok(())
     }
 
     pub(super) fn run_for(&mut self, span: Nanos) {
-        let end = self.stage.now().after(span);
+        let end = self.backend.now().after(span);
         while let Some(toggle) = self.toggles.first().copied().filter(|next| next.at <= end) {
             self.toggles.remove(0);
-            self.stage.run_for(toggle.at.since(self.stage.now()));
+            self.backend.run_for(toggle.at.since(self.backend.now()));
             let [a, b] = toggle.ends;
-            self.stage.wall(a, b, toggle.is_up);
-            self.stage.wall(b, a, toggle.is_up);
+            self.backend.set_blocked(a, b, toggle.is_blocked);
+            self.backend.set_blocked(b, a, toggle.is_blocked);
         }
-        self.stage.run_for(end.since(self.stage.now()));
+        self.backend.run_for(end.since(self.backend.now()));
     }
 
     /// Whether all clients have their answers, and all running nodes agree.
     pub(super) fn is_settled(&self) -> bool {
         let mut clients = 0..self.clients.len();
-        clients.all(|at| self.stage.pending(at).is_empty()) && self.stage.is_settled()
+        clients.all(|at| self.backend.pending(at).is_empty()) && self.backend.is_settled()
     }
 
     pub(super) fn client_names(&self) -> &[String] {
         &self.clients
     }
 
-    pub(super) fn take_news(&mut self) -> Vec<News> {
-        self.write_news();
-        std::mem::take(&mut self.news)
+    pub(super) fn take_observations(&mut self) -> Vec<Observation> {
+        self.write_observations();
+        std::mem::take(&mut self.observations)
     }
 
     pub(super) fn is_flapping(&self, [a, b]: [Party; 2]) -> bool {
@@ -261,38 +267,38 @@ impl<S: Stage + ?Sized> Player<S> {
     pub(super) fn stop_flapping(&mut self) {
         for Toggle {
             ends: [a, b],
-            is_up,
+            is_blocked,
             ..
         } in std::mem::take(&mut self.toggles)
         {
-            self.stage.wall(a, b, is_up);
-            self.stage.wall(b, a, is_up);
+            self.backend.set_blocked(a, b, is_blocked);
+            self.backend.set_blocked(b, a, is_blocked);
         }
     }
 
-    fn settle(&mut self) -> Result<(), Wrong> {
-        let deadline = self.stage.now().after(SETTLE_SPAN);
+    fn settle(&mut self) -> Result<(), CommandError> {
+        let deadline = self.backend.now().after(SETTLE_SPAN);
         loop {
             if self.is_settled() {
                 return Ok(());
             }
-            if self.stage.now() >= deadline {
+            if self.backend.now() >= deadline {
                 return Err("it does not settle".to_owned());
             }
             self.run_for(SETTLE_STEP);
         }
     }
 
-    fn write_news(&mut self) {
-        for news in self.stage.take_news() {
-            self.news.push(news.clone());
-            let line = match news {
-                News::Leads { node, term } => {
+    fn write_observations(&mut self) {
+        for observation in self.backend.take_observations() {
+            self.observations.push(observation.clone());
+            let line = match observation {
+                Observation::Leads { node, term } => {
                     self.has_new_leader = true;
                     format!("{} leads{}", node + 1, in_term(term))
                 }
-                News::Yields { node } => format!("{} leads no more", node + 1),
-                News::Told {
+                Observation::StepsDown { node } => format!("{} leads no more", node + 1),
+                Observation::Completed {
                     client,
                     operation,
                     answer,
@@ -304,35 +310,35 @@ impl<S: Stage + ?Sized> Player<S> {
                     line
                 }
             };
-            writeln!(self.text, "{line}").expect("a string grows");
+            writeln!(self.text, "{line}").expect("writing to a string cannot fail");
         }
     }
 
     fn write_leaders(&mut self) {
         let mut followers: BTreeMap<(Party, Option<Term>), Vec<Party>> = BTreeMap::new();
-        let standings: Vec<_> = (0..self.stage.node_count())
-            .map(|node| self.stage.standing(node))
+        let states: Vec<_> = (0..self.backend.node_count())
+            .map(|node| self.backend.node_state(node))
             .collect();
-        for (node, standing) in standings.iter().enumerate() {
-            if let Standing::Leads { term } = standing {
+        for (node, node_state) in states.iter().enumerate() {
+            if let NodeState::Leads { term } = node_state {
                 followers.insert((node, *term), Vec::new());
             }
         }
         self.has_seen_two |= followers.len() > 1;
         let mut others: BTreeMap<&str, Vec<Party>> = BTreeMap::new();
-        for (node, standing) in standings.iter().enumerate() {
-            match standing {
-                Standing::Leads { .. } => {}
-                Standing::Follows { leader } => {
+        for (node, node_state) in states.iter().enumerate() {
+            match node_state {
+                NodeState::Leads { .. } => {}
+                NodeState::Follows { leader } => {
                     let led = followers.iter_mut().find(|((led, _), _)| led == leader);
                     match led {
                         Some((_, list)) => list.push(node),
                         None => others.entry("in vain follow").or_default().push(node),
                     }
                 }
-                Standing::Waits => others.entry("know no leader").or_default().push(node),
-                Standing::Paused => others.entry("stand still").or_default().push(node),
-                Standing::Down => others.entry("are down").or_default().push(node),
+                NodeState::Waits => others.entry("know no leader").or_default().push(node),
+                NodeState::Paused => others.entry("stand still").or_default().push(node),
+                NodeState::Down => others.entry("are down").or_default().push(node),
             }
         }
         for ((leader, term), list) in followers {
@@ -341,17 +347,18 @@ impl<S: Stage + ?Sized> Player<S> {
                 _ => format!("leads {}", numbers(&list)),
             };
             let line = format!("{} {whom}{}", leader + 1, in_term(term));
-            writeln!(self.text, "{line}").expect("a string grows");
+            writeln!(self.text, "{line}").expect("writing to a string cannot fail");
         }
         for (state, list) in others {
-            writeln!(self.text, "{state}: {}", numbers(&list)).expect("a string grows");
+            writeln!(self.text, "{state}: {}", numbers(&list))
+                .expect("writing to a string cannot fail");
         }
     }
 
     fn replicas(&mut self) -> Vec<Option<Replica>> {
-        let nodes = 0..self.stage.node_count();
-        let replicas = nodes.map(|node| self.stage.replica(node)).collect();
-        self.write_news();
+        let nodes = 0..self.backend.node_count();
+        let replicas = nodes.map(|node| self.backend.replica(node)).collect();
+        self.write_observations();
         replicas
     }
 
@@ -368,14 +375,15 @@ impl<S: Stage + ?Sized> Player<S> {
         }
         for (replica, nodes) in &same {
             let log = replica.map_or("silent".to_owned(), |replica| replica.to_string());
-            writeln!(self.text, "{}: {log}", numbers(nodes)).expect("a string grows");
+            writeln!(self.text, "{}: {log}", numbers(nodes))
+                .expect("writing to a string cannot fail");
         }
         for (replica, nodes) in &same {
             let twice = replica.and_then(|replica| doubled(&replica.records));
             if let Some(twice) = twice {
                 self.doubled_count += 1;
                 writeln!(self.text, "twice: {twice}, on {}", numbers(nodes))
-                    .expect("a string grows");
+                    .expect("writing to a string cannot fail");
             }
         }
         // Check for loss only if all logs agree, because a lagging replica may still catch up.
@@ -393,14 +401,14 @@ impl<S: Stage + ?Sized> Player<S> {
                 self.lost_count += 1;
                 let name = &self.clients[*client];
                 let line = format!("lost: {text}, which {name} was told is committed at {offset}");
-                writeln!(self.text, "{line}").expect("a string grows");
+                writeln!(self.text, "{line}").expect("writing to a string cannot fail");
             }
         }
     }
 
-    fn expect(&mut self, expectation: &Expectation) -> Result<(), Wrong> {
+    fn expect(&mut self, expectation: &Expectation) -> Result<(), CommandError> {
         // Process pending events first, so that the check sees them.
-        self.write_news();
+        self.write_observations();
         match expectation {
             Expectation::Leader { among } => match self.newest_leader() {
                 Some(leader) if among.contains(&leader) => Ok(()),
@@ -419,14 +427,14 @@ impl<S: Stage + ?Sized> Player<S> {
                 Err("somebody began to lead".to_owned())
             }
             Expectation::NoNewLeader => Ok(()),
-            Expectation::TermsUpTo(most) => match self.stage.term_max() {
+            Expectation::TermsUpTo(most) => match self.backend.term_max() {
                 Some(term) if term > *most => Err(format!("a node is in term {term}")),
                 Some(_) | None => Ok(()),
             },
             Expectation::Log { nodes, records } => {
                 for node in nodes {
                     let node = self.checked(*node)?;
-                    let replica = self.stage.replica(node);
+                    let replica = self.backend.replica(node);
                     let found = replica.ok_or_else(|| format!("{} says nothing", node + 1))?;
                     if found.records != *records {
                         return Err(format!("{} has {found}", node + 1));
@@ -434,7 +442,7 @@ impl<S: Stage + ?Sized> Player<S> {
                 }
                 Ok(())
             }
-            Expectation::Told {
+            Expectation::Reply {
                 client,
                 text,
                 answer,
@@ -454,24 +462,24 @@ impl<S: Stage + ?Sized> Player<S> {
 
     /// The term in which a node leads, if it does. Bully leaders all report term 0.
     fn leads(&self, node: Party) -> Option<Term> {
-        match self.stage.standing(node) {
-            Standing::Leads { term } => Some(term.unwrap_or_default()),
+        match self.backend.node_state(node) {
+            NodeState::Leads { term } => Some(term.unwrap_or_default()),
             _ => None,
         }
     }
 
     fn newest_leader(&self) -> Option<Party> {
-        let nodes = 0..self.stage.node_count();
+        let nodes = 0..self.backend.node_count();
         let leaders = nodes.filter_map(|node| self.leads(node).map(|term| (term, node)));
         leaders.max().map(|(_, node)| node)
     }
 
-    fn expect_one_leader(&self) -> Result<(), Wrong> {
+    fn expect_one_leader(&self) -> Result<(), CommandError> {
         let leader = self.newest_leader().ok_or("nobody leads")?;
-        for node in (0..self.stage.node_count()).filter(|node| *node != leader) {
-            match self.stage.standing(node) {
-                Standing::Follows { leader: followed } if followed == leader => {}
-                Standing::Down | Standing::Paused => {}
+        for node in (0..self.backend.node_count()).filter(|node| *node != leader) {
+            match self.backend.node_state(node) {
+                NodeState::Follows { leader: followed } if followed == leader => {}
+                NodeState::Down | NodeState::Paused => {}
                 other => return Err(format!("{} leads, and {}: {other:?}", leader + 1, node + 1)),
             }
         }

@@ -53,7 +53,6 @@ pub(super) fn read(script: &str) -> Result<Vec<Line<'_>>, Failure> {
     Ok(lines)
 }
 
-/// A script being written.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     text: String,

@@ -7,7 +7,9 @@ use crate::shard::Shard;
 use crate::sim::check::fixtures;
 use crate::sim::report::trace::Trace;
 use crate::sim::world::World;
-use crate::sim::{HEAL_SPAN, Phase, Swarm, expect_acks, next, rest, run_until, shards, wait_for};
+use crate::sim::{
+    HEAL_SPAN, Phase, Swarm, expect_acks, next, run_until, shards, stop_clients, wait_for,
+};
 
 fn millis(count: u64) -> Nanos {
     Nanos::from_millis(count)
@@ -54,8 +56,8 @@ impl World<'_> {
         let (leader, from, elections) = (self.only_leader(), self.now, self.marks.elections);
         let until = from.after(HEAL_SPAN);
         self.nodes[leader].process.as_mut().unwrap().busy_until = until;
-        self.plan_turn_anew(leader, until);
-        self.load(true);
+        self.reschedule_turn(leader, until);
+        self.resume_clients(true);
         while self.marks.elections == elections {
             next(self);
         }
@@ -87,7 +89,7 @@ fn packet_loss_causes_no_election_and_does_not_slow_the_next_one() {
 #[test]
 fn an_idle_cluster_fails_over_quickly_when_a_client_waits() {
     let mut world = cluster();
-    rest(&mut world);
+    stop_clients(&mut world);
     world.pass(30_000);
     assert!(shards(&world).all(|shard| shard.timeouts().election == millis(800)));
     let span = world.fail_over();
@@ -99,12 +101,12 @@ fn short_outages_stop_causing_elections_until_they_are_forgotten() {
     let mut world = cluster();
     for _ in 0..27 {
         let leader = world.only_leader();
-        let walls: Vec<_> = (0..3)
+        let blocked: Vec<_> = (0..3)
             .flat_map(|peer| [(leader, peer), (peer, leader)])
             .collect();
-        world.put_up(&walls);
+        world.block_links(&blocked);
         world.pass(100);
-        world.take_down(&walls);
+        world.unblock_links(&blocked);
         world.pass(1_000);
     }
     assert!(
@@ -117,7 +119,7 @@ fn short_outages_stop_causing_elections_until_they_are_forgotten() {
 }
 
 #[test]
-fn a_leader_with_lossy_links_hands_over_for_good() {
+fn a_leader_with_lossy_links_transfers_leadership_once() {
     for loss in [50, 300] {
         let mut world = cluster();
         let leader = world.only_leader();
@@ -139,10 +141,10 @@ fn a_transfer_costs_the_other_logs_no_heartbeat() {
     let mut world = World::new(swarm, Trace::new(None));
     world.begin();
     world.pass(1_000);
-    let walls = [(0, 1), (0, 2), (1, 0), (2, 0)];
-    world.put_up(&walls);
+    let blocked = [(0, 1), (0, 2), (1, 0), (2, 0)];
+    world.block_links(&blocked);
     world.pass(2_000);
-    world.take_down(&walls);
+    world.unblock_links(&blocked);
     world.pass(2_000);
     let epochs = |world: &World<'_>| shards(world).map(Shard::epoch).collect::<Vec<_>>();
     let moves = |world: &World<'_>| shards(world).map(Shard::balance_move_count).sum::<u64>();
@@ -163,7 +165,7 @@ fn the_operators_bounds_hold_under_load_and_when_idle() {
     for expected in [200, 400] {
         world.pass(4_000);
         assert!(shards(&world).all(|shard| shard.timeouts().election == millis(expected)));
-        rest(&mut world);
+        stop_clients(&mut world);
     }
 }
 
@@ -199,5 +201,5 @@ fn failover_waits_for_the_lease() -> bool {
         .round;
     let reads = world.marks.reads_linearizable;
     assert!(3 * rounds < 2 * reads, "{rounds} rounds for {reads} reads");
-    world.fail_over().0 > world.wild.read_lease().0 / 2
+    world.fail_over().0 > world.burst_swarm.read_lease().0 / 2
 }

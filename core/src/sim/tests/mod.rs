@@ -9,9 +9,9 @@ use crate::frame;
 use crate::frame::header::ClusterTag;
 use crate::frame::peer::{BlockSum, BlockSums};
 use crate::frame::writer::FrameWriter;
-use crate::sim::check::fixtures::{LOG, assert_breaks, swarm};
+use crate::sim::check::fixtures::{LOG, assert_violates, swarm};
 use crate::sim::world::link::Link;
-use crate::sim::world::network::Way;
+use crate::sim::world::network::Direction;
 use crate::sim::world::node::CLUSTER;
 
 fn world() -> World<'static> {
@@ -19,13 +19,13 @@ fn world() -> World<'static> {
 }
 
 #[test]
-fn a_run_has_events_but_not_for_ever() {
+fn a_run_fails_with_no_events_or_too_many() {
     let mut world = world();
-    assert_breaks("there is always something to come", || next(&mut world));
+    assert_violates("the event queue is empty", || next(&mut world));
     world.begin();
     next(&mut world);
     (0..event_count_max(&world)).for_each(|_| world.trace.begin(Nanos(0)));
-    assert_breaks("a storm of events", || next(&mut world));
+    assert_violates("event limit exceeded", || next(&mut world));
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_link_neither_blocks_a_full_journal_nor_hides_a_lost_write() {
 }
 
 #[test]
-fn whatever_does_not_heal_in_time_is_found() {
+fn a_missed_deadline_names_its_phase() {
     let mut world = world();
     world.begin();
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
@@ -69,30 +69,30 @@ fn whatever_does_not_heal_in_time_is_found() {
         while phase.is_over(&world) {
             next(&mut world);
         }
-        let sentence = format!("not healed in time: waiting for {name}");
-        assert_breaks(&sentence, || {
+        let message = format!("recovery timed out: waiting for {name}");
+        assert_violates(&message, || {
             wait_for(&mut world, Nanos(0), phase);
         });
     }
 }
 
 #[test]
-fn logs_that_nobody_uses_are_passed_over() {
+fn idle_logs_become_quiescent() {
     let mut world = world();
     world.begin();
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
     let is_still = |world: &World<'_>| shards(world).all(Shard::is_still);
     let is_awake = |_| world.next() && !is_still(&world);
-    assert!((0..1_000).any(is_awake), "an append is under way");
-    rest(&mut world);
+    assert!((0..1_000).any(is_awake), "an append is in flight");
+    stop_clients(&mut world);
     wait_for(&mut world, HEAL_SPAN, Phase::Convergence);
     let long = world.now.after(HEAL_SPAN);
     run_until(&mut world, long);
-    assert!(is_still(&world), "nobody wants anything");
+    assert!(is_still(&world), "the idle logs are not quiescent");
 }
 
 /// Makes the first node send the second a wrong checksum for block 1.
-fn lie(world: &mut World<'_>) {
+fn send_wrong_checksum(world: &mut World<'_>) {
     let sum = BlockSum {
         index: 1,
         group: LOG.0,
@@ -106,20 +106,20 @@ fn lie(world: &mut World<'_>) {
     let mut links = world.nodes[0].process.iter().flat_map(|one| &one.links);
     let link = links.find(|link| link.peer == 1 && link.lane == frame::Lane::Control);
     let stream = link.and_then(Link::stream).expect("they are connected");
-    world.send(stream, Way::Forth, frame.freeze());
+    world.send(stream, Direction::Forward, frame.freeze());
 }
 
 #[test]
-fn replicas_that_are_said_to_differ_are_found() {
+fn reported_divergence_is_detected() {
     let mut world = world();
     world.begin();
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
     world.oracle.check_faults(shards(&world));
-    lie(&mut world);
+    send_wrong_checksum(&mut world);
     while shards(&world).all(Shard::are_alike) {
         next(&mut world);
     }
-    assert_breaks("replicas are said to differ", || {
+    assert_violates("a node reports diverged replicas", || {
         world.oracle.check_faults(shards(&world));
     });
 }

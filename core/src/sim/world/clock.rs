@@ -21,7 +21,7 @@ impl Clock {
         let rate = RATE
             .checked_add_signed(drift)
             .expect("a clock runs forward");
-        assert!(rate > RATE / 2, "no clock is that slow");
+        assert!(rate > RATE / 2, "the drift exceeds 50 %");
         Self { since, first, rate }
     }
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_jumps_goes_on_from_there() {
+    fn a_clock_continues_from_a_jump() {
         let mut clock = Clock::new(Nanos(1_000), Nanos(77_000), 10);
         let before = clock.local(Nanos(5_000));
         clock.jump(Nanos(5_000), Nanos(300));

@@ -3,58 +3,55 @@
 use bytes::Bytes;
 
 use super::link::{LANES, Link, LinkState};
-use super::network::{End, Packet, Party, Sent, StreamId, Way};
+use super::network::{Direction, End, Packet, Party, Sent, StreamId};
 use super::node::Arrival;
 use super::{Event, World};
 use crate::id::{Nanos, ShardId};
 use crate::sim::clients::model::ClientInput;
-use crate::sim::plan::swarm::Swarm;
 
 impl World<'_> {
-    pub(crate) fn plan_look(&mut self, stream: StreamId, way: Way, sent: Sent) {
-        if let Some(at) = sent.look_at {
-            self.plan(at, Event::Look { stream, way });
+    pub(crate) fn schedule_delivery(&mut self, stream: StreamId, direction: Direction, sent: Sent) {
+        if let Some(at) = sent.deliver_at {
+            self.schedule(at, Event::Deliver { stream, direction });
         }
     }
 
     /// Sends one whole frame on a connection.
-    pub(crate) fn send(&mut self, stream: StreamId, way: Way, bytes: Bytes) {
-        let Self {
-            network,
-            swarm,
-            chance,
-            marks,
-            now,
-            ..
-        } = self;
-        let sent = network.send(*now, (stream, way), bytes, swarm, chance, marks);
-        self.plan_look(stream, way, sent);
+    pub(crate) fn send(&mut self, stream: StreamId, direction: Direction, bytes: Bytes) {
+        let sent = self.network.send(
+            self.now,
+            (stream, direction),
+            bytes,
+            &self.swarm,
+            &mut self.rng,
+            &mut self.marks,
+        );
+        self.schedule_delivery(stream, direction, sent);
     }
 
     /// Closes one end of a connection. The other end sees the close after the data already sent.
-    pub(crate) fn close(&mut self, id: StreamId, way: Way) {
+    pub(crate) fn close(&mut self, id: StreamId, direction: Direction) {
         let Some(stream) = self.network.find(id) else {
             return;
         };
-        let end = match way {
-            Way::Forth => &mut stream.dialler,
-            Way::Back => &mut stream.acceptor,
+        let end = match direction {
+            Direction::Forward => &mut stream.dialler,
+            Direction::Reverse => &mut stream.acceptor,
         };
         if std::mem::replace(&mut end.is_open, false) {
-            let Self {
-                network,
-                swarm,
-                chance,
-                ..
-            } = self;
-            let sent = network.end(self.now, id, way, false, swarm, chance);
-            self.plan_look(id, way, sent);
+            let sent = self
+                .network
+                .end(self.now, id, direction, false, &self.swarm, &mut self.rng);
+            self.schedule_delivery(id, direction, sent);
         }
     }
 
     /// Links a process to exactly the nodes that its shard names.
     pub(crate) fn update_links(&mut self, node: Party) {
-        let process = self.nodes[node].process.as_mut().expect("it runs");
+        let process = self.nodes[node]
+            .process
+            .as_mut()
+            .expect("the process is running");
         let peers = process.shard.linked_nodes();
         let dropped: Vec<_> = process
             .links
@@ -69,23 +66,23 @@ impl World<'_> {
         }
         for link in dropped {
             if let LinkState::Dialling(stream) | LinkState::Up(stream) = link.state {
-                self.close(stream, Way::Forth);
+                self.close(stream, Direction::Forward);
             }
         }
     }
 
-    /// Begins a connection.
+    fn after_latency(&mut self) -> Nanos {
+        self.now
+            .after(self.rng.spread(self.swarm.delay, self.swarm.delay_spread))
+    }
+
+    /// Starts a connection attempt.
     pub(crate) fn dial(&mut self, from: End, to: Party) -> StreamId {
         let is_client = from.party >= self.swarm.node_count;
-        let is_faithful = is_client && !self.swarm.client_faults;
-        let id = self.network.open(from, to, is_faithful);
-        let Swarm {
-            delay,
-            delay_spread,
-            ..
-        } = self.swarm;
-        let at = self.now.after(self.chance.spread(delay, delay_spread));
-        self.plan(at, Event::Dial { stream: id });
+        let is_reliable = is_client && !self.swarm.client_faults;
+        let id = self.network.open(from, to, is_reliable);
+        let at = self.after_latency();
+        self.schedule(at, Event::Dial { stream: id });
         id
     }
 
@@ -94,27 +91,27 @@ impl World<'_> {
             return;
         };
         let (from, to) = (stream.dialler.party, stream.acceptor.party);
-        let is_walled = self.network.is_walled(from, to) || self.network.is_walled(to, from);
+        let is_blocked = self.network.is_blocked(from, to) || self.network.is_blocked(to, from);
         let machine = &mut self.nodes[to];
-        if is_walled || !machine.has_power {
+        if is_blocked || !machine.has_power {
             let at = self.now.after(
-                self.chance
+                self.rng
                     .spread(Nanos::from_millis(20), Nanos::from_millis(80)),
             );
-            self.plan(at, Event::DialSilent { stream: id });
+            self.schedule(at, Event::DialTimeout { stream: id });
             return;
         }
         let accepted = match &mut machine.process {
             Some(process) => {
-                let life = machine.life;
+                let generation = machine.generation;
                 let is_v1_client = from >= self.swarm.node_count && from.is_multiple_of(2);
                 let home = if is_v1_client { self.shard } else { ShardId(0) };
                 let connection = process.accept(id, home);
-                let stream = self.network.find(id).expect("found just now");
+                let stream = self.network.find(id).expect("found above");
                 stream.connection = connection;
                 stream.acceptor = End {
                     party: to,
-                    life,
+                    generation,
                     is_open: true,
                 };
                 true
@@ -124,13 +121,8 @@ impl World<'_> {
                 false
             }
         };
-        let Swarm {
-            delay,
-            delay_spread,
-            ..
-        } = self.swarm;
-        let at = self.now.after(self.chance.spread(delay, delay_spread));
-        self.plan(
+        let at = self.after_latency();
+        self.schedule(
             at,
             Event::Dialled {
                 stream: id,
@@ -151,7 +143,7 @@ impl World<'_> {
         if !accepted {
             self.fail_dial(id, dialler, true);
         } else if dialler.party < self.swarm.node_count {
-            self.arrive(dialler.party, dialler.life, Arrival::Connected(id));
+            self.arrive(dialler.party, dialler.generation, Arrival::Connected(id));
         } else {
             let client = dialler.party - self.swarm.node_count;
             self.step_client(client, ClientInput::Connected);
@@ -165,13 +157,13 @@ impl World<'_> {
                 stream: id,
                 refused,
             };
-            self.arrive(dialler.party, dialler.life, lost);
+            self.arrive(dialler.party, dialler.generation, lost);
         } else {
             self.end_client_stream(dialler.party - self.swarm.node_count, id);
         }
     }
 
-    pub(crate) fn on_dial_silent(&mut self, id: StreamId) {
+    pub(crate) fn on_dial_timeout(&mut self, id: StreamId) {
         let Some(stream) = self.network.find(id) else {
             return;
         };
@@ -181,27 +173,26 @@ impl World<'_> {
         }
     }
 
-    pub(crate) fn on_look(&mut self, id: StreamId, way: Way) {
+    pub(crate) fn on_deliver(&mut self, id: StreamId, direction: Direction) {
         let Some(stream) = self.network.find(id) else {
             return;
         };
-        if stream.looked_at[way as usize] != self.now {
+        if stream.delivery_at[direction as usize] != self.now {
             return;
         }
-        stream.looked_at[way as usize] = Nanos(0);
+        stream.delivery_at[direction as usize] = Nanos(0);
         loop {
-            let Self {
-                network,
-                swarm,
-                chance,
-                marks,
-                now,
-                ..
-            } = self;
-            match network.take_due(*now, id, way, swarm, chance, marks) {
-                Ok(packet) => self.deliver(id, way, packet),
+            match self.network.take_due(
+                self.now,
+                id,
+                direction,
+                &self.swarm,
+                &mut self.rng,
+                &mut self.marks,
+            ) {
+                Ok(packet) => self.deliver(id, direction, packet),
                 Err(sent) => {
-                    self.plan_look(id, way, sent);
+                    self.schedule_delivery(id, direction, sent);
                     break;
                 }
             }
@@ -211,66 +202,66 @@ impl World<'_> {
         }
     }
 
-    fn deliver(&mut self, id: StreamId, way: Way, packet: Packet) {
+    fn deliver(&mut self, id: StreamId, direction: Direction, packet: Packet) {
         let Some(stream) = self.network.find(id) else {
             return;
         };
-        let (end, connection) = match way {
-            Way::Forth => (stream.acceptor, stream.connection),
-            Way::Back => (stream.dialler, stream.connection),
+        let (end, connection) = match direction {
+            Direction::Forward => (stream.acceptor, stream.connection),
+            Direction::Reverse => (stream.dialler, stream.connection),
         };
         if !end.is_open {
-            return self.reset(id, way, end, &packet);
+            return self.reset(id, direction, end, &packet);
         }
         self.marks.frames += 1;
         let is_node = end.party < self.swarm.node_count;
-        match (way, packet) {
-            (Way::Forth, Packet::Bytes(bytes)) => {
-                self.arrive(end.party, end.life, Arrival::Bytes(connection, bytes));
+        match (direction, packet) {
+            (Direction::Forward, Packet::Bytes(bytes)) => {
+                self.arrive(end.party, end.generation, Arrival::Bytes(connection, bytes));
             }
-            (Way::Forth, Packet::End) => {
-                self.arrive(end.party, end.life, Arrival::Ended(connection));
+            (Direction::Forward, Packet::End) => {
+                self.arrive(end.party, end.generation, Arrival::Ended(connection));
             }
-            (Way::Back, Packet::Bytes(chunk)) if is_node => {
-                self.arrive(end.party, end.life, Arrival::Answered(id, chunk.bytes));
-            }
-            (Way::Back, Packet::End) if is_node => {
+            (Direction::Reverse, Packet::Bytes(chunk)) if is_node => {
                 self.arrive(
                     end.party,
-                    end.life,
+                    end.generation,
+                    Arrival::PeerReply(id, chunk.bytes),
+                );
+            }
+            (Direction::Reverse, Packet::End) if is_node => {
+                self.arrive(
+                    end.party,
+                    end.generation,
                     Arrival::Lost {
                         stream: id,
                         refused: false,
                     },
                 );
             }
-            (Way::Back, Packet::Bytes(bytes)) => {
+            (Direction::Reverse, Packet::Bytes(bytes)) => {
                 let client = end.party - self.swarm.node_count;
                 self.step_client(client, ClientInput::Received(bytes));
             }
-            (Way::Back, Packet::End) => {
+            (Direction::Reverse, Packet::End) => {
                 self.end_client_stream(end.party - self.swarm.node_count, id);
             }
         }
     }
 
     /// Answers data for a closed end with a reset, if the machine has power.
-    fn reset(&mut self, id: StreamId, way: Way, end: End, packet: &Packet) {
+    fn reset(&mut self, id: StreamId, direction: Direction, end: End, packet: &Packet) {
         let has_power = end.party >= self.swarm.node_count || self.nodes[end.party].has_power;
         if has_power && matches!(packet, Packet::Bytes(_)) {
-            let back = if way == Way::Forth {
-                Way::Back
+            let back = if direction == Direction::Forward {
+                Direction::Reverse
             } else {
-                Way::Forth
+                Direction::Forward
             };
-            let Self {
-                network,
-                swarm,
-                chance,
-                ..
-            } = self;
-            let sent = network.end(self.now, id, back, true, swarm, chance);
-            self.plan_look(id, back, sent);
+            let sent = self
+                .network
+                .end(self.now, id, back, true, &self.swarm, &mut self.rng);
+            self.schedule_delivery(id, back, sent);
         }
     }
 }

@@ -16,12 +16,11 @@ use crate::log::recovery::DiskFault;
 use crate::log::ring::Ring;
 use crate::log::segment::link::LinkMap;
 use crate::shard::{JournalLink, Source};
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 
 /// The smallest unit that drives write atomically.
-const PIECE: usize = 512;
+const SECTOR: usize = 512;
 
-/// No such file.
 const NOT_FOUND: DiskFault = DiskFault { errno: 2 };
 
 /// A file's bytes, shared with readers and copied on write. Copies are rare, as most reads end before the
@@ -50,54 +49,54 @@ impl AsRef<[u8]> for Content {
 struct File {
     content: Content,
     /// The old contents of sectors that a power loss may revert, by sector number.
-    unsafe_pieces: BTreeMap<usize, [u8; PIECE]>,
+    unsynced_sectors: BTreeMap<usize, [u8; SECTOR]>,
     /// The minimum file size after a power loss.
-    safe_size: usize,
+    synced_size: usize,
 }
 
 impl File {
-    fn put(&mut self, position: usize, bytes: &[u8], is_safe: bool) {
+    fn put(&mut self, position: usize, bytes: &[u8], is_synced: bool) {
         let end = position + bytes.len();
         let content = self.content.write();
         if content.len() < end {
             content.resize(end, 0);
         }
-        if is_safe && self.unsafe_pieces.is_empty() {
+        if is_synced && self.unsynced_sectors.is_empty() {
             content[position..end].copy_from_slice(bytes);
-            self.safe_size = self.safe_size.max(end);
+            self.synced_size = self.synced_size.max(end);
             return;
         }
-        for (at, piece) in bytes.chunks(PIECE).enumerate() {
-            let number = position / PIECE + at;
-            let old = &mut content[number * PIECE..][..PIECE];
-            if is_safe {
-                self.unsafe_pieces.remove(&number);
+        for (at, sector) in bytes.chunks(SECTOR).enumerate() {
+            let number = position / SECTOR + at;
+            let old = &mut content[number * SECTOR..][..SECTOR];
+            if is_synced {
+                self.unsynced_sectors.remove(&number);
             } else {
-                let was = <[u8; PIECE]>::try_from(&*old).expect("a whole piece");
-                self.unsafe_pieces.entry(number).or_insert(was);
+                let was = <[u8; SECTOR]>::try_from(&*old).expect("a whole sector");
+                self.unsynced_sectors.entry(number).or_insert(was);
             }
-            old.copy_from_slice(piece);
+            old.copy_from_slice(sector);
         }
-        if is_safe {
-            self.safe_size = self.safe_size.max(end);
+        if is_synced {
+            self.synced_size = self.synced_size.max(end);
         }
     }
 
     fn sync(&mut self) {
-        self.unsafe_pieces.clear();
-        self.safe_size = self.size();
+        self.unsynced_sectors.clear();
+        self.synced_size = self.size();
     }
 
-    fn lose_power(&mut self, chance: &mut Chance) {
-        for (number, was) in std::mem::take(&mut self.unsafe_pieces) {
-            if chance.one_in(2) {
-                self.content.write()[number * PIECE..][..PIECE].copy_from_slice(&was);
+    fn lose_power(&mut self, rng: &mut Rng) {
+        for (number, was) in std::mem::take(&mut self.unsynced_sectors) {
+            if rng.one_in(2) {
+                self.content.write()[number * SECTOR..][..SECTOR].copy_from_slice(&was);
             }
         }
-        if chance.one_in(2) && self.safe_size < self.size() {
-            self.content.write().truncate(self.safe_size);
+        if rng.one_in(2) && self.synced_size < self.size() {
+            self.content.write().truncate(self.synced_size);
         }
-        self.safe_size = self.size();
+        self.synced_size = self.size();
     }
 
     fn size(&self) -> usize {
@@ -110,7 +109,7 @@ impl File {
 pub(crate) enum Target {
     File(Source),
     /// The temporary file in which a segment is rebuilt.
-    Mended {
+    Rebuilt {
         group: GroupId,
         number: u32,
     },
@@ -129,7 +128,7 @@ struct Write {
 
 impl Write {
     /// Whether the write overlaps `begin..end`.
-    fn meets(&self, begin: usize, end: usize) -> bool {
+    fn overlaps(&self, begin: usize, end: usize) -> bool {
         let at = usize::try_from(self.position).expect("small files");
         let size: usize = self.bytes.iter().map(Bytes::len).sum();
         at < end && begin < at + size
@@ -148,13 +147,13 @@ pub(crate) struct Lost {
 #[derive(Debug)]
 pub(crate) struct Disk {
     journal: Vec<File>,
-    /// None before it is first written.
-    pins: Option<File>,
-    persist: Option<File>,
+    /// The recorded peer identities and the durable-LSN marker; `None` until first written.
+    identities: Option<File>,
+    marker: Option<File>,
     segments: BTreeMap<(u32, u32), File>,
-    mended: BTreeMap<(u32, u32), File>,
+    rebuilt: BTreeMap<(u32, u32), File>,
     /// Segments known to be corrupt and not yet rebuilt.
-    wounded: BTreeSet<(u32, u32)>,
+    corrupt: BTreeSet<(u32, u32)>,
     /// Segments deleted by the current process. Open handles can still read them, and a crash may undo the
     /// deletion.
     removed: BTreeMap<(u32, u32), File>,
@@ -170,16 +169,16 @@ impl Disk {
         let size = usize::try_from(ring.file_size).expect("small rings are simulated");
         let file = || File {
             content: Content(Arc::new(vec![0; size])),
-            safe_size: size,
+            synced_size: size,
             ..File::default()
         };
         Self {
             journal: (0..ring.file_count).map(|_| file()).collect(),
-            pins: None,
-            persist: None,
+            identities: None,
+            marker: None,
             segments: BTreeMap::new(),
-            mended: BTreeMap::new(),
-            wounded: BTreeSet::new(),
+            rebuilt: BTreeMap::new(),
+            corrupt: BTreeSet::new(),
             removed: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 0,
@@ -191,8 +190,8 @@ impl Disk {
         match source {
             Source::Journal { slot } => self.journal.get(slot as usize),
             Source::Segment { group, number } => self.segments.get(&(group.0, number)),
-            Source::Pins => self.pins.as_ref(),
-            Source::Persist => self.persist.as_ref(),
+            Source::Pins => self.identities.as_ref(),
+            Source::Persist => self.marker.as_ref(),
         }
     }
 
@@ -202,9 +201,9 @@ impl Disk {
             Target::File(Source::Segment { group, number }) => {
                 self.segments.entry((group.0, number)).or_default()
             }
-            Target::File(Source::Pins) => self.pins.get_or_insert_default(),
-            Target::File(Source::Persist) => self.persist.get_or_insert_default(),
-            Target::Mended { group, number } => self.mended.entry((group.0, number)).or_default(),
+            Target::File(Source::Pins) => self.identities.get_or_insert_default(),
+            Target::File(Source::Persist) => self.marker.get_or_insert_default(),
+            Target::Rebuilt { group, number } => self.rebuilt.entry((group.0, number)).or_default(),
         }
     }
 
@@ -215,8 +214,8 @@ impl Disk {
         position: u64,
         bytes: impl IntoIterator<Item = Bytes>,
     ) -> u64 {
-        if let (Target::Mended { group, number }, 0) = (target, position) {
-            self.mended.remove(&(group.0, number));
+        if let (Target::Rebuilt { group, number }, 0) = (target, position) {
+            self.rebuilt.remove(&(group.0, number));
         }
         self.file_mut(target);
         self.push(Write {
@@ -263,7 +262,7 @@ impl Disk {
         if valid.sum::<usize>() < linked.len()
             && let Target::File(Source::Segment { group, number }) = write.target
         {
-            self.wounded.insert((group.0, number));
+            self.corrupt.insert((group.0, number));
         }
         self.link_count += 1;
         write.bytes = vec![bytes.into()];
@@ -273,7 +272,7 @@ impl Disk {
     /// Submits the replacement of a segment by its rebuilt file.
     pub(crate) fn replace(&mut self, group: GroupId, number: u32) -> u64 {
         self.push(Write {
-            target: Target::Mended { group, number },
+            target: Target::Rebuilt { group, number },
             position: 0,
             bytes: Vec::new(),
             is_replacement: true,
@@ -283,7 +282,7 @@ impl Disk {
 
     /// Deletes a segment's partly rebuilt file.
     pub(crate) fn discard(&mut self, group: GroupId, number: u32) {
-        self.mended.remove(&(group.0, number));
+        self.rebuilt.remove(&(group.0, number));
     }
 
     fn push(&mut self, write: Write) -> u64 {
@@ -316,26 +315,26 @@ impl Disk {
 
     /// Syncs the rebuilt file and then renames it, so that the segment is never incomplete.
     fn put_in_place(&mut self, target: Target) {
-        let Target::Mended { group, number } = target else {
-            unreachable!("only what was written beside takes a place")
+        let Target::Rebuilt { group, number } = target else {
+            unreachable!("only a rebuilt file replaces a segment")
         };
         let key = (group.0, number);
-        let mut file = self.mended.remove(&key).expect("it was written");
+        let mut file = self.rebuilt.remove(&key).expect("it was written");
         file.sync();
         self.segments.insert(key, file);
-        self.wounded.remove(&key);
+        self.corrupt.remove(&key);
     }
 
     /// Records the segments that an exiting process knew to be corrupt. The next process must rediscover
     /// them.
-    pub(crate) fn leave_wounds(&mut self, wounds: impl Iterator<Item = (GroupId, u32)>) {
-        self.wounded
-            .extend(wounds.map(|(group, number)| (group.0, number)));
+    pub(crate) fn keep_corrupt(&mut self, corrupt: impl Iterator<Item = (GroupId, u32)>) {
+        self.corrupt
+            .extend(corrupt.map(|(group, number)| (group.0, number)));
     }
 
     /// Whether any segment is known to be corrupt and not yet rebuilt.
-    pub(crate) fn is_wounded(&self) -> bool {
-        !self.wounded.is_empty()
+    pub(crate) fn has_corrupt_segment(&self) -> bool {
+        !self.corrupt.is_empty()
     }
 
     /// Drops a refused write without applying any of it.
@@ -346,7 +345,7 @@ impl Disk {
     }
 
     /// Completes a write but loses part or all of it. Returns what should have been stored.
-    pub(crate) fn lose(&mut self, number: u64, chance: &mut Chance) -> Lost {
+    pub(crate) fn lose(&mut self, number: u64, rng: &mut Rng) -> Lost {
         let write = self.writes.remove(&number).expect("a write completes once");
         let Write {
             target,
@@ -355,15 +354,15 @@ impl Disk {
             ..
         } = self.resolve(write);
         let bytes = bytes.concat();
-        let unit = chance.pick(&[PIECE, 8 * PIECE]);
+        let unit = rng.pick(&[SECTOR, 8 * SECTOR]);
         let place = usize::try_from(position).expect("small files");
         let unit_count = bytes.len().div_ceil(unit) as u64;
-        let lost = chance.below(unit_count) as usize;
-        let is_whole = chance.one_in(2);
-        for (number, piece) in bytes.chunks(unit).enumerate() {
+        let lost = rng.below(unit_count) as usize;
+        let is_whole = rng.one_in(2);
+        for (number, sector) in bytes.chunks(unit).enumerate() {
             if !is_whole && number != lost {
                 self.file_mut(target)
-                    .put(place + number * unit, piece, true);
+                    .put(place + number * unit, sector, true);
             }
         }
         Lost {
@@ -374,7 +373,7 @@ impl Disk {
     }
 
     /// Undoes the loss of a write.
-    pub(crate) fn put_back(&mut self, lost: &Lost) {
+    pub(crate) fn undo_loss(&mut self, lost: &Lost) {
         self.file_mut(lost.target)
             .put(lost.position, &lost.bytes, true);
     }
@@ -385,30 +384,30 @@ impl Disk {
         source: Source,
         position: u64,
         size: usize,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> &'static str {
         let file = self.file_mut(Target::File(source));
         let begin = usize::try_from(position).expect("small files");
-        let unit = chance.pick(&[PIECE, 8 * PIECE]);
+        let unit = rng.pick(&[SECTOR, 8 * SECTOR]);
         let unit_count = size / unit;
-        let unit_at = |chance: &mut Chance| begin + chance.below(unit_count as u64) as usize * unit;
-        let at = unit_at(chance);
+        let unit_at = |rng: &mut Rng| begin + rng.below(unit_count as u64) as usize * unit;
+        let at = unit_at(rng);
         let was = file.content.0[at..at + unit].to_vec();
-        let elsewhere = chance.below((file.size() / unit) as u64) as usize * unit;
-        let (is, how) = match chance.below(5) {
+        let elsewhere = rng.below((file.size() / unit) as u64) as usize * unit;
+        let (is, how) = match rng.below(5) {
             0 => {
                 let mut is = was;
-                is[chance.below(unit as u64) as usize] ^= 1 << chance.below(8);
-                (is, "a bit is turned over")
+                is[rng.below(unit as u64) as usize] ^= 1 << rng.below(8);
+                (is, "a flipped bit")
             }
-            1 => (vec![0; unit], "a piece is zero"),
+            1 => (vec![0; unit], "a zeroed sector"),
             2 => {
-                let noise = |_| chance.below(256) as u8;
-                (was.iter().map(noise).collect(), "a piece is noise")
+                let noise = |_| rng.below(256) as u8;
+                (was.iter().map(noise).collect(), "a sector of random bytes")
             }
             3 => (
                 file.content.0[elsewhere..][..unit].to_vec(),
-                "a piece is another's",
+                "a copy of another sector",
             ),
             _ => {
                 // A misdirected write. It may only hit an earlier position, because later data may be the
@@ -416,7 +415,7 @@ impl Disk {
                 if at >= unit {
                     file.put(elsewhere % at / unit * unit, &was, true);
                 }
-                (vec![0; unit], "a piece lies in another's place")
+                (vec![0; unit], "a misdirected write")
             }
         };
         file.put(at, &is, true);
@@ -430,11 +429,10 @@ impl Disk {
 
     /// Syncs the two-sector files: the peer identities and the durable-LSN marker.
     pub(crate) fn sync_pairs(&mut self) {
-        let pairs = self.pins.iter_mut().chain(&mut self.persist);
+        let pairs = self.identities.iter_mut().chain(&mut self.marker);
         pairs.for_each(File::sync);
     }
 
-    /// Syncs all journal files.
     pub(crate) fn sync_journal(&mut self) {
         self.journal.iter_mut().for_each(File::sync);
     }
@@ -446,14 +444,14 @@ impl Disk {
         source: Source,
         position: u64,
         size: usize,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> Result<Bytes, DiskFault> {
         let file = match self.file(source) {
             Some(file) => file,
             None => {
                 let removed = self.removed_file(source).ok_or(NOT_FOUND)?;
                 // The read succeeds only if the file was opened before its deletion.
-                if chance.one_in(2) {
+                if rng.one_in(2) {
                     return Ok(Bytes::new());
                 }
                 removed
@@ -464,20 +462,20 @@ impl Disk {
             .min(file.size());
         let end = (begin + size).min(file.size());
         let found = file.content.share().slice(begin..end);
-        let is_met =
-            |write: &&Write| write.target == Target::File(source) && write.meets(begin, end);
-        let mut met = self.writes.values().filter(is_met).peekable();
-        if met.peek().is_none() {
+        let overlaps =
+            |write: &&Write| write.target == Target::File(source) && write.overlaps(begin, end);
+        let mut overlapping = self.writes.values().filter(overlaps).peekable();
+        if overlapping.peek().is_none() {
             return Ok(found);
         }
         let mut bytes = BytesMut::from(&found[..]);
-        for write in met {
+        for write in overlapping {
             let mut at = usize::try_from(write.position).expect("small files");
             for slice in &write.bytes {
-                for (number, piece) in slice.chunks(PIECE).enumerate() {
-                    let piece_at = at + number * PIECE;
-                    if piece_at >= begin && piece_at + PIECE <= end && chance.one_in(2) {
-                        bytes[piece_at - begin..][..PIECE].copy_from_slice(piece);
+                for (number, sector) in slice.chunks(SECTOR).enumerate() {
+                    let sector_at = at + number * SECTOR;
+                    if sector_at >= begin && sector_at + SECTOR <= end && rng.one_in(2) {
+                        bytes[sector_at - begin..][..SECTOR].copy_from_slice(sector);
                     }
                 }
                 at += slice.len();
@@ -488,48 +486,48 @@ impl Disk {
 
     /// Applies a process crash, which tears each write in flight. With `power`, unsynced data may also be
     /// lost.
-    pub(crate) fn crash(&mut self, power: bool, chance: &mut Chance) {
+    pub(crate) fn crash(&mut self, power: bool, rng: &mut Rng) {
         for (_, write) in std::mem::take(&mut self.writes) {
             let write = self.resolve(write);
             if !write.is_replacement {
-                self.tear(&write, chance);
-            } else if chance.one_in(2) {
+                self.tear(&write, rng);
+            } else if rng.one_in(2) {
                 self.put_in_place(write.target);
             }
         }
-        self.mended.clear();
+        self.rebuilt.clear();
         if power {
             self.journal
                 .iter_mut()
-                .for_each(|file| file.lose_power(chance));
+                .for_each(|file| file.lose_power(rng));
             self.segments
                 .values_mut()
-                .for_each(|file| file.lose_power(chance));
-            let small = self.pins.iter_mut().chain(&mut self.persist);
-            small.for_each(|file| file.lose_power(chance));
-            if chance.one_in(2) {
-                self.segments.retain(|_, file| file.safe_size > 0);
+                .for_each(|file| file.lose_power(rng));
+            let small = self.identities.iter_mut().chain(&mut self.marker);
+            small.for_each(|file| file.lose_power(rng));
+            if rng.one_in(2) {
+                self.segments.retain(|_, file| file.synced_size > 0);
             }
         }
     }
 
-    fn tear(&mut self, write: &Write, chance: &mut Chance) {
-        let unit = chance.pick(&[512, 4096]);
+    fn tear(&mut self, write: &Write, rng: &mut Rng) {
+        let unit = rng.pick(&[512, 4096]);
         let bytes: Vec<u8> = write.bytes.iter().flatten().copied().collect();
         let unit_count = bytes.len().div_ceil(unit) as u64;
-        let manner = chance.below(4);
-        let cut = chance.below(unit_count + 1);
+        let pattern = rng.below(4);
+        let cut = rng.below(unit_count + 1);
         let position = usize::try_from(write.position).expect("small files");
-        for (number, piece) in bytes.chunks(unit).enumerate() {
-            let is_done = match manner {
+        for (number, sector) in bytes.chunks(unit).enumerate() {
+            let is_done = match pattern {
                 0 => false,
                 1 => true,
                 2 => (number as u64) < cut,
-                _ => chance.one_in(2),
+                _ => rng.one_in(2),
             };
             if is_done {
                 self.file_mut(write.target)
-                    .put(position + number * unit, piece, false);
+                    .put(position + number * unit, sector, false);
             }
         }
     }
@@ -549,19 +547,22 @@ impl Disk {
 
     /// Immediately deletes a group's segments numbered below `below`. Returns their count.
     pub(crate) fn remove_segments(&mut self, group: GroupId, below: u32) -> usize {
-        let is_gone = |key: &(u32, u32)| key.0 == group.0 && key.1 < below;
+        let is_removed = |key: &(u32, u32)| key.0 == group.0 && key.1 < below;
         for write in self.writes.values() {
             if let Target::File(Source::Segment { group, number }) = write.target {
-                assert!(!is_gone(&(group.0, number)), "deleted while it is written");
+                assert!(
+                    !is_removed(&(group.0, number)),
+                    "a segment is deleted during a write to it"
+                );
             }
         }
-        let gone: Vec<_> = self
+        let removed: Vec<_> = self
             .segments
-            .extract_if(.., |key, _| is_gone(key))
+            .extract_if(.., |key, _| is_removed(key))
             .collect();
-        let count = gone.len();
-        self.removed.extend(gone);
-        self.wounded.retain(|key| !is_gone(key));
+        let count = removed.len();
+        self.removed.extend(removed);
+        self.corrupt.retain(|key| !is_removed(key));
         count
     }
 
@@ -573,10 +574,10 @@ impl Disk {
     }
 
     /// Undoes a random subset of a crashed process's deletions. Returns the number of files restored.
-    pub(crate) fn bring_back_removed(&mut self, chance: &mut Chance) -> u64 {
+    pub(crate) fn undo_removals(&mut self, rng: &mut Rng) -> u64 {
         let mut count = 0;
         for (key, file) in std::mem::take(&mut self.removed) {
-            if chance.one_in(2) {
+            if rng.one_in(2) {
                 count += 1;
                 self.segments.entry(key).or_insert(file);
             }
@@ -584,7 +585,6 @@ impl Disk {
         count
     }
 
-    /// Segment files that exist.
     pub(crate) fn segment_count(&self) -> usize {
         self.segments.len()
     }

@@ -3,17 +3,17 @@
 use std::ops::Range;
 
 use super::clock::Clock;
-use super::network::{Party, Way};
+use super::network::{Direction, Party};
 use super::node::{Process, config};
 use super::sharded::Export;
-use super::{Ending, Event, Moment, World, all_groups};
+use super::{DueTime, Ending, Event, World, all_groups};
 use crate::id::Nanos;
 use crate::log::recovery::DiskFault;
 use crate::router::Router;
 use crate::shard::{OpenError, Shard, Source};
 use crate::sim::check::trims;
 use crate::sim::report::trace::Lane;
-use crate::sim::rng::mixed;
+use crate::sim::rng::hash;
 use crate::topology::Topology;
 
 /// `EIO`.
@@ -23,21 +23,21 @@ impl World<'_> {
     /// Starts a node's process, which recovers from its disk.
     pub(crate) fn start(&mut self, node: Party) {
         let machine = &mut self.nodes[node];
-        if machine.process.is_some() || machine.is_out {
+        if machine.process.is_some() || machine.is_permanently_down {
             return;
         }
         machine.has_power = true;
         // The real event loop also syncs these files before reading them.
         machine.disk.sync_pairs();
-        machine.life += 1;
-        let life = machine.life;
+        machine.generation += 1;
+        let generation = machine.generation;
         let drift = self.swarm.drift;
-        let drift = self.chance.below(2 * drift.unsigned_abs() + 1) as i64 - drift;
-        let first = Nanos(self.chance.below(1 << 40));
+        let drift = self.rng.below(2 * drift.unsigned_abs() + 1) as i64 - drift;
+        let first = Nanos(self.rng.below(1 << 40));
         let clock = Clock::new(self.now, first, drift);
         // Derive the seed independently, so that a node's random numbers do not depend on earlier draws of
         // the run.
-        let seed = mixed(self.swarm.seed ^ mixed((node as u64) << 32 | u64::from(life)));
+        let seed = hash(self.swarm.seed ^ hash((node as u64) << 32 | u64::from(generation)));
         let groups = all_groups(&self.swarm, self.placement.shard_count());
         let mut config = config(node, self.founder_count, &groups, seed);
         let topology = machine.topology.clone().unwrap_or_else(|| {
@@ -48,18 +48,15 @@ impl World<'_> {
             (config.voters, config.logs) = (Vec::new(), Vec::new());
         }
         config.shard = self.shard;
-        config.retention = trims::retention(&self.wild, &self.groups);
+        config.retention = trims::retention(&self.burst_swarm, &self.groups);
         let misread = self.misread(node);
         let Self {
-            chance,
-            nodes,
-            swarm,
-            ..
+            rng, nodes, swarm, ..
         } = self;
         let disk = &nodes[node].disk;
         // Read errors can also occur during journal recovery.
         let mut fails_in =
-            (self.is_hostile && swarm.disk_error > 0 && chance.one_in(4)).then(|| chance.below(8));
+            (self.in_burst && swarm.disk_error > 0 && rng.one_in(4)).then(|| rng.below(8));
         let mut has_failed = false;
         let mut has_misread = false;
         let mut read = |source, position, size| {
@@ -79,7 +76,7 @@ impl World<'_> {
                 Some(left) => *left -= 1,
                 None => {}
             }
-            disk.read(source, position, size, chance)
+            disk.read(source, position, size, rng)
         };
         let opened = Shard::open_in(
             clock.local(self.now),
@@ -102,32 +99,35 @@ impl World<'_> {
                 return;
             }
         };
-        shard.enable_read_leases(self.wild.read_lease());
-        shard.link_journal_files(self.wild.link_share());
+        shard.enable_read_leases(self.burst_swarm.read_lease());
+        shard.link_journal_files(self.burst_swarm.link_share());
         if let Some(max) = self.timeout_max {
             shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
         }
         if has_misread {
             self.on_misread(node);
         }
-        self.marks.recoveries += u64::from(life > 1);
-        self.nodes[node].is_rotten = false;
-        self.trace
-            .say(Lane::Node(node), "start", format_args!("life {life}"));
+        self.marks.recoveries += u64::from(generation > 1);
+        self.nodes[node].has_latent_damage = false;
+        self.trace.emit(
+            Lane::Node(node),
+            "start",
+            format_args!("generation {generation}"),
+        );
         self.oracle.on_opened(node, &shard, &mut self.marks);
         let router = Router::new(self.shard, self.placement.clone());
         let mut process = Process::new(self.now, shard, router, clock, &self.swarm);
-        process.fuse = self.nodes[node].next_fuse.take();
+        process.crash_countdown = self.nodes[node].next_crash_countdown.take();
         self.nodes[node].process = Some(process);
         self.update_links(node);
         self.schedule_operator();
-        self.plan_turn(node, self.now);
+        self.schedule_turn(node, self.now);
     }
 
     /// A refusal to start is only correct if the disk is at fault. After a transient error the node is
     /// restarted; with a corrupt disk it stays down.
     fn on_refused_to_start(&mut self, node: Party, error: &OpenError, has_failed: bool) {
-        self.trace.say(
+        self.trace.emit(
             Lane::Node(node),
             "refuses",
             format_args!("to start: {error}"),
@@ -139,24 +139,24 @@ impl World<'_> {
         let machine = &mut self.nodes[node];
         assert!(
             machine.is_damaged && !machine.is_misread,
-            "a sound disk cannot be opened: node {node}, {error}"
+            "recovery fails on an intact disk: node {node}, {error}"
         );
         self.marks.damages_refused += 1;
-        machine.is_out = true;
+        machine.is_permanently_down = true;
     }
 
     /// Schedules a restart after a disk error during recovery.
     fn try_again(&mut self, node: Party) {
         self.marks.disk_errors += 1;
-        let again = self.chance.about(self.swarm.restart_span);
-        self.plan(self.now.after(again), Event::Start { node });
+        let again = self.rng.about(self.swarm.restart_span);
+        self.schedule(self.now.after(again), Event::Start { node });
     }
 
     /// Kills a node's process and schedules a restart. With `power`, the machine also loses power.
     pub(crate) fn crash(&mut self, node: Party, power: bool) {
         if self.stop(node, power) {
-            let restart = self.chance.about(self.swarm.restart_span);
-            self.plan(self.now.after(restart), Event::Start { node });
+            let restart = self.rng.about(self.swarm.restart_span);
+            self.schedule(self.now.after(restart), Event::Start { node });
         }
     }
 
@@ -168,11 +168,11 @@ impl World<'_> {
         self.marks.crashes_in_recovery += u64::from(!process.shard.is_open());
         self.marks.crashes += 1;
         self.marks.power_losses += u64::from(power);
-        self.marks.restores_cut += process.restores_under_way();
+        self.marks.restores_cut += process.snapshots_in_progress();
         self.end_process(
             node,
             if power {
-                Ending::Unpowered
+                Ending::PowerLoss
             } else {
                 Ending::Killed
             },
@@ -183,56 +183,57 @@ impl World<'_> {
     /// Removes a node's process, applies the crash to its disk, and closes its connections.
     pub(crate) fn end_process(&mut self, node: Party, ending: Ending) {
         let machine = &mut self.nodes[node];
-        let process = machine.process.take().expect("there was one");
+        let process = machine.process.take().expect("the process is running");
         // Transient read errors leave no corrupt segments for the next process.
         if !machine.is_misread {
-            let wounds = process.shard.wounded_segments();
-            machine.disk.leave_wounds(wounds);
+            let corrupt = process.shard.wounded_segments();
+            machine.disk.keep_corrupt(corrupt);
         }
-        self.timers[node] = Moment::NEVER;
-        let power = ending == Ending::Unpowered;
+        self.timers[node] = DueTime::NEVER;
+        let power = ending == Ending::PowerLoss;
         if self.placement.shard_count() > 1 {
             self.exports.push_back((node, Export::Ended { power }));
         }
         machine.has_power = !power;
-        machine.disk.crash(power, &mut self.chance);
-        self.marks.removals_undone += machine.disk.bring_back_removed(&mut self.chance);
-        self.spare_lost(node);
+        machine.disk.crash(power, &mut self.rng);
+        self.marks.removals_undone += machine.disk.undo_removals(&mut self.rng);
+        self.undo_undetectable_loss(node);
         self.oracle.on_crash(node);
         let (kind, how) = match ending {
-            Ending::Left => ("left", "as it was asked to"),
+            Ending::Stopped => ("left", "stopped on request"),
             Ending::Killed => ("crash", "ends"),
-            Ending::Unpowered => ("crash", "ends and loses power"),
+            Ending::PowerLoss => ("crash", "ends and loses power"),
         };
         self.trace
-            .say(Lane::Node(node), kind, format_args!("{how}"));
+            .emit(Lane::Node(node), kind, format_args!("{how}"));
         // The kernel closes what a process had open; a machine without power closes nothing.
         for id in self.network.of_party(node) {
-            let stream = self.network.find(id).expect("listed just now");
-            let way = if stream.dialler.party == node {
-                Way::Forth
+            let stream = self.network.find(id).expect("listed above");
+            let direction = if stream.dialler.party == node {
+                Direction::Forward
             } else {
-                Way::Back
+                Direction::Reverse
             };
-            match way {
-                Way::Forth => stream.dialler.is_open = false,
-                Way::Back => stream.acceptor.is_open = false,
+            match direction {
+                Direction::Forward => stream.dialler.is_open = false,
+                Direction::Reverse => stream.acceptor.is_open = false,
             }
-            let Self {
-                network,
-                swarm,
-                chance,
-                ..
-            } = self;
             if power {
-                network.lose_power(id, way);
+                self.network.lose_power(id, direction);
                 continue;
             }
             // After a graceful stop, data already sent is still delivered.
             let is_abrupt = ending == Ending::Killed;
-            let sent = network.end(self.now, id, way, is_abrupt, swarm, chance);
-            self.plan_look(id, way, sent);
+            let sent = self.network.end(
+                self.now,
+                id,
+                direction,
+                is_abrupt,
+                &self.swarm,
+                &mut self.rng,
+            );
+            self.schedule_delivery(id, direction, sent);
         }
-        self.nodes[node].trap = None;
+        self.nodes[node].trigger = None;
     }
 }

@@ -17,7 +17,6 @@ pub(crate) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 /// slower networks, and each failure doubles it.
 const PAUSE_MIN_PART: u64 = 40;
 
-/// The connection state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
     Waiting { until: Nanos },
@@ -100,7 +99,7 @@ impl Link {
         let was_up = match self.state {
             LinkState::Up(_) => true,
             LinkState::Dialling(_) => false,
-            LinkState::Waiting { .. } => panic!("nothing was there to be lost"),
+            LinkState::Waiting { .. } => panic!("a link without a connection was lost"),
         };
         let until = if was_up && now.since(self.since) > self.pause_max {
             self.pause = Nanos(self.pause_max.0 / PAUSE_MIN_PART);

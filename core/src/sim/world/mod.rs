@@ -1,12 +1,12 @@
 //! The state of a run: nodes, clients, the network and the event queue.
 //!
 //! Events run one at a time, ordered by due time and then by creation. Nothing depends on the host's
-//! addresses, hashes or clocks. `turn` models a node's event loop, `wire` connections, `desks` clients and
-//! `faults` failures.
+//! addresses, hashes or clocks. `turn` and `effects` model a node's event loop.
 
 pub(crate) mod clock;
 mod connections;
 pub(crate) mod disk;
+mod effects;
 mod lifecycle;
 pub(crate) mod link;
 pub(crate) mod network;
@@ -17,8 +17,10 @@ mod turn;
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
-use self::network::{Network, Party, StreamId, Way};
-use self::node::{Arrival, Node, Trap, node_id};
+use bytes::Bytes;
+
+use self::network::{Direction, Network, Party, StreamId};
+use self::node::{Arrival, DiskTrigger, Node, node_id};
 use self::sharded::Export;
 use crate::id::{GroupId, Lsn, Nanos, ShardId};
 use crate::log::WriteId;
@@ -26,87 +28,97 @@ use crate::placement::Placement;
 use crate::shard::{LoadId, SegmentWriteId, Source};
 use crate::sim::check::history::History;
 use crate::sim::check::oracle::Oracle;
-use crate::sim::clients::Desk;
+use crate::sim::clients::ClientHost;
 use crate::sim::clients::model::{ClientInput, Role};
 use crate::sim::clients::producer::Producer;
 use crate::sim::clients::reader::Reader;
 use crate::sim::faults::Undo;
-use crate::sim::faults::disk::without_some;
+use crate::sim::faults::disk::failed_read;
 use crate::sim::faults::operator::{NEW_LOG_COUNT, Operator};
 use crate::sim::plan::schedule::{Burst, Planned};
 use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::marks::Marks;
 use crate::sim::report::tap::Tap;
 use crate::sim::report::trace::{Lane, Trace};
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 use crate::topology::CATALOG;
 
-/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The operator and the catalog take a step.
     Operate,
     /// A connection attempt reaches its target machine.
-    Dial { stream: StreamId },
+    Dial {
+        stream: StreamId,
+    },
     /// The dialler learns whether its connection was accepted.
-    Dialled { stream: StreamId, accepted: bool },
-    /// A connection attempt times out.
-    DialSilent { stream: StreamId },
+    Dialled {
+        stream: StreamId,
+        accepted: bool,
+    },
+    DialTimeout {
+        stream: StreamId,
+    },
     /// A connection may have packets to deliver.
-    Look { stream: StreamId, way: Way },
-    /// A journal write is done.
-    Stored {
-        node: Party,
-        life: u32,
-        number: u64,
-        write: WriteId,
+    Deliver {
+        stream: StreamId,
+        direction: Direction,
     },
-    /// A write of the recorded peer identities completes.
-    PinsStored { node: Party, life: u32, number: u64 },
-    /// A write of the durable-LSN marker completes, with the value `through`.
-    PersistStored {
+    /// A disk operation of the process with this generation completes.
+    Completion {
         node: Party,
-        life: u32,
-        number: u64,
-        through: Lsn,
-    },
-    /// A segment write is done.
-    SegmentStored {
-        node: Party,
-        life: u32,
-        number: u64,
-        write: SegmentWriteId,
-    },
-    /// A read is done.
-    Loaded {
-        node: Party,
-        life: u32,
-        read: Box<PendingRead>,
+        generation: u32,
+        operation: DiskOperation,
     },
     /// A machine starts its process.
-    Start { node: Party },
-    /// A fault begins.
+    Start {
+        node: Party,
+    },
     Fault(Planned),
-    /// A fault ends. The number is the `era` of its burst.
+    /// A fault ends. The number is the `burst_epoch` of its burst.
     Undo(Box<(u32, Undo)>),
+}
+
+/// A disk operation in flight. A write has the number that `Disk::write` returned.
+#[derive(Debug)]
+pub(crate) enum DiskOperation {
+    Journal(u64, WriteId),
+    /// A write of the recorded peer identities.
+    Identities(u64),
+    /// A write of the durable-LSN marker, with its value.
+    Marker(u64, Lsn),
+    /// A segment write, rebuild write or replacement.
+    Segment(u64, SegmentWriteId),
+    Read(Box<PendingRead>),
+}
+
+impl DiskOperation {
+    fn write_number(&self) -> Option<u64> {
+        match *self {
+            Self::Journal(number, _)
+            | Self::Identities(number)
+            | Self::Marker(number, _)
+            | Self::Segment(number, _) => Some(number),
+            Self::Read(_) => None,
+        }
+    }
 }
 
 /// When a timer is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Moment {
+struct DueTime {
     at: Nanos,
     /// Scheduling order, which breaks ties.
     number: u64,
 }
 
-impl Moment {
+impl DueTime {
     const NEVER: Self = Self {
         at: Nanos(u64::MAX),
         number: u64::MAX,
     };
 }
 
-/// A read that a process waits for.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) load: LoadId,
@@ -147,25 +159,24 @@ impl Eq for Due {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     /// It stopped gracefully on request.
-    Left,
+    Stopped,
     /// It was killed, or exited on a fatal error.
     Killed,
     /// Its machine lost power.
-    Unpowered,
+    PowerLoss,
 }
 
-/// A simulation in progress.
 pub(crate) struct World<'s> {
-    /// The current options: those of `wild` during a burst, and with faults disabled between bursts.
+    /// The current options: those of `burst_swarm` during a burst, and with faults disabled between bursts.
     pub(crate) swarm: Swarm,
-    pub(crate) wild: Swarm,
-    pub(crate) chance: Chance,
+    pub(crate) burst_swarm: Swarm,
+    pub(crate) rng: Rng,
     pub(crate) now: Nanos,
     events: BinaryHeap<Due>,
     next_event: u64,
     /// One timer per party: a process's next turn or a client's next tick. Timers change often, and each
     /// change would leave a stale event in the heap. There are few, so they are scanned before each event.
-    timers: Vec<Moment>,
+    timers: Vec<DueTime>,
     /// Which shard of every node this world runs; see `sharded`.
     pub(crate) shard: ShardId,
     pub(crate) placement: Placement,
@@ -178,7 +189,7 @@ pub(crate) struct World<'s> {
     /// Number of initial members. The other nodes join later.
     pub(crate) founder_count: usize,
     pub(crate) operator: Option<Operator>,
-    pub(crate) desks: Vec<Desk>,
+    pub(crate) clients: Vec<ClientHost>,
     pub(crate) network: Network,
     pub(crate) oracle: Oracle,
     pub(crate) history: History,
@@ -188,15 +199,15 @@ pub(crate) struct World<'s> {
     /// The operator's ceiling for the election timeout.
     pub(crate) timeout_max: Option<Nanos>,
     /// Whether a burst of faults is in progress.
-    pub(crate) is_hostile: bool,
+    pub(crate) in_burst: bool,
     /// Whether clients run at full load.
     pub(crate) is_loaded: bool,
     /// Incremented when a burst begins or ends, which invalidates the events of earlier bursts.
-    pub(crate) era: u32,
-    /// When the current `relay` fault ends. No other may begin before then.
-    pub(crate) relay_end: Nanos,
+    pub(crate) burst_epoch: u32,
+    /// When the current last-replica fault ends. No other may begin before then.
+    pub(crate) last_replica_end: Nanos,
     /// The shortest heartbeat interval of any node since the fault-free period began.
-    pub(crate) shortest_pause: Option<Nanos>,
+    pub(crate) shortest_heartbeat: Option<Nanos>,
 }
 
 impl<'s> World<'s> {
@@ -222,15 +233,15 @@ impl<'s> World<'s> {
         // Reserve a party for each replica's final auditor.
         let party_count = node_count + client_count + node_count * (groups.len() + 1);
         Self {
-            chance: Chance::new(swarm.seed),
+            rng: Rng::new(swarm.seed),
             now: Nanos(0),
             events: BinaryHeap::new(),
             next_event: 0,
-            timers: vec![Moment::NEVER; node_count],
+            timers: vec![DueTime::NEVER; node_count],
             nodes: (0..node_count)
                 .map(|node| Node::new(node_id(node), &swarm.shape.ring))
                 .collect(),
-            desks: Vec::new(),
+            clients: Vec::new(),
             network: Network::new(party_count),
             oracle: Oracle::new(&possible, &swarm),
             founder_count: node_count,
@@ -240,17 +251,17 @@ impl<'s> World<'s> {
             trace,
             tap: None,
             timeout_max: None,
-            is_hostile: false,
+            in_burst: false,
             is_loaded: true,
-            era: 0,
-            relay_end: Nanos(0),
-            shortest_pause: None,
+            burst_epoch: 0,
+            last_replica_end: Nanos(0),
+            shortest_heartbeat: None,
             shard,
             placement,
             exports: VecDeque::new(),
             balance_moves: Vec::new(),
             groups,
-            wild: swarm.clone(),
+            burst_swarm: swarm.clone(),
             swarm,
         }
     }
@@ -258,11 +269,11 @@ impl<'s> World<'s> {
     /// Starts every node and every client.
     pub(crate) fn begin(&mut self) {
         for node in 0..self.swarm.node_count {
-            let at = Nanos(self.chance.below(20_000_000));
-            self.plan(at, Event::Start { node });
+            let at = Nanos(self.rng.below(20_000_000));
+            self.schedule(at, Event::Start { node });
         }
         if let Some(before) = self.swarm.crash_after.checked_sub(1) {
-            self.nodes[self.swarm.crash_after_node].trap = Some(Trap::Crash(before));
+            self.nodes[self.swarm.crash_after_node].trigger = Some(DiskTrigger::Crash(before));
         }
         for number in 0..self.swarm.producer_count {
             let position = number % self.groups.len();
@@ -277,24 +288,24 @@ impl<'s> World<'s> {
     }
 
     /// Begins a burst and schedules its faults.
-    pub(crate) fn rage(&mut self, burst: &Burst) {
-        self.is_hostile = true;
-        self.era += 1;
-        self.swarm = self.wild.clone();
-        self.trace.say(
+    pub(crate) fn begin_burst(&mut self, burst: &Burst) {
+        self.in_burst = true;
+        self.burst_epoch += 1;
+        self.swarm = self.burst_swarm.clone();
+        self.trace.emit(
             Lane::World,
             "burst",
             format_args!("{} faults", burst.faults.len()),
         );
         for fault in &burst.faults {
-            self.plan(fault.at, Event::Fault(*fault));
+            self.schedule(fault.at, Event::Fault(*fault));
         }
-        self.load(true);
+        self.resume_clients(true);
         self.schedule_operator();
     }
 
     /// Schedules an event, no earlier than now.
-    pub(crate) fn plan(&mut self, at: Nanos, event: Event) {
+    pub(crate) fn schedule(&mut self, at: Nanos, event: Event) {
         self.next_event += 1;
         self.events.push(Due {
             at: at.max(self.now),
@@ -304,48 +315,47 @@ impl<'s> World<'s> {
     }
 
     /// Returns when the next event is due and, if it is a timer, its owner.
-    fn first(&self) -> (Moment, Option<Party>) {
+    fn first(&self) -> (DueTime, Option<Party>) {
         let head = self.events.peek();
-        let mut first = head.map_or(Moment::NEVER, |due| Moment {
+        let mut first = head.map_or(DueTime::NEVER, |due| DueTime {
             at: due.at,
             number: due.number,
         });
-        let mut whose = None;
+        let mut owner = None;
         for (party, timer) in self.timers.iter().enumerate() {
             if *timer < first {
-                (first, whose) = (*timer, Some(party));
+                (first, owner) = (*timer, Some(party));
             }
         }
-        (first, whose)
+        (first, owner)
     }
 
-    /// When the next event is.
     pub(crate) fn due_at(&self) -> Option<Nanos> {
         let (first, _) = self.first();
-        (first != Moment::NEVER).then_some(first.at)
+        (first != DueTime::NEVER).then_some(first.at)
     }
 
     /// Processes the next event. Returns false if there is none.
     pub(crate) fn next(&mut self) -> bool {
         let (first, timer) = self.first();
-        if first == Moment::NEVER {
+        if first == DueTime::NEVER {
             return false;
         }
-        let Moment { at, number } = first;
-        assert!(at >= self.now, "time goes forward");
+        let DueTime { at, number } = first;
+        assert!(at >= self.now, "time went backwards");
         self.now = at;
         self.trace.begin(at);
         self.trace.mix(number);
         match timer {
             Some(party) => {
-                self.timers[party] = Moment::NEVER;
+                self.timers[party] = DueTime::NEVER;
                 match party.checked_sub(self.swarm.node_count) {
                     None => self.on_turn(party),
                     Some(client) => self.step_client(client, ClientInput::Tick),
                 }
             }
             None => {
-                let due = self.events.pop().expect("seen just now");
+                let due = self.events.pop().expect("checked above");
                 self.on_event(due.event);
             }
         }
@@ -356,88 +366,26 @@ impl<'s> World<'s> {
         match event {
             Event::Dial { stream } => self.on_dial(stream),
             Event::Dialled { stream, accepted } => self.on_dialled(stream, accepted),
-            Event::DialSilent { stream } => self.on_dial_silent(stream),
-            Event::Look { stream, way } => self.on_look(stream, way),
-            Event::Stored { node, life, .. }
-            | Event::PinsStored { node, life, .. }
-            | Event::PersistStored { node, life, .. }
-            | Event::SegmentStored { node, life, .. }
-            | Event::Loaded { node, life, .. }
-                if self.nodes[node].life != life || self.nodes[node].process.is_none() => {}
-            Event::Stored { node, .. }
-            | Event::PinsStored { node, .. }
-            | Event::PersistStored { node, .. }
-            | Event::SegmentStored { node, .. }
-            | Event::Loaded { node, .. }
-                if self.nodes[node].stuck_until > self.now =>
-            {
+            Event::DialTimeout { stream } => self.on_dial_timeout(stream),
+            Event::Deliver { stream, direction } => self.on_deliver(stream, direction),
+            Event::Completion {
+                node, generation, ..
+            } if self.nodes[node].generation != generation
+                || self.nodes[node].process.is_none() => {}
+            Event::Completion { node, .. } if self.nodes[node].stuck_until > self.now => {
                 // The disk is stalled. Retry periodically, because the stall also ends with its burst.
-                let again = Nanos(self.swarm.patience().0 / 4);
+                let again = Nanos(self.swarm.election_timeout().0 / 4);
                 let at = self.nodes[node].stuck_until.min(self.now.after(again));
-                self.plan(at, event);
+                self.schedule(at, event);
             }
-            Event::Stored {
+            Event::Completion {
                 node,
-                life,
-                number,
-                write,
+                generation,
+                operation,
             } => {
-                if !self.springs_trap(node, Some(number)) {
-                    self.complete_store(node, number, write);
-                    self.oracle.ledgers[node].on_stored(write);
-                    self.arrive(node, life, Arrival::Stored(write));
-                }
-            }
-            Event::PinsStored { node, life, number } => {
-                if !self.springs_trap(node, Some(number)) {
-                    self.nodes[node].disk.complete(number);
-                    self.arrive(node, life, Arrival::PinsStored);
-                }
-            }
-            Event::PersistStored {
-                node,
-                life,
-                number,
-                through,
-            } => {
-                if !self.springs_trap(node, Some(number)) {
-                    self.nodes[node].disk.complete(number);
-                    self.oracle.ledgers[node].on_recorded(through);
-                    self.marks.records_persisted += 1;
-                    self.arrive(node, life, Arrival::PersistStored);
-                }
-            }
-            Event::SegmentStored {
-                node,
-                life,
-                number,
-                write,
-            } => {
-                if !self.springs_trap(node, Some(number)) {
-                    self.on_segment_stored(node, life, number, write);
-                }
-            }
-            Event::Loaded { node, life, read } => {
-                if !self.springs_trap(node, None) {
-                    let PendingRead {
-                        load,
-                        source,
-                        position,
-                        size,
-                    } = *read;
-                    let is_failed = self.fails_read(node);
-                    let machine = &self.nodes[node];
-                    let read = machine.disk.read(source, position, size, &mut self.chance);
-                    // A node that lost its last checkpoint may read segments that it has deleted.
-                    assert!(
-                        read.is_ok() || machine.is_damaged,
-                        "a file that is read is there, or was"
-                    );
-                    let mut bytes = read.unwrap_or_default();
-                    if is_failed {
-                        bytes = without_some(&bytes, &mut self.chance);
-                    }
-                    self.arrive(node, life, Arrival::Loaded(load, bytes));
+                if !self.fire_trigger(node, operation.write_number()) {
+                    let arrival = self.complete(node, operation);
+                    self.arrive(node, generation, arrival);
                 }
             }
             Event::Operate => self.operate(),
@@ -447,40 +395,79 @@ impl<'s> World<'s> {
         }
     }
 
-    fn on_segment_stored(&mut self, node: Party, life: u32, number: u64, write: SegmentWriteId) {
+    /// Applies an operation to the disk, and returns the completion that its process sees.
+    fn complete(&mut self, node: Party, operation: DiskOperation) -> Arrival {
         let machine = &mut self.nodes[node];
-        let is_stored = !machine.is_full;
-        if is_stored {
-            let before = machine.disk.segment_count();
-            machine.disk.complete(number);
-            self.marks.segment_writes += 1;
-            assert!(
-                machine.disk.segment_count() == before,
-                "files are made when written to"
-            );
-        } else {
-            machine.disk.refuse(number);
-            self.marks.disk_full += 1;
+        match operation {
+            DiskOperation::Journal(number, write) => {
+                self.complete_store(node, number, write);
+                self.oracle.ledgers[node].on_stored(write);
+                Arrival::Stored(write)
+            }
+            DiskOperation::Identities(number) => {
+                machine.disk.complete(number);
+                Arrival::IdentitiesStored
+            }
+            DiskOperation::Marker(number, through) => {
+                machine.disk.complete(number);
+                self.oracle.ledgers[node].on_marker_stored(through);
+                self.marks.records_persisted += 1;
+                Arrival::MarkerStored
+            }
+            DiskOperation::Segment(number, write) if machine.is_full => {
+                machine.disk.refuse(number);
+                self.marks.disk_full += 1;
+                Arrival::SegmentStored(write, false)
+            }
+            DiskOperation::Segment(number, write) => {
+                let before = machine.disk.segment_count();
+                machine.disk.complete(number);
+                self.marks.segment_writes += 1;
+                assert!(
+                    machine.disk.segment_count() == before,
+                    "a write's completion created a file"
+                );
+                Arrival::SegmentStored(write, true)
+            }
+            DiskOperation::Read(read) => Arrival::Loaded(read.load, self.read(node, &read)),
         }
-        self.arrive(node, life, Arrival::SegmentStored(write, is_stored));
+    }
+
+    fn read(&mut self, node: Party, read: &PendingRead) -> Bytes {
+        let is_failed = self.fails_read(node);
+        let machine = &self.nodes[node];
+        let result = machine
+            .disk
+            .read(read.source, read.position, read.size, &mut self.rng);
+        // A node that lost its last checkpoint may read segments that it has deleted.
+        assert!(
+            result.is_ok() || machine.is_damaged,
+            "a node with an intact disk reads a missing file"
+        );
+        let bytes = result.unwrap_or_default();
+        if is_failed {
+            failed_read(&bytes, &mut self.rng)
+        } else {
+            bytes
+        }
     }
 
     /// Queues input for a process and schedules its turn. Drops input meant for an earlier process.
-    pub(crate) fn arrive(&mut self, node: Party, life: u32, arrival: Arrival) {
-        if self.nodes[node].life != life {
+    pub(crate) fn arrive(&mut self, node: Party, generation: u32, arrival: Arrival) {
+        if self.nodes[node].generation != generation {
             return;
         }
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
         process.inbox.push(arrival);
-        self.plan_turn(node, self.now);
+        self.schedule_turn(node, self.now);
     }
 
     /// Sets a party's timer. Timers and events share one sequence for breaking ties.
     fn set_timer(&mut self, party: Party, at: Nanos) {
         self.next_event += 1;
-        self.timers[party] = Moment {
+        self.timers[party] = DueTime {
             at,
             number: self.next_event,
         };
@@ -488,7 +475,7 @@ impl<'s> World<'s> {
 
     /// Adds a timer for a new party.
     pub(crate) fn add_timer(&mut self) {
-        self.timers.push(Moment::NEVER);
+        self.timers.push(DueTime::NEVER);
     }
 
     /// Schedules a client's next tick.
@@ -501,7 +488,7 @@ impl<'s> World<'s> {
     }
 
     /// Schedules a process's turn, unless an earlier one is scheduled.
-    pub(crate) fn plan_turn(&mut self, node: Party, at: Nanos) {
+    pub(crate) fn schedule_turn(&mut self, node: Party, at: Nanos) {
         let Some(process) = &self.nodes[node].process else {
             return;
         };
@@ -512,9 +499,9 @@ impl<'s> World<'s> {
     }
 
     /// Reschedules a process's turn, even if that delays it.
-    pub(crate) fn plan_turn_anew(&mut self, node: Party, at: Nanos) {
-        self.timers[node] = Moment::NEVER;
-        self.plan_turn(node, at);
+    pub(crate) fn reschedule_turn(&mut self, node: Party, at: Nanos) {
+        self.timers[node] = DueTime::NEVER;
+        self.schedule_turn(node, at);
     }
 }
 

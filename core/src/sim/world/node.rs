@@ -41,39 +41,39 @@ pub(crate) enum Arrival {
     /// A dial succeeded.
     Connected(StreamId),
     /// An outgoing connection closed or failed. `refused` means that the peer's process is down.
-    Lost { stream: StreamId, refused: bool },
+    Lost {
+        stream: StreamId,
+        refused: bool,
+    },
     /// The peer's reply on an outgoing connection, such as its reason for refusing the link.
-    Answered(StreamId, Bytes),
+    PeerReply(StreamId, Bytes),
     /// An accepted connection is evicted because of a timeout or the connection limit.
-    Unwanted(ConnectionId, RefusedReason),
+    Evicted(ConnectionId, RefusedReason),
     /// A message from a router of the same node.
     Envelope(Box<Envelope>),
     /// On shard 0: a frame from a version 1 client of another shard's world, or its disconnection.
     Input(ConnectionId, Option<Box<OwnedFrame>>),
-    /// In that world: shard 0's response.
+    /// On that client's shard: the response of shard 0.
     Output(Box<Effect>),
     /// The process is asked to stop.
     Stop,
-    /// A journal write is done.
     Stored(WriteId),
     /// The recorded peer identities are durable.
-    PinsStored,
+    IdentitiesStored,
     /// The durable-LSN marker is durable.
-    PersistStored,
+    MarkerStored,
     /// A segment write completed (true) or was refused for lack of resources (false).
     SegmentStored(SegmentWriteId, bool),
-    /// A read is done.
     Loaded(LoadId, Bytes),
 }
 
-/// An accepted connection.
 #[derive(Debug)]
 pub(crate) struct Accepted {
     pub(crate) stream: StreamId,
     /// Taken out while its frames are processed.
     pub(crate) assembler: Option<Box<Assembler<Bytes>>>,
     /// Whether the connection has received corrupted bytes.
-    pub(crate) is_suspect: bool,
+    pub(crate) has_corruption: bool,
     /// The connection ignores further input and closes at the end of the turn.
     pub(crate) is_closing: bool,
 }
@@ -98,11 +98,11 @@ pub(crate) struct Process {
     /// When the process next reads the wall clock.
     pub(crate) date_at: Nanos,
     /// Crash after this many more steps and effects.
-    pub(crate) fuse: Option<u64>,
+    pub(crate) crash_countdown: Option<u64>,
     /// During a graceful stop, the deadline for exiting even with work outstanding.
     pub(crate) stop_by: Option<Nanos>,
     /// The process has stopped and only waits for writes in flight.
-    pub(crate) is_leaving: bool,
+    pub(crate) is_exiting: bool,
 }
 
 impl Process {
@@ -131,9 +131,9 @@ impl Process {
                 0 => Nanos(u64::MAX),
                 _ => now,
             },
-            fuse: None,
+            crash_countdown: None,
             stop_by: None,
-            is_leaving: false,
+            is_exiting: false,
         }
     }
 
@@ -148,7 +148,7 @@ impl Process {
             Accepted {
                 stream,
                 assembler,
-                is_suspect: false,
+                has_corruption: false,
                 is_closing: false,
             },
         );
@@ -156,15 +156,15 @@ impl Process {
     }
 
     /// Counts replicas that are installing a snapshot whose checkpoint is not durable yet.
-    pub(crate) fn restores_under_way(&self) -> u64 {
+    pub(crate) fn snapshots_in_progress(&self) -> u64 {
         let rafts = self.shard.rafts();
         let is_cut = |raft: &&Raft| raft.durable() < raft.tail().base().index;
         rafts.filter(is_cut).count() as u64
     }
 
-    /// Counts one step or effect against `fuse`. Returns true if the process must crash now.
-    pub(crate) fn burn(&mut self) -> bool {
-        match &mut self.fuse {
+    /// Counts one step or effect against `crash_countdown`. Returns true if the process must crash now.
+    pub(crate) fn count_step(&mut self) -> bool {
+        match &mut self.crash_countdown {
             Some(0) => true,
             Some(left) => {
                 *left -= 1;
@@ -196,7 +196,7 @@ impl Process {
 
 /// A fault that triggers at a disk completion, after letting the given number pass.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Trap {
+pub(crate) enum DiskTrigger {
     /// The operation fails. A failed write is never retried, so it ends the process.
     Error(u64),
     /// The process crashes before it sees the completion.
@@ -205,7 +205,6 @@ pub(crate) enum Trap {
     Lose(u64),
 }
 
-/// A machine.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
@@ -215,13 +214,13 @@ pub(crate) struct Node {
     /// Two nodes whose addresses it confuses.
     pub(crate) swapped: Option<[Party; 2]>,
     /// Number of process starts. Identifies the current process.
-    pub(crate) life: u32,
+    pub(crate) generation: u32,
     pub(crate) process: Option<Process>,
     /// A powered machine refuses connections while its process is down; an unpowered one is silent.
     pub(crate) has_power: bool,
     /// Segment writes fail for lack of space.
     pub(crate) is_full: bool,
-    pub(crate) trap: Option<Trap>,
+    pub(crate) trigger: Option<DiskTrigger>,
     /// The disk completes no read or write before this time.
     pub(crate) stuck_until: Nanos,
     /// Extra latency of each disk operation.
@@ -229,19 +228,19 @@ pub(crate) struct Node {
     /// Multiplier for the duration of a turn.
     pub(crate) turn_factor: u64,
     /// The next process crashes after this many steps and effects.
-    pub(crate) next_fuse: Option<u64>,
+    pub(crate) next_crash_countdown: Option<u64>,
     /// Frames that its processes sent to peers.
     pub(crate) sent_count: u64,
     /// Durable data on its disk was corrupted.
     pub(crate) is_damaged: bool,
     /// The corruption happened under the running process, which has not detected it.
-    pub(crate) is_rotten: bool,
+    pub(crate) has_latent_damage: bool,
     /// The data is intact, but some was temporarily unreadable.
     pub(crate) is_misread: bool,
     /// The contents and end LSN of a lost write.
     pub(crate) lost: Option<(Lost, Lsn)>,
     /// The process permanently refuses to start.
-    pub(crate) is_out: bool,
+    pub(crate) is_permanently_down: bool,
 }
 
 impl Node {
@@ -252,21 +251,21 @@ impl Node {
             topology: None,
             disk: Disk::new(ring),
             swapped: None,
-            life: 0,
+            generation: 0,
             process: None,
             has_power: true,
             is_full: false,
-            trap: None,
+            trigger: None,
             stuck_until: Nanos(0),
             store_lag: Nanos(0),
             turn_factor: 1,
-            next_fuse: None,
+            next_crash_countdown: None,
             sent_count: 0,
             is_damaged: false,
-            is_rotten: false,
+            has_latent_damage: false,
             is_misread: false,
             lost: None,
-            is_out: false,
+            is_permanently_down: false,
         }
     }
 }

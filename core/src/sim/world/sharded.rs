@@ -16,7 +16,7 @@ use crate::sim;
 use crate::sim::plan::schedule;
 use crate::sim::report::failure::caught;
 use crate::sim::report::trace::Trace;
-use crate::sim::rng::mixed;
+use crate::sim::rng::hash;
 use crate::sim::{FAR_ACK_SPAN, Failure, Marks, Phase, Record, Report, Sink, Swarm};
 
 /// Envelopes in a shard's queue. Small, so that senders often find it full.
@@ -76,10 +76,10 @@ pub fn run_sharded(
             event_count,
             heal_span,
         }),
-        Err(broken) => Err(Box::new(Failure {
+        Err(violation) => Err(Box::new(Failure {
             seed: swarm.seed,
-            invariant: broken.invariant,
-            detail: broken.detail,
+            invariant: violation.invariant,
+            detail: violation.detail,
             at: cluster.now(),
             event: event_count,
             trace_sum,
@@ -92,7 +92,7 @@ pub fn run_sharded(
 /// one shard.
 fn options(swarm: &Swarm, shard: u16) -> Swarm {
     Swarm {
-        seed: swarm.seed ^ mixed(shard.into()),
+        seed: swarm.seed ^ hash(shard.into()),
         damage: 0,
         rot: 0,
         relay: 0,
@@ -116,14 +116,14 @@ impl Worlds<'_> {
         for (number, burst) in bursts[0].iter().enumerate() {
             self.run_until(burst.from);
             for (world, bursts) in self.0.iter_mut().zip(&bursts) {
-                world.rage(&bursts[number]);
+                world.begin_burst(&bursts[number]);
             }
             self.run_until(burst.until);
             let from = self.now();
             self.0.iter_mut().for_each(World::heal);
             self.0.iter_mut().for_each(sim::expect_acks);
             self.wait_for(Phase::Acks, FAR_ACK_SPAN);
-            self.0.iter_mut().for_each(sim::rest);
+            self.0.iter_mut().for_each(sim::stop_clients);
             self.wait_for(Phase::Answers, FAR_ACK_SPAN);
             self.wait_for(Phase::Convergence, FAR_ACK_SPAN);
             heal_max = heal_max.max(self.now().since(from));
@@ -149,9 +149,9 @@ impl Worlds<'_> {
         while let Some(world) = self.0.iter().find(|world| !phase.is_over(world)) {
             assert!(
                 self.now() < deadline,
-                "not healed in time: shard {}, {}",
+                "recovery timed out: shard {}, {}",
                 world.shard,
-                sim::ailing(world, phase)
+                sim::describe_cluster(world, phase)
             );
             self.next();
         }
@@ -189,7 +189,7 @@ impl Worlds<'_> {
 
     fn arrive(&mut self, shard: ShardId, node: Party, arrival: Arrival) {
         let world = &mut self.0[usize::from(shard.0)];
-        world.arrive(node, world.nodes[node].life, arrival);
+        world.arrive(node, world.nodes[node].generation, arrival);
     }
 
     fn flush_router(&mut self, shard: usize, node: Party) {

@@ -3,11 +3,11 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::sim::check::fixtures::{Court, append, assert_breaks, block, trim};
+use crate::sim::check::fixtures::{Fixture, append, assert_violates, block, trim};
 use crate::sim::check::journal::Appended;
 
-const FIRST: Life = (1, 1);
-const SECOND: Life = (2, 1);
+const FIRST: Identity = (1, 1);
+const SECOND: Identity = (2, 1);
 
 /// What two producers send, in the order of the log: five records.
 fn sent() -> [Appended; 4] {
@@ -31,208 +31,234 @@ fn blocks(appends: &[Appended]) -> Vec<BytesMut> {
 }
 
 /// A history in which the producers sent `sent()`, and `blocks` are committed without validation.
-fn asked(blocks: &[BytesMut]) -> Court {
-    let mut court = Court::new(blocks);
+fn with_appends(blocks: &[BytesMut]) -> Fixture {
+    let mut fixture = Fixture::new(blocks);
     for append in sent() {
-        let life = (append.producer, append.epoch);
+        let identity = (append.producer, append.epoch);
         let (sequence, count) = (append.sequence, append.record_count);
-        court.history.on_made(life, sequence, count, 0);
+        fixture.history.on_append(identity, sequence, count, 0);
     }
-    court
+    fixture
 }
 
 /// A history in which all appends are committed and each producer's first is acknowledged.
-fn told() -> Court {
-    let mut court = asked(&blocks(&sent()));
-    assert!(!acknowledge(&mut court, FIRST, 0, 0));
-    assert!(!acknowledge(&mut court, SECOND, 0, 2));
-    court
+fn with_acks() -> Fixture {
+    let mut fixture = with_appends(&blocks(&sent()));
+    assert!(!acknowledge(&mut fixture, FIRST, 0, 0));
+    assert!(!acknowledge(&mut fixture, SECOND, 0, 2));
+    fixture
 }
 
 /// Records an acknowledgement. Returns whether it is a duplicate.
-fn acknowledge(court: &mut Court, life: Life, sequence: u64, offset: u64) -> bool {
-    let committed = court.oracle.committed(0);
-    court.history.on_acked(0, life, sequence, offset, committed)
+fn acknowledge(fixture: &mut Fixture, identity: Identity, sequence: u64, offset: u64) -> bool {
+    let committed = fixture.oracle.committed(0);
+    fixture
+        .history
+        .on_acked(0, identity, sequence, offset, committed)
 }
 
 /// Audits a replica whose whole log arrives in these replies.
-fn audit(court: &Court, answers: &[&[BytesMut]]) {
+fn audit(fixture: &Fixture, replies: &[&[BytesMut]]) {
     let mut audit = Audit::new(0);
-    for answer in answers {
-        audit.on_blocks(&answer.concat(), &court.oracle, &court.history);
+    for reply in replies {
+        audit.on_blocks(&reply.concat(), &fixture.oracle, &fixture.history);
     }
-    audit.finish(&court.history, |_| 0);
+    audit.finish(&fixture.history, |_| 0);
 }
 
 #[test]
-fn a_replica_with_all_that_was_acknowledged_is_accepted() {
-    let (log, mut court) = (blocks(&sent()), told());
-    assert!(acknowledge(&mut court, FIRST, 0, 0), "it is told again");
-    audit(&court, &[&log]);
-    audit(&court, &[&log[..2], &log[2..]]);
-    audit(&court, &[&log[1..]]);
+fn a_complete_replica_passes_the_audit() {
+    let (log, mut fixture) = (blocks(&sent()), with_acks());
+    assert!(
+        acknowledge(&mut fixture, FIRST, 0, 0),
+        "the acknowledgement is a duplicate"
+    );
+    audit(&fixture, &[&log]);
+    audit(&fixture, &[&log[..2], &log[2..]]);
+    audit(&fixture, &[&log[1..]]);
 }
 
 #[test]
-fn a_replica_that_gives_something_else_is_found() {
+fn wrong_or_missing_blocks_fail_the_audit() {
     let log = blocks(&sent());
     let mut other = log.clone();
     other[2] = block(3, 2, &[append(2, 1, 1)]);
-    let lies: [(&str, &[&[BytesMut]]); 5] = [
-        ("a replica has another block at 3", &[&other]),
+    let cases: [(&str, &[&[BytesMut]]); 5] = [
         (
-            "blocks come without gaps",
+            "a replica's block 3 differs from the committed one",
+            &[&other],
+        ),
+        (
+            "block indexes have a gap",
             &[&[log[1].clone(), log[3].clone()]],
         ),
-        ("indexes go on", &[&log, &log[4..]]),
-        ("offsets are dense", &[&log[2..]]),
-        ("offsets are dense", &[&log[..2], &log[3..]]),
+        ("block indexes decrease", &[&log, &log[4..]]),
+        ("record offsets have a gap", &[&log[2..]]),
+        ("record offsets have a gap", &[&log[..2], &log[3..]]),
     ];
-    for (sentence, answers) in lies {
-        assert_breaks(sentence, || audit(&told(), answers));
+    for (message, replies) in cases {
+        assert_violates(message, || audit(&with_acks(), replies));
     }
 }
 
 #[test]
-fn a_decided_log_that_nobody_asked_for_is_found() {
-    let next_life = |sequence| Appended {
+fn unsent_or_misordered_appends_fail_the_audit() {
+    let next_epoch = |sequence| Appended {
         epoch: 2,
         ..append(1, sequence, 1)
     };
-    let lies: [(&str, &[Appended]); 6] = [
-        ("(3, 1) 0 was never sent", &[append(3, 0, 1)]),
-        ("an append changed its shape", &[append(1, 0, 3)]),
-        ("(1, 1) goes on with 2 after 0", &[append(1, 2, 1)]),
+    let cases: [(&str, &[Appended]); 6] = [
+        ("stored append (3, 1) 0 was never sent", &[append(3, 0, 1)]),
+        ("an append's record count changed", &[append(1, 0, 3)]),
         (
-            "(1, 1) goes on with 0 after 2",
+            "producer (1, 1) has sequence 2 instead of 0",
+            &[append(1, 2, 1)],
+        ),
+        (
+            "producer (1, 1) has sequence 0 instead of 2",
             &[append(1, 0, 2), append(1, 0, 2)],
         ),
         (
-            "a fenced life of (1, 1) appends",
-            &[append(1, 0, 2), next_life(0), append(1, 2, 1)],
+            "fenced producer epoch (1, 1) has appended",
+            &[append(1, 0, 2), next_epoch(0), append(1, 2, 1)],
         ),
-        ("(1, 2) goes on with 1 after 0", &[next_life(1)]),
+        (
+            "producer (1, 2) has sequence 1 instead of 0",
+            &[next_epoch(1)],
+        ),
     ];
-    for (sentence, appends) in lies {
+    for (message, appends) in cases {
         let log = blocks(appends);
-        let mut court = asked(&log);
-        court.history.on_made((1, 2), 0, 1, 0);
-        court.history.on_made((1, 2), 1, 1, 0);
-        assert_breaks(sentence, || audit(&court, &[&log]));
+        let mut fixture = with_appends(&log);
+        fixture.history.on_append((1, 2), 0, 1, 0);
+        fixture.history.on_append((1, 2), 1, 1, 0);
+        assert_violates(message, || audit(&fixture, &[&log]));
     }
 }
 
 #[test]
-fn a_log_that_belies_what_clients_were_told_is_found() {
-    type Lie = fn(&mut Court);
-    let lies: [(&str, Lie); 9] = [
-        ("(1, 1) 3 was acknowledged and is lost", |court| {
-            court.history.on_made(FIRST, 3, 1, 0);
-            acknowledge(court, FIRST, 3, 4);
+fn replies_that_contradict_the_log_are_detected() {
+    type Mutation = fn(&mut Fixture);
+    let cases: [(&str, Mutation); 9] = [
+        ("acknowledged append (1, 1) 3 is lost", |fixture| {
+            fixture.history.on_append(FIRST, 3, 1, 0);
+            acknowledge(fixture, FIRST, 3, 4);
         }),
-        ("(2, 1) 1 has moved", |court| {
-            acknowledge(court, SECOND, 1, 3);
+        (
+            "append (2, 1) 1 is not at its acknowledged offset",
+            |fixture| {
+                acknowledge(fixture, SECOND, 1, 3);
+            },
+        ),
+        (
+            "append (1, 1) 0 is acknowledged at both 0 and 1",
+            |fixture| {
+                acknowledge(fixture, FIRST, 0, 1);
+            },
+        ),
+        ("an append acknowledged at 5 is not committed", |fixture| {
+            acknowledge(fixture, FIRST, 2, 5);
         }),
-        ("(1, 1) 0 is at 0 and at 1", |court| {
-            acknowledge(court, FIRST, 0, 1);
+        ("an append that was never sent is acknowledged", |fixture| {
+            acknowledge(fixture, FIRST, 9, 0);
         }),
-        ("acknowledged at 5 and not committed", |court| {
-            acknowledge(court, FIRST, 2, 5);
+        ("a producer replaces an acknowledged append", |fixture| {
+            fixture.history.on_append(FIRST, 0, 2, 1);
         }),
-        ("only what was sent is acknowledged", |court| {
-            acknowledge(court, FIRST, 9, 0);
+        ("record (1, 1) 2 differs from what was sent", |fixture| {
+            fixture.history.on_append(FIRST, 2, 1, 1);
         }),
-        ("a producer replaces what was acknowledged", |court| {
-            court.history.on_made(FIRST, 0, 2, 1);
+        ("the history is not linearizable", |fixture| {
+            let requested_at = fixture.history.tick();
+            fixture.history.on_end(0, 2, requested_at);
         }),
-        ("(1, 1) 2 is not what was sent", |court| {
-            court.history.on_made(FIRST, 2, 1, 1);
-        }),
-        ("what clients were told is not linearizable", |court| {
-            let asked_at = court.history.moment();
-            court.history.on_end(0, 2, asked_at);
-        }),
-        ("a reader is told of 6, committed is 5", |court| {
-            let committed = court.oracle.committed(0);
-            court.history.on_end_seen(0, 6, committed);
-        }),
+        (
+            "a read returns end 6 beyond the committed end 5",
+            |fixture| {
+                let committed = fixture.oracle.committed(0);
+                fixture.history.on_end_seen(0, 6, committed);
+            },
+        ),
     ];
-    for (sentence, lie) in lies {
-        assert_breaks(sentence, || {
-            let mut court = told();
-            lie(&mut court);
-            audit(&court, &[&blocks(&sent())]);
+    for (message, mutate) in cases {
+        assert_violates(message, || {
+            let mut fixture = with_acks();
+            mutate(&mut fixture);
+            audit(&fixture, &[&blocks(&sent())]);
         });
     }
 }
 
 #[test]
-fn an_append_stands_where_its_block_says() {
+fn a_gap_within_a_block_is_detected() {
     let log = blocks(&sent());
-    let block = Block::check(&log[1]).expect("a block as it is built");
+    let block = Block::check(&log[1]).expect("a valid block");
     let mut append = block.appends().next().expect("it has one");
     Audit::new(0).check_records(&append, 0);
     append.first_offset.0 += 1;
-    let sentence = "offsets are dense";
-    assert_breaks(sentence, || Audit::new(0).check_records(&append, 0));
+    let message = "record offsets have a gap";
+    assert_violates(message, || Audit::new(0).check_records(&append, 0));
 }
 
 #[test]
-fn an_auditor_is_told_where_a_log_begins_once() {
+fn the_audit_continues_after_a_trim() {
     let mut log = blocks(&sent());
     log.push(trim(6, 5, 3));
-    let court = asked(&log);
+    let fixture = with_appends(&log);
     let mut audit = Audit::new(0);
-    audit.on_start(3, &court.oracle, &court.history);
-    assert_breaks("told of what it did not ask", || {
-        audit.on_start(3, &court.oracle, &court.history);
-    });
+    audit.on_start(3, &fixture.oracle, &fixture.history);
+    assert_violates(
+        "a read above the start offset is answered as trimmed",
+        || {
+            audit.on_start(3, &fixture.oracle, &fixture.history);
+        },
+    );
     let kept = log[3..].concat();
-    audit.on_blocks(&kept, &court.oracle, &court.history);
-    audit.finish(&court.history, |_| 0);
+    audit.on_blocks(&kept, &fixture.oracle, &fixture.history);
+    audit.finish(&fixture.history, |_| 0);
 }
 
 #[test]
-fn a_reader_gets_what_is_committed_and_what_it_asked_for() {
+fn reads_must_return_the_requested_committed_blocks() {
     let log = blocks(&sent());
-    let judge = |group, from, blocks: &[BytesMut]| {
-        let (court, payload) = (Court::new(&log), blocks.concat());
-        judge_blocks(group, from, &payload, court.oracle.committed(0))
+    let check = |group, from, blocks: &[BytesMut]| {
+        let (fixture, payload) = (Fixture::new(&log), blocks.concat());
+        check_blocks(group, from, &payload, fixture.oracle.committed(0))
     };
-    assert_eq!(judge(1, 0, &log), 5);
-    assert_eq!(judge(1, 1, &log[1..3]), 3);
-    assert_eq!(judge(1, 5, &[]), 5);
+    assert_eq!(check(1, 0, &log), 5);
+    assert_eq!(check(1, 1, &log[1..3]), 3);
+    assert_eq!(check(1, 5, &[]), 5);
     let mut torn = log[1].clone();
     torn.truncate(torn.len() - 1);
     let other = block(3, 2, &[append(1, 2, 1)]);
     let leap = block(3, 4, &[append(1, 2, 1)]);
-    let lies: [(&str, u32, u64, &[BytesMut]); 7] = [
-        ("a block of another log", 2, 0, &log),
+    let cases: [(&str, u32, u64, &[BytesMut]); 7] = [
+        ("a read returns a block of another log", 2, 0, &log),
         (
-            "blocks come without gaps",
+            "block indexes have a gap",
             1,
             0,
             &[log[1].clone(), log[3].clone()],
         ),
-        ("offsets come without gaps", 1, 0, &[log[1].clone(), leap]),
+        ("block offsets have a gap", 1, 0, &[log[1].clone(), leap]),
         (
-            "the first block begins behind what was asked",
+            "the first block starts after the requested offset",
             1,
             1,
             &log[2..],
         ),
+        ("a read returns uncommitted block 3", 1, 2, &[other]),
         (
-            "a reader gets a block at 3 that is not committed",
+            "the blocks end before the requested offset",
             1,
             2,
-            &[other],
+            &log[1..2],
         ),
-        ("blocks hold what was asked", 1, 2, &log[1..2]),
-        ("a reader gets whole blocks", 1, 0, &[torn]),
+        ("a read returns an invalid block", 1, 0, &[torn]),
     ];
-    for (sentence, group, from, blocks) in lies {
-        assert_breaks(sentence, || {
-            judge(group, from, blocks);
+    for (message, group, from, blocks) in cases {
+        assert_violates(message, || {
+            check(group, from, blocks);
         });
     }
 }

@@ -2,27 +2,26 @@
 
 use super::{HardState, Index, Item, Lsn, Raft, Term};
 
-/// One group as a disk has it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Held {
+pub(super) struct GroupState {
     pub(super) hard: HardState,
     /// All votes cast. They outlive disk faults, because a candidate may count one late.
     pub(super) votes: Vec<HardState>,
-    /// The term of a deleted replica before the disk was damaged. It may have survived unseen.
+    /// The term of a replica that recovery did not find after corruption. A later restart may still find it.
     pub(super) unseen_term: Term,
     /// The checksum of every block, from index 1.
     pub(super) sums: Vec<u32>,
     /// Segments below this number were released.
     pub(super) first_segment: u32,
     /// The stored unsure flag: a restart would know that data may be missing.
-    pub(super) is_doubted: bool,
+    pub(super) is_unsure: bool,
     /// The latest tombstone's LSN, and the block that it names.
     pub(super) tombstone: (Lsn, (Term, Index)),
     /// The checksums of the last deleted replica, whose acknowledgements may still be in flight.
     pub(super) deleted: Vec<u32>,
 }
 
-impl Held {
+impl GroupState {
     /// Applies a journal item, or returns the invariant that it violates.
     pub(super) fn apply(&mut self, item: Item) -> Result<(), &'static str> {
         if let Item::Checkpoint { first_segment, .. } = item {
@@ -46,24 +45,24 @@ impl Held {
             Item::Block { index, sum, .. } => {
                 let at = usize::try_from(index.0 - 1).expect("small logs");
                 if at > self.sums.len() {
-                    return Err("a block leaves a hole behind it");
+                    return Err("a stored block follows a gap");
                 }
                 self.sums.truncate(at);
                 self.sums.push(sum);
             }
             Item::Hard {
-                hard, is_doubted, ..
+                hard, is_unsure, ..
             } => {
                 if hard.term < self.hard.term {
-                    return Err("a durable term goes back");
+                    return Err("a durable term decreases");
                 }
                 let is_kept = hard.term > self.hard.term
                     || self.hard.vote.is_none()
                     || hard.vote == self.hard.vote;
                 if !is_kept {
-                    return Err("a durable vote is moved or taken back");
+                    return Err("a durable vote is changed or withdrawn");
                 }
-                (self.hard, self.is_doubted) = (hard, is_doubted);
+                (self.hard, self.is_unsure) = (hard, is_unsure);
                 self.remember(hard);
             }
             Item::Checkpoint {
@@ -74,7 +73,7 @@ impl Held {
             } => {
                 // The snapshot replaces the earlier blocks, which are committed and no longer checked.
                 let last = usize::try_from(index.0).expect("small logs");
-                assert!(last > 0, "a snapshot has a last block");
+                assert!(last > 0, "a snapshot has no last block");
                 self.sums = vec![0; last];
                 self.sums[last - 1] = sum;
             }
@@ -86,12 +85,12 @@ impl Held {
             } => {
                 let through = usize::try_from(index.0).expect("small logs");
                 if is_bare && through > self.sums.len() {
-                    // The missing blocks are abandoned. `mend` accepts the later ones unchecked.
+                    // The missing blocks are abandoned. `track_rebuild` accepts the later ones unchecked.
                     self.sums = vec![0; through];
                     self.sums[through - 1] = sum;
                 }
                 if through > self.sums.len() {
-                    return Err("a checkpoint speaks of blocks unheard of");
+                    return Err("a checkpoint covers blocks that were never stored");
                 }
             }
         }
@@ -125,7 +124,7 @@ impl Held {
             first_segment: was.first_segment,
             tombstone: was.tombstone,
             deleted: was.deleted.clone(),
-            is_doubted: raft.doubt().is_any(),
+            is_unsure: raft.doubt().is_any(),
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::id::Nanos;
 use crate::log::{Base, Doubt};
 use crate::sim::check::fixtures::{
-    LOG, assert_breaks, config, follower, hard, run, stored, swarm, tail, vote,
+    LOG, assert_violates, batch, config, follower, hard, stored, swarm, tail, vote,
 };
 
 /// What the disk has durably.
@@ -16,10 +16,10 @@ const ALL: [(u64, u32); 3] = [(1, 11), (2, 12), (2, 13)];
 fn writing() -> Ledger {
     let mut ledger = Ledger::new(&[LOG], swarm().shape.ring);
     let items = vec![vote(2, 1), stored(1, ALL[0]), stored(2, ALL[1])];
-    ledger.on_store(WriteId(1), true, vec![run(Lsn(0), items)]);
+    ledger.on_store(WriteId(1), true, vec![batch(Lsn(0), items)]);
     ledger.on_stored(WriteId(1));
     let items = vec![stored(3, ALL[2])];
-    ledger.on_store(WriteId(2), false, vec![run(Lsn(4096), items)]);
+    ledger.on_store(WriteId(2), false, vec![batch(Lsn(4096), items)]);
     ledger
 }
 
@@ -42,13 +42,13 @@ fn recover(ledger: &mut Ledger, raft: &Raft) {
 }
 
 /// A replica that is unsure about the state named in `doubt`.
-fn doubter(hard: HardState, log: &[(u64, u32)], doubt: Doubt) -> Raft {
+fn unsure_replica(hard: HardState, log: &[(u64, u32)], doubt: Doubt) -> Raft {
     let tail = tail(Base::default(), log);
     Raft::doubting(Nanos(0), config(3), hard, tail, Index(0), doubt, 1)
 }
 
 #[test]
-fn a_disk_brings_back_what_was_durable_and_perhaps_more() {
+fn recovery_must_find_the_durable_writes_and_a_prefix_of_the_rest() {
     for log in [&DURABLE[..], &ALL] {
         recover(&mut ended(), &follower(hard(2, 1), log, 0));
         recover(&mut damaged(), &follower(hard(2, 1), log, 0));
@@ -62,14 +62,17 @@ fn a_disk_brings_back_what_was_durable_and_perhaps_more() {
         follower(hard(3, 0), &DURABLE, 0),
     ];
     for raft in others {
-        assert_breaks("a restart found what was never there", || {
-            recover(&mut ended(), &raft);
-        });
+        assert_violates(
+            "the recovered state matches no prefix of the writes",
+            || {
+                recover(&mut ended(), &raft);
+            },
+        );
     }
 }
 
 #[test]
-fn what_a_damaged_disk_has_lost_is_missed() {
+fn a_replica_that_lost_data_must_be_unsure() {
     let (log, votes) = (
         Doubt {
             log: true,
@@ -80,27 +83,45 @@ fn what_a_damaged_disk_has_lost_is_missed() {
             ..Doubt::default()
         },
     );
-    recover(&mut damaged(), &doubter(hard(2, 1), &ALL[..1], log));
-    recover(&mut damaged(), &doubter(hard(2, 0), &DURABLE, votes));
-    recover(&mut damaged(), &doubter(hard(1, 0), &[], Doubt::ALL));
-    let lies = [
-        ("lost blocks are not missed", hard(2, 1), &ALL[..1], votes),
-        ("a lost vote is not missed", hard(2, 0), &DURABLE[..], log),
-        ("a lost vote is not missed", hard(2, 2), &DURABLE, log),
+    recover(&mut damaged(), &unsure_replica(hard(2, 1), &ALL[..1], log));
+    recover(&mut damaged(), &unsure_replica(hard(2, 0), &DURABLE, votes));
+    recover(&mut damaged(), &unsure_replica(hard(1, 0), &[], Doubt::ALL));
+    let cases = [
+        (
+            "a replica lost blocks without becoming unsure",
+            hard(2, 1),
+            &ALL[..1],
+            votes,
+        ),
+        (
+            "a replica lost a vote without becoming unsure",
+            hard(2, 0),
+            &DURABLE[..],
+            log,
+        ),
+        (
+            "a replica lost a vote without becoming unsure",
+            hard(2, 2),
+            &DURABLE,
+            log,
+        ),
     ];
-    for (sentence, hard, blocks, doubt) in lies {
-        let raft = doubter(hard, blocks, doubt);
-        assert_breaks(sentence, || recover(&mut damaged(), &raft));
+    for (message, hard, blocks, doubt) in cases {
+        let raft = unsure_replica(hard, blocks, doubt);
+        assert_violates(message, || recover(&mut damaged(), &raft));
         let raft = follower(hard, blocks, 0);
-        assert_breaks(sentence, || recover(&mut damaged(), &raft));
+        assert_violates(message, || recover(&mut damaged(), &raft));
     }
 }
 
 #[test]
-fn a_vote_counts_though_its_disk_has_lost_it() {
+fn a_vote_counts_after_its_disk_has_lost_it() {
     let mut ledger = damaged();
-    recover(&mut ledger, &doubter(hard(2, 0), &DURABLE, Doubt::ALL));
-    let opening = run(Lsn(8192), vec![vote(3, 2)]);
+    recover(
+        &mut ledger,
+        &unsure_replica(hard(2, 0), &DURABLE, Doubt::ALL),
+    );
+    let opening = batch(Lsn(8192), vec![vote(3, 2)]);
     ledger.on_store(WriteId(1), true, vec![opening]);
     ledger.on_stored(WriteId(1));
     let has = |term, candidate| ledger.has_voted(0, Term(term), NodeId(candidate));
@@ -109,28 +130,31 @@ fn a_vote_counts_though_its_disk_has_lost_it() {
 }
 
 #[test]
-fn what_a_life_found_counts_once_it_is_synced() {
-    let next = |log: &[(u64, u32)], opens_life| {
+fn recovered_writes_must_be_synced() {
+    let next = |log: &[(u64, u32)], starts_generation| {
         let mut ledger = ended();
         recover(&mut ledger, &follower(hard(2, 1), log, 0));
-        // The new process writes after the recovered runs.
+        // The new process writes after the recovered batches.
         let lsn = Lsn(4096 * (log.len() as u64 - 1));
-        let opening = run(lsn, vec![vote(3, 0)]);
-        ledger.on_store(WriteId(1), opens_life, vec![opening]);
+        let opening = batch(lsn, vec![vote(3, 0)]);
+        ledger.on_store(WriteId(1), starts_generation, vec![opening]);
     };
     next(&DURABLE, true);
     next(&ALL, true);
-    assert_breaks("a life goes on with what it found and did not sync", || {
+    assert_violates("recovered writes are used without a sync", || {
         next(&ALL, false);
     });
 }
 
 #[test]
-fn what_a_life_found_behind_a_gap_counts_once_it_has_opened() {
+fn state_recovered_beyond_a_gap_is_binding_after_the_first_write() {
     let next = |has_opened: bool| {
         let mut ledger = damaged();
-        recover(&mut ledger, &doubter(hard(3, 2), &DURABLE, Doubt::ALL));
-        ledger.on_store(WriteId(1), true, vec![run(Lsn(8192), Vec::new())]);
+        recover(
+            &mut ledger,
+            &unsure_replica(hard(3, 2), &DURABLE, Doubt::ALL),
+        );
+        ledger.on_store(WriteId(1), true, vec![batch(Lsn(8192), Vec::new())]);
         if has_opened {
             ledger.on_stored(WriteId(1));
         }
@@ -139,11 +163,13 @@ fn what_a_life_found_behind_a_gap_counts_once_it_has_opened() {
         recover(&mut ledger, &follower(hard(2, 1), &DURABLE, 0));
     };
     next(false);
-    assert_breaks("a lost vote is not missed", || next(true));
+    assert_violates("a replica lost a vote without becoming unsure", || {
+        next(true)
+    });
 }
 
 #[test]
-fn runs_say_what_can_follow_what_was_there() {
+fn journal_items_must_continue_the_stored_state() {
     let checkpoint = |index, restores| Item::Checkpoint {
         group: LOG,
         index: Index(index),
@@ -154,7 +180,7 @@ fn runs_say_what_can_follow_what_was_there() {
     };
     let write = |item: Item| {
         let mut ledger = writing();
-        ledger.on_store(WriteId(3), false, vec![run(Lsn(8192), vec![item])]);
+        ledger.on_store(WriteId(3), false, vec![batch(Lsn(8192), vec![item])]);
         ledger.on_stored(WriteId(3));
         ledger.on_stored(WriteId(2));
     };
@@ -163,35 +189,35 @@ fn runs_say_what_can_follow_what_was_there() {
     blocks.into_iter().for_each(write);
     let checkpoints = [checkpoint(3, false), checkpoint(9, true)];
     checkpoints.into_iter().for_each(write);
-    let lies = [
-        ("a block leaves a hole behind it", stored(5, (2, 15))),
-        ("a durable term goes back", vote(1, 0)),
-        ("a durable vote is moved or taken back", vote(2, 2)),
-        ("a durable vote is moved or taken back", vote(2, 0)),
+    let cases = [
+        ("a stored block follows a gap", stored(5, (2, 15))),
+        ("a durable term decreases", vote(1, 0)),
+        ("a durable vote is changed or withdrawn", vote(2, 2)),
+        ("a durable vote is changed or withdrawn", vote(2, 0)),
         (
-            "a checkpoint speaks of blocks unheard of",
+            "a checkpoint covers blocks that were never stored",
             checkpoint(4, false),
         ),
-        ("a snapshot has a last block", checkpoint(0, true)),
+        ("a snapshot has no last block", checkpoint(0, true)),
     ];
-    for (sentence, item) in lies {
-        assert_breaks(sentence, || write(item));
+    for (message, item) in cases {
+        assert_violates(message, || write(item));
     }
-    assert_breaks("runs are written in order", || {
-        writing().on_store(WriteId(3), false, vec![run(Lsn(0), Vec::new())]);
+    assert_violates("batches are written out of order", || {
+        writing().on_store(WriteId(3), false, vec![batch(Lsn(0), Vec::new())]);
     });
 }
 
 #[test]
-fn the_persist_record_says_no_more_than_the_disk_has() {
+fn the_marker_must_not_be_ahead_of_the_journal() {
     let ledger = ended();
-    ledger.on_record(Lsn(4096));
-    let sentence = "the persist record says more than the disk has: 8192";
-    assert_breaks(sentence, || ledger.on_record(Lsn(8192)));
+    ledger.on_marker_write(Lsn(4096));
+    let message = "the durable-LSN marker is ahead of the journal: 8192";
+    assert_violates(message, || ledger.on_marker_write(Lsn(8192)));
 }
 
 #[test]
-fn segments_go_once_a_durable_checkpoint_has_given_them_up() {
+fn deleting_segments_needs_a_durable_checkpoint() {
     let checkpoint = Item::Checkpoint {
         group: LOG,
         index: Index(2),
@@ -200,35 +226,35 @@ fn segments_go_once_a_durable_checkpoint_has_given_them_up() {
         is_bare: false,
         first_segment: 2,
     };
-    let sentence = "segments are deleted that nobody gave up";
+    let message = "segments are deleted before a durable checkpoint releases them";
     let mut ledger = writing();
-    ledger.on_store(WriteId(3), false, vec![run(Lsn(8192), vec![checkpoint])]);
-    assert_breaks(sentence, || ledger.on_removed(LOG, 1));
+    ledger.on_store(WriteId(3), false, vec![batch(Lsn(8192), vec![checkpoint])]);
+    assert_violates(message, || ledger.on_removed(LOG, 1));
     ledger.on_stored(WriteId(2));
     ledger.on_stored(WriteId(3));
     ledger.on_removed(LOG, 2);
-    assert_breaks(sentence, || ledger.on_removed(LOG, 3));
+    assert_violates(message, || ledger.on_removed(LOG, 3));
 }
 
 #[test]
-fn a_disk_is_sound_again_once_a_restart_would_doubt_nothing() {
+fn a_disk_is_rebuilt_once_the_cleared_unsure_flag_is_durable() {
     let doubt = Doubt {
         log: true,
         ..Doubt::default()
     };
     let mut ledger = damaged();
-    recover(&mut ledger, &doubter(hard(2, 1), &ALL[..1], doubt));
+    recover(&mut ledger, &unsure_replica(hard(2, 1), &ALL[..1], doubt));
     let sure = follower(hard(2, 1), &ALL[..1], 0);
-    for (write, is_doubted) in [(1, true), (2, false)] {
+    for (write, is_unsure) in [(1, true), (2, false)] {
         let said = Item::Hard {
             group: LOG,
             hard: hard(2, 1),
-            is_doubted,
+            is_unsure,
         };
         let lsn = Lsn(4096 * (1 + write));
-        ledger.on_store(WriteId(write), write == 1, vec![run(lsn, vec![said])]);
+        ledger.on_store(WriteId(write), write == 1, vec![batch(lsn, vec![said])]);
         ledger.on_stored(WriteId(write));
-        ledger.mend(std::iter::once(&sure));
-        assert_eq!(ledger.take_mended(), !is_doubted);
+        ledger.track_rebuild(std::iter::once(&sure));
+        assert_eq!(ledger.take_rebuilt(), !is_unsure);
     }
 }

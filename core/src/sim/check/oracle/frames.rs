@@ -1,4 +1,4 @@
-//! Checks that what a frame promises is on its sender's disk.
+//! Checks that the votes and blocks that a frame acknowledges are on its sender's disk.
 
 use rkyv::util::AlignedVec;
 
@@ -32,7 +32,7 @@ impl Oracle {
         }
         let body = if is_aligned { body } else { &aligned };
         let Ok(message) = Message::read(header.kind, body) else {
-            panic!("a node sends what nobody can read")
+            panic!("a node sends a malformed frame")
         };
         match message {
             Message::VoteReply(body) if body.pre == 0 && body.granted == 1 => {
@@ -41,7 +41,7 @@ impl Oracle {
                 let hard = disk.hard(group);
                 assert!(
                     disk.has_voted(group, term, to),
-                    "a vote for {to} in {term} leaves, durable is {hard:?}"
+                    "a vote for {to} in term {term} is sent before it is durable: the disk has {hard:?}"
                 );
             }
             Message::VoteRequest(body) if body.pre == 0 => {
@@ -49,7 +49,7 @@ impl Oracle {
                 let hard = disk.hard(self.group(body.group.to_native()));
                 assert!(
                     hard.term >= term,
-                    "a candidacy leaves before it is durable: {hard:?}"
+                    "a vote request is sent before its term is durable: {hard:?}"
                 );
             }
             Message::VoteRequest(body) => {
@@ -72,11 +72,11 @@ impl Oracle {
                 let term = Term(body.term.to_native());
                 assert!(
                     hard.term > term || self.is_durable(node, group, term, index),
-                    "{index} is acknowledged and not durable"
+                    "block {index} is acknowledged before it is durable"
                 );
                 assert!(
                     hard.term.0 >= body.term.to_native(),
-                    "a term is used and not durable"
+                    "a reply is sent before its term is durable"
                 );
             }
             Message::HeartbeatAck(body) => {
@@ -86,18 +86,18 @@ impl Oracle {
                     let term = Term(ack.term.to_native());
                     assert!(
                         self.is_durable(node, group, term, index),
-                        "{index} is called durable and is not"
+                        "a heartbeat reply wrongly reports block {index} as durable"
                     );
                 }
             }
             Message::AppendEntries(body) => {
                 let term = Term(body.term.to_native());
-                let leader = self.truths[self.group(body.group.to_native())]
+                let leader = self.records[self.group(body.group.to_native())]
                     .leaders
                     .get(&term);
                 assert!(
                     leader == Some(&node),
-                    "blocks leave in {term}, which their sender does not lead"
+                    "a node sends blocks in term {term} without being its leader"
                 );
             }
             _ => {}

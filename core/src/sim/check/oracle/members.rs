@@ -50,7 +50,7 @@ impl Oracle {
     pub(crate) fn add_log(&mut self, group: GroupId, founders: &[NodeId]) -> usize {
         let position = self.group(group.0);
         let founders = Configuration::new(founders, &[], &[]).expect("valid founders");
-        self.truths[position]
+        self.records[position]
             .configurations
             .insert((Index(0), 0), founders);
         position
@@ -65,15 +65,15 @@ impl Oracle {
 
     /// The index and checksum of the last known configuration block in a replica's log.
     pub(super) fn configuration_key(&self, group: usize, raft: &Raft) -> (Index, u32) {
-        let truth = &self.truths[group];
+        let record = &self.records[group];
         let is_in_log = |(index, sum): &(Index, u32)| match *index {
             Index(0) => true,
             index if index <= raft.tail().base().index => {
-                truth.committed[index.0 as usize - 1].sum == *sum
+                record.committed[index.0 as usize - 1].sum == *sum
             }
             index => sum_at(raft, index) == *sum,
         };
-        truth
+        record
             .configurations
             .keys()
             .copied()
@@ -87,7 +87,7 @@ impl Oracle {
             self.configuration_key(group, raft),
             raft.configuration_block(),
         );
-        let known = &mut self.truths[group].configurations;
+        let known = &mut self.records[group].configurations;
         if raft.is_leader() && block.term == raft.term() && block.index > key.0 {
             assert!(
                 raft.tail().term_at(raft.commit()) == Some(raft.term()),
@@ -115,7 +115,7 @@ impl Oracle {
         };
         assert!(
             !raft.is_leader() || is_quorum(members, |node| silent_at(node) >= raft.deadline()),
-            "a leader would outlast its quorum's silence"
+            "a leader would not step down after losing its quorum"
         );
     }
 }

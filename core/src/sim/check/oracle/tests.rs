@@ -15,21 +15,21 @@ use crate::log::block::Block;
 use crate::log::{Tail, WriteId};
 use crate::raft::Outbox;
 use crate::sim::check::fixtures::{
-    LOG, append, assert_breaks, config, follower, hard, leader, run, stored, swarm, tail, vote,
+    LOG, append, assert_violates, batch, config, follower, hard, leader, stored, swarm, tail, vote,
 };
 use crate::sim::check::journal::Item;
 use crate::sim::world::node::CLUSTER;
 
 /// The committed blocks: one of term 1 and one of term 2.
-const DECIDED: [(u64, u32); 2] = [(1, 11), (2, 12)];
-/// `DECIDED`, plus a new block of the leader.
+const COMMITTED: [(u64, u32); 2] = [(1, 11), (2, 12)];
+/// `COMMITTED`, plus a new block of the leader.
 const MORE: [(u64, u32); 3] = [(1, 11), (2, 12), (2, 13)];
 
 impl Oracle {
     /// Marks a block of the first log as committed, bypassing the commit checks.
-    pub(crate) fn decided(&mut self, block: &[u8]) {
-        let block = Block::check(block).expect("a block as it is built");
-        let (header, truth) = (block.header(), &mut self.truths[0]);
+    pub(crate) fn commit_unchecked(&mut self, block: &[u8]) {
+        let block = Block::check(block).expect("a valid block");
+        let (header, record) = (block.header(), &mut self.records[0]);
         let appends = block.appends().map(|append| Appended {
             producer: append.header.producer.0,
             epoch: append.header.epoch.0,
@@ -44,8 +44,10 @@ impl Oracle {
             trim: block.trim().map(|before| before.0),
         };
         let marks = &mut Marks::default();
-        truth.past.decide(header.index, Some(&content), marks);
-        truth.committed.push(Committed {
+        record
+            .trim_history
+            .on_commit(header.index, Some(&content), marks);
+        record.committed.push(Committed {
             sum: header.sum,
             end_offset: header.next_offset().0,
             term: header.term,
@@ -68,12 +70,12 @@ impl Cluster {
         };
         for node in [0, 1] {
             cluster.write(node, vote(2, 1));
-            cluster.write(node, stored(1, DECIDED[0]));
-            cluster.write(node, stored(2, DECIDED[1]));
+            cluster.write(node, stored(1, COMMITTED[0]));
+            cluster.write(node, stored(2, COMMITTED[1]));
         }
-        cluster.hear(0, &leader(2, &DECIDED, 0));
-        cluster.hear(1, &follower(hard(2, 1), &DECIDED, 2));
-        cluster.hear(2, &follower(hard(2, 0), &[], 0));
+        cluster.observe(0, &leader(2, &COMMITTED, 0));
+        cluster.observe(1, &follower(hard(2, 1), &COMMITTED, 2));
+        cluster.observe(2, &follower(hard(2, 0), &[], 0));
         cluster
     }
 
@@ -81,12 +83,12 @@ impl Cluster {
     fn write(&mut self, node: Party, item: Item) {
         let ledger = &mut self.oracle.ledgers[node];
         let (write, lsn) = (WriteId(ledger.write_count()), ledger.end());
-        ledger.on_store(write, false, vec![run(lsn, vec![item])]);
+        ledger.on_store(write, false, vec![batch(lsn, vec![item])]);
         ledger.on_stored(write);
     }
 
     /// Checks `raft` as a node's state after a step.
-    fn hear(&mut self, node: Party, raft: &Raft) {
+    fn observe(&mut self, node: Party, raft: &Raft) {
         self.oracle.check_replica(node, 0, raft, &mut self.marks);
         self.oracle.check_durable(node, 0, raft);
     }
@@ -96,7 +98,7 @@ impl Cluster {
         for voter in [node, other] {
             self.write(voter, vote(3, node_id(node).0));
         }
-        self.hear(node, &leader(3, log, commit));
+        self.observe(node, &leader(3, log, commit));
     }
 
     /// Checks a message from `node` to the third node.
@@ -105,7 +107,7 @@ impl Cluster {
     }
 
     fn send_frame(&self, node: Party, frame: &[u8]) {
-        let header = FrameHeader::read(frame).expect("as it was written");
+        let header = FrameHeader::read(frame).expect("a valid header");
         self.oracle.on_sent(node, NodeId(3), &header, frame);
     }
 }
@@ -150,7 +152,7 @@ fn found(index: u64, sum: u32) -> Raft {
 
 /// A replica that follows this node in the second term.
 fn follower_of(leader: u64) -> Raft {
-    let mut raft = follower(hard(2, 0), &DECIDED, 2);
+    let mut raft = follower(hard(2, 0), &COMMITTED, 2);
     let (now, from, out) = (Nanos(1), NodeId(leader), &mut Outbox::default());
     assert!(!raft.offer(now, from, Term(2), &Base::default(), out));
     raft
@@ -169,21 +171,21 @@ fn candidate() -> Raft {
 }
 
 /// A leader that has started a round to confirm its leadership for a read.
-fn asking() -> Raft {
-    let (mut raft, mut out) = (leader(2, &DECIDED, 0), Outbox::default());
+fn confirming_read() -> Raft {
+    let (mut raft, mut out) = (leader(2, &COMMITTED, 0), Outbox::default());
     raft.read(Nanos(1), 1, &mut out);
     raft.flush(Nanos(1), &mut out);
     raft
 }
 
 #[test]
-fn what_is_true_of_replicas_is_accepted() {
+fn valid_replica_states_are_accepted() {
     let mut cluster = Cluster::new();
-    cluster.hear(2, &restored(2, 12));
+    cluster.observe(2, &restored(2, 12));
     cluster.oracle.begin(2, 0, &found(2, 12));
     cluster.write(0, stored(3, MORE[2]));
     cluster.write(1, stored(3, MORE[2]));
-    cluster.hear(0, &leader(2, &MORE, 0));
+    cluster.observe(0, &leader(2, &MORE, 0));
     // A voter may reach a later term before the leader receives its vote.
     cluster.write(0, vote(3, 2));
     cluster.write(0, vote(4, 1));
@@ -192,45 +194,48 @@ fn what_is_true_of_replicas_is_accepted() {
 }
 
 #[test]
-fn a_lie_about_replicas_is_found() {
-    type Lie = fn(&mut Cluster);
-    let lies: [(&str, Lie); 18] = [
+fn safety_violations_are_detected() {
+    type Mutation = fn(&mut Cluster);
+    let cases: [(&str, Mutation); 18] = [
         ("two leaders of term 2: 0 and 1", |cluster| {
-            cluster.hear(1, &leader(2, &DECIDED, 0));
+            cluster.observe(1, &leader(2, &COMMITTED, 0));
         }),
         (
-            "elected in term 3, and 1 disks have a vote for it",
-            |cluster| cluster.elect(1, 1, &DECIDED, 2),
+            "a leader of term 3 is elected with only 1 durable votes",
+            |cluster| cluster.elect(1, 1, &COMMITTED, 2),
         ),
         (
-            "elected in term 3, and 1 disks have a vote for it",
+            "a leader of term 3 is elected with only 1 durable votes",
             |cluster| {
                 // A later term on other disks is no evidence that they voted.
                 cluster.write(0, vote(4, 0));
                 cluster.write(2, vote(4, 0));
-                cluster.elect(1, 1, &DECIDED, 2);
+                cluster.elect(1, 1, &COMMITTED, 2);
             },
         ),
         ("a leader lacks committed blocks", |cluster| {
             cluster.elect(2, 1, &[], 0);
         }),
-        ("a leader has another block at 2", |cluster| {
-            cluster.write(2, stored(1, DECIDED[0]));
-            cluster.write(2, stored(2, (1, 99)));
-            cluster.elect(2, 1, &[DECIDED[0], (1, 99)], 0);
-        }),
-        ("two blocks of index 2 and term 2", |cluster| {
-            cluster.hear(2, &follower(hard(2, 0), &[DECIDED[0], (2, 99)], 0));
+        (
+            "a leader's block 2 differs from the committed one",
+            |cluster| {
+                cluster.write(2, stored(1, COMMITTED[0]));
+                cluster.write(2, stored(2, (1, 99)));
+                cluster.elect(2, 1, &[COMMITTED[0], (1, 99)], 0);
+            },
+        ),
+        ("two blocks have index 2 and term 2", |cluster| {
+            cluster.observe(2, &follower(hard(2, 0), &[COMMITTED[0], (2, 99)], 0));
         }),
         ("two blocks are committed at 2", |cluster| {
-            cluster.hear(2, &follower(hard(2, 0), &[DECIDED[0], (1, 99)], 2));
+            cluster.observe(2, &follower(hard(2, 0), &[COMMITTED[0], (1, 99)], 2));
         }),
-        ("block 3 is committed, and 1 disks have it", |cluster| {
+        ("block 3 is committed on only 1 disks", |cluster| {
             cluster.write(0, stored(3, MORE[2]));
-            cluster.hear(0, &leader(2, &MORE, 0));
+            cluster.observe(0, &leader(2, &MORE, 0));
         }),
-        ("who does not lead knows of a commit first", |cluster| {
-            cluster.hear(1, &follower(hard(2, 1), &MORE, 3));
+        ("a follower commits a block before its leader", |cluster| {
+            cluster.observe(1, &follower(hard(2, 1), &MORE, 3));
         }),
         (
             "a leader commits by counting a block of an older term",
@@ -240,40 +245,40 @@ fn a_lie_about_replicas_is_found() {
                 cluster.elect(0, 1, &MORE, 3);
             },
         ),
-        ("what is committed here is cut", |cluster| {
-            cluster.hear(1, &follower(hard(2, 1), &DECIDED[..1], 1));
+        ("a committed block is truncated", |cluster| {
+            cluster.observe(1, &follower(hard(2, 1), &COMMITTED[..1], 1));
         }),
-        ("a commit index goes back", |cluster| {
-            cluster.hear(1, &follower(hard(2, 1), &DECIDED, 1));
+        ("a commit index decreases", |cluster| {
+            cluster.observe(1, &follower(hard(2, 1), &COMMITTED, 1));
         }),
-        ("a term goes back", |cluster| {
-            cluster.hear(2, &follower(hard(1, 0), &[], 0));
+        ("a term decreases", |cluster| {
+            cluster.observe(2, &follower(hard(1, 0), &[], 0));
         }),
         (
-            "claims 3 durable, and the disk does not have it",
-            |cluster| cluster.hear(1, &follower(hard(2, 1), &MORE, 2)),
+            "block 3 is reported durable but is not on disk",
+            |cluster| cluster.observe(1, &follower(hard(2, 1), &MORE, 2)),
         ),
-        ("what is committed is given up", |cluster| {
-            cluster.hear(1, &restored(2, 12));
+        ("a snapshot replaces committed blocks", |cluster| {
+            cluster.observe(1, &restored(2, 12));
         }),
-        ("a log begins behind what is not decided", |cluster| {
-            cluster.hear(2, &restored(2, 99));
+        ("a snapshot ends at an uncommitted block", |cluster| {
+            cluster.observe(2, &restored(2, 99));
         }),
-        ("a log begins behind what is not decided", |cluster| {
-            cluster.hear(2, &restored(3, 13));
+        ("a snapshot ends at an uncommitted block", |cluster| {
+            cluster.observe(2, &restored(3, 13));
         }),
-        ("a segment holds what is not committed", |cluster| {
+        ("a segment holds an uncommitted block", |cluster| {
             cluster.oracle.begin(2, 0, &found(2, 99));
         }),
     ];
-    for (sentence, lie) in lies {
+    for (message, mutate) in cases {
         let mut cluster = Cluster::new();
-        assert_breaks(sentence, || lie(&mut cluster));
+        assert_violates(message, || mutate(&mut cluster));
     }
 }
 
 #[test]
-fn a_replica_that_cannot_have_become_another_is_found() {
+fn invalid_state_transitions_are_detected() {
     let next = |before: &Raft, after: &Raft| {
         let mut oracle = Cluster::new().oracle;
         assert!(oracle.check_state(0, 0, before));
@@ -283,8 +288,8 @@ fn a_replica_that_cannot_have_become_another_is_found() {
     let leads = leader(3, &MORE, 1);
     next(&voted, &follower(hard(3, 1), &MORE, 3));
     next(&leads, &leader(3, &MORE, 3));
-    next(&leads, &follower(hard(4, 2), &DECIDED, 2));
-    let lies = [
+    next(&leads, &follower(hard(4, 2), &COMMITTED, 2));
+    let cases = [
         (
             "terms never go down",
             &voted,
@@ -298,7 +303,7 @@ fn a_replica_that_cannot_have_become_another_is_found() {
         (
             "the base never goes down",
             &found(2, 12),
-            follower(hard(2, 0), &DECIDED, 2),
+            follower(hard(2, 0), &COMMITTED, 2),
         ),
         (
             "a vote is never moved or taken back",
@@ -306,23 +311,27 @@ fn a_replica_that_cannot_have_become_another_is_found() {
             follower(hard(3, 2), &MORE, 1),
         ),
         ("leaders are elected", &voted, leader(3, &MORE, 1)),
-        ("a leader only appends", &leads, leader(3, &DECIDED, 1)),
+        ("a leader only appends", &leads, leader(3, &COMMITTED, 1)),
         (
             "a leader changes no block",
             &leads,
-            leader(3, &[DECIDED[0], (1, 12), (1, 13)], 1),
+            leader(3, &[COMMITTED[0], (1, 12), (1, 13)], 1),
         ),
         ("a leader does not run against itself", &leads, candidate()),
         ("a term has one leader", &follower_of(2), follower_of(3)),
-        ("rounds never go down", &asking(), leader(2, &DECIDED, 0)),
+        (
+            "rounds never go down",
+            &confirming_read(),
+            leader(2, &COMMITTED, 0),
+        ),
     ];
-    for (sentence, before, after) in lies {
-        assert_breaks(sentence, || next(before, &after));
+    for (message, before, after) in cases {
+        assert_violates(message, || next(before, &after));
     }
 }
 
 #[test]
-fn a_log_begins_where_it_was_decided() {
+fn a_start_offset_must_come_from_a_committed_trim() {
     let cluster = || {
         let mut cluster = Cluster::new();
         let trim = Content {
@@ -332,31 +341,31 @@ fn a_log_begins_where_it_was_decided() {
             appends: Vec::new(),
             trim: Some(2),
         };
-        let past = &mut cluster.oracle.truths[0].past;
+        let trim_history = &mut cluster.oracle.records[0].trim_history;
         let first = Content {
             appends: vec![append(1, 0, 3)],
             trim: None,
             ..trim.clone()
         };
-        past.decide(Index(1), Some(&first), &mut cluster.marks);
-        past.decide(Index(2), Some(&trim), &mut cluster.marks);
+        trim_history.on_commit(Index(1), Some(&first), &mut cluster.marks);
+        trim_history.on_commit(Index(2), Some(&trim), &mut cluster.marks);
         cluster.oracle.check_start(1, 0, 2);
         cluster.oracle.check_start(2, 0, 0);
         cluster
     };
-    let lies = [
-        ("a log's start goes back", 1, 0),
-        ("a replica begins at 0, and 2 is decided", 0, 0),
-        ("nobody decided to begin at 1", 2, 1),
+    let cases = [
+        ("a log's start offset decreases", 1, 0),
+        ("a replica starts at 0 despite a committed trim to 2", 0, 0),
+        ("no committed trim starts the log at 1", 2, 1),
     ];
-    for (sentence, node, start) in lies {
+    for (message, node, start) in cases {
         let mut cluster = cluster();
-        assert_breaks(sentence, || cluster.oracle.check_start(node, 0, start));
+        assert_violates(message, || cluster.oracle.check_start(node, 0, start));
     }
 }
 
 #[test]
-fn a_promise_that_is_not_durable_is_found() {
+fn messages_sent_before_their_state_is_durable_are_detected() {
     let granted = |term| VoteReply {
         term,
         granted: 1,
@@ -396,48 +405,57 @@ fn a_promise_that_is_not_durable_is_found() {
     cluster.send(1, &ack(2, 2));
     cluster.send(1, &beat(2));
     cluster.send(0, &blocks);
-    let lies: [(&str, &dyn Fn()); 7] = [
-        ("a vote for 3 in 1 leaves, durable is", &|| {
-            cluster.send(1, &granted(1));
-        }),
-        ("a vote for 3 in 2 leaves, durable is", &|| {
-            cluster.send(1, &granted(2));
-        }),
-        ("a candidacy leaves before it is durable", &|| {
+    let cases: [(&str, &dyn Fn()); 7] = [
+        (
+            "a vote for 3 in term 1 is sent before it is durable: the disk has",
+            &|| {
+                cluster.send(1, &granted(1));
+            },
+        ),
+        (
+            "a vote for 3 in term 2 is sent before it is durable: the disk has",
+            &|| {
+                cluster.send(1, &granted(2));
+            },
+        ),
+        ("a vote request is sent before its term is durable", &|| {
             cluster.send(1, &candidacy(3));
         }),
-        ("3 is acknowledged and not durable", &|| {
+        ("block 3 is acknowledged before it is durable", &|| {
             cluster.send(1, &ack(2, 3));
         }),
-        ("a term is used and not durable", &|| {
+        ("a reply is sent before its term is durable", &|| {
             cluster.send(1, &ack(3, 2));
         }),
-        ("3 is called durable and is not", &|| {
-            cluster.send(1, &beat(3));
-        }),
         (
-            "blocks leave in 2, which their sender does not lead",
+            "a heartbeat reply wrongly reports block 3 as durable",
+            &|| {
+                cluster.send(1, &beat(3));
+            },
+        ),
+        (
+            "a node sends blocks in term 2 without being its leader",
             &|| cluster.send(1, &blocks),
         ),
     ];
-    for (sentence, lie) in lies {
-        assert_breaks(sentence, lie);
+    for (message, mutate) in cases {
+        assert_violates(message, mutate);
     }
     let mut torn = frame(&beat(2));
     torn[HEADER_SIZE..].fill(0xff);
-    assert_breaks("a node sends what nobody can read", || {
+    assert_violates("a node sends a malformed frame", || {
         cluster.send_frame(1, &torn);
     });
 }
 
 #[test]
-fn appends_are_decided_once_and_in_order() {
-    let second_life = Appended {
+fn appends_must_commit_once_and_in_order() {
+    let second_epoch = Appended {
         epoch: 2,
         ..append(1, 0, 1)
     };
-    let decide = |last: Appended| {
-        let mut truth = Truth::default();
+    let on_commit = |last: Appended| {
+        let mut record = GroupRecord::default();
         let appends = [append(1, 0, 2), append(2, 0, 1), append(1, 2, 1)];
         for (index, append) in (1..).map(Index).zip(appends.into_iter().chain([last])) {
             let content = Content {
@@ -447,16 +465,16 @@ fn appends_are_decided_once_and_in_order() {
                 appends: vec![append],
                 trim: None,
             };
-            truth.contents.insert((index, 0), content);
-            truth.decide(index, 0, &mut Marks::default());
+            record.contents.insert((index, 0), content);
+            record.on_commit(index, 0, &mut Marks::default());
         }
-        truth
+        record
     };
-    decide(append(1, 3, 1));
-    let mut truth = decide(second_life);
+    on_commit(append(1, 3, 1));
+    let mut record = on_commit(second_epoch);
     for again in [append(1, 2, 1), append(1, 0, 2), append(1, 4, 1)] {
-        assert_breaks("an append is decided twice or out of order", || {
-            decide(again);
+        assert_violates("an append is committed twice or out of order", || {
+            on_commit(again);
         });
     }
     let content = Content {
@@ -466,40 +484,40 @@ fn appends_are_decided_once_and_in_order() {
         appends: vec![append(1, 3, 1)],
         trim: None,
     };
-    truth.contents.insert((Index(5), 0), content);
-    assert_breaks("a fenced life of a producer is decided", || {
-        truth.decide(Index(5), 0, &mut Marks::default());
+    record.contents.insert((Index(5), 0), content);
+    assert_violates("an append of a fenced producer epoch is committed", || {
+        record.on_commit(Index(5), 0, &mut Marks::default());
     });
 }
 
 #[test]
-fn what_raft_rules_out_is_found() {
+fn protocol_faults_reported_by_raft_are_detected() {
     let none = Faults::default();
-    assert_faultless(&none);
-    let lies = [
+    assert_no_faults(&none);
+    let cases = [
         (
-            "a contradiction was seen",
+            "a replica reports conflicting committed blocks",
             Faults {
                 disagreement_count: 1,
                 ..none
             },
         ),
         (
-            "a peer sent nonsense",
+            "a replica reports a malformed message",
             Faults {
                 malformed_count: 1,
                 ..none
             },
         ),
         (
-            "a stranger was heard",
+            "a replica reports an unknown sender",
             Faults {
                 unknown_sender_count: 1,
                 ..none
             },
         ),
     ];
-    for (sentence, faults) in lies {
-        assert_breaks(sentence, || assert_faultless(&faults));
+    for (message, faults) in cases {
+        assert_violates(message, || assert_no_faults(&faults));
     }
 }

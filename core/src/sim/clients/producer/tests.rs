@@ -1,27 +1,27 @@
 //! Tests that the producer's checks reject minimally wrong replies.
 
 use super::*;
-use crate::sim::check::fixtures::{Court, LOG, append, assert_breaks, block};
+use crate::sim::check::fixtures::{Fixture, LOG, append, assert_violates, block};
 
 /// A producer whose first append is pending as request 7 and already committed, followed by another
 /// producer's.
-fn under_way() -> (Court, Producer) {
+fn in_flight() -> (Fixture, Producer) {
     let blocks = [
         block(1, 0, &[append(1, 0, 1)]),
         block(2, 1, &[append(2, 0, 1)]),
     ];
-    let mut court = Court::new(&blocks);
+    let mut fixture = Fixture::new(&blocks);
     let mut producer = Producer::new(1, LOG, 0);
-    let (_, mut context) = court.open();
-    let mut pending = producer.sealed(0, 1, 0, &mut context);
+    let (_, mut context) = fixture.open();
+    let mut pending = producer.new_append(0, 1, 0, &mut context);
     pending.request = Some(7);
     producer.pending.push_back(pending);
-    (court, producer)
+    (fixture, producer)
 }
 
-fn tell(court: &mut Court, producer: &mut Producer, reply: &ArchivedAppendReply) {
-    let (line, mut context) = court.open();
-    producer.on_reply(reply, line, &mut context);
+fn deliver(fixture: &mut Fixture, producer: &mut Producer, reply: &ArchivedAppendReply) {
+    let (connection, mut context) = fixture.open();
+    producer.on_reply(reply, connection, &mut context);
 }
 
 fn committed(offset: u64) -> ArchivedAppendReply {
@@ -46,36 +46,36 @@ fn refused(reason: NotCommittedReason) -> ArchivedAppendReply {
 }
 
 #[test]
-fn an_append_is_acknowledged_at_one_place_however_often() {
-    let (mut court, mut producer) = under_way();
-    tell(&mut court, &mut producer, &committed(0));
-    tell(&mut court, &mut producer, &committed(0));
-    assert_eq!((court.marks.acked, court.marks.acked_twice), (1, 1));
-    assert_breaks("(1, 1) 0 is at 0 and at 1", || {
-        tell(&mut court, &mut producer, &committed(1));
+fn repeated_acknowledgements_must_have_the_same_offset() {
+    let (mut fixture, mut producer) = in_flight();
+    deliver(&mut fixture, &mut producer, &committed(0));
+    deliver(&mut fixture, &mut producer, &committed(0));
+    assert_eq!((fixture.marks.acked, fixture.marks.acked_twice), (1, 1));
+    assert_violates("append (1, 1) 0 is acknowledged at both 0 and 1", || {
+        deliver(&mut fixture, &mut producer, &committed(1));
     });
-    let (mut court, mut forgetful) = under_way();
+    let (mut fixture, mut forgetful) = in_flight();
     forgetful.acked.clone_from(&producer.acked);
     forgetful.pending.clear();
-    assert_breaks("it was acknowledged before", || {
-        tell(&mut court, &mut forgetful, &committed(0));
+    assert_violates("a duplicate acknowledgement has no original", || {
+        deliver(&mut fixture, &mut forgetful, &committed(0));
     });
-    assert_breaks("it is acknowledged for the first time", || {
-        let (_, mut producer) = under_way();
-        tell(&mut court, &mut producer, &committed(0));
+    assert_violates("a pending append was already acknowledged", || {
+        let (_, mut producer) = in_flight();
+        deliver(&mut fixture, &mut producer, &committed(0));
     });
 }
 
 #[test]
-fn an_answer_that_cannot_be_is_found() {
-    let (mut court, mut producer) = under_way();
+fn impossible_append_replies_are_detected() {
+    let (mut fixture, mut producer) = in_flight();
     let reply = refused(NotCommittedReason::NotLeader);
-    tell(&mut court, &mut producer, &reply);
-    assert_eq!(court.marks.refused, 1);
-    let lies = [
-        ("acknowledged at 2 and not committed", committed(2)),
+    deliver(&mut fixture, &mut producer, &reply);
+    assert_eq!(fixture.marks.refused, 1);
+    let cases = [
+        ("an append acknowledged at 2 is not committed", committed(2)),
         (
-            "the newest life of a producer is fenced",
+            "an append with the newest token is fenced",
             refused(NotCommittedReason::Fenced),
         ),
         (
@@ -83,8 +83,8 @@ fn an_answer_that_cannot_be_is_found() {
             refused(NotCommittedReason::Malformed),
         ),
     ];
-    for (sentence, reply) in lies {
-        let (mut court, mut producer) = under_way();
-        assert_breaks(sentence, || tell(&mut court, &mut producer, &reply));
+    for (message, reply) in cases {
+        let (mut fixture, mut producer) = in_flight();
+        assert_violates(message, || deliver(&mut fixture, &mut producer, &reply));
     }
 }

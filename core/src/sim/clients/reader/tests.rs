@@ -3,14 +3,14 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::sim::check::fixtures::{Court, LOG, append, assert_breaks, block, trim};
+use crate::sim::check::fixtures::{Fixture, LOG, append, assert_violates, block, trim};
 
 const REQUEST: u64 = 7;
 
 /// An answer to a linearizable read, with what the reader knew before.
-struct Told {
+struct Case {
     reader: Reader,
-    asked: Asked,
+    pending: Request,
     outcome: FetchOutcome,
     first: u64,
     end: u64,
@@ -26,19 +26,19 @@ fn log() -> [BytesMut; 3] {
     ]
 }
 
-impl Told {
+impl Case {
     /// A correct reply with all records from the second on.
-    fn new(asked_at: u64) -> Self {
+    fn new(requested_at: u64) -> Self {
         Self {
             reader: Reader::new(LOG, 0),
-            asked: Asked {
+            pending: Request {
                 request: REQUEST,
                 from: 1,
                 mode: ReadMode::Linearizable,
                 sent_at: Nanos(0),
                 wait: Nanos(0),
                 known_end: 3,
-                asked_at,
+                requested_at,
                 known_start: 1,
                 trim: None,
             },
@@ -50,100 +50,102 @@ impl Told {
     }
 
     /// Turns this into an empty reply with `outcome`, to a read at `from`.
-    fn nothing(&mut self, outcome: FetchOutcome, from: u64) {
-        (self.outcome, self.asked.from) = (outcome, from);
+    fn empty(&mut self, outcome: FetchOutcome, from: u64) {
+        (self.outcome, self.pending.from) = (outcome, from);
         self.payload.clear();
     }
 }
 
 /// Delivers the correct reply to a reader, after `change` has modified it.
-fn tell(change: impl FnOnce(&mut Told)) -> Reader {
-    let mut court = Court::new(&log());
-    let mut told = Told::new(court.history.moment());
-    change(&mut told);
+fn deliver(change: impl FnOnce(&mut Case)) -> Reader {
+    let mut fixture = Fixture::new(&log());
+    let mut case = Case::new(fixture.history.tick());
+    change(&mut case);
     let reply = ArchivedFetchReply {
         request: REQUEST.into(),
-        end_offset: told.end.into(),
-        first_offset: told.first.into(),
+        end_offset: case.end.into(),
+        first_offset: case.first.into(),
         term: 1.into(),
         leader: 0.into(),
         retry_after_us: 0.into(),
-        outcome: told.outcome.code(),
+        outcome: case.outcome.code(),
     };
-    let (line, mut context) = court.open();
-    told.reader.asked = Some(told.asked);
-    let payload = &told.payload;
-    told.reader
-        .on_reply(&reply, payload, false, line, &mut context);
-    told.reader
+    let (connection, mut context) = fixture.open();
+    case.reader.pending = Some(case.pending);
+    let payload = &case.payload;
+    case.reader
+        .on_reply(&reply, payload, false, connection, &mut context);
+    case.reader
 }
 
 #[test]
-fn what_is_true_of_a_log_is_accepted() {
-    assert_eq!(tell(|_| {}).cursor, 3);
-    assert_eq!(tell(|told| told.nothing(FetchOutcome::Ok, 3)).cursor, 3);
+fn valid_fetch_replies_are_accepted() {
+    assert_eq!(deliver(|_| {}).cursor, 3);
+    assert_eq!(deliver(|case| case.empty(FetchOutcome::Ok, 3)).cursor, 3);
     assert_eq!(
-        tell(|told| told.nothing(FetchOutcome::BeyondEnd, 4)).cursor,
+        deliver(|case| case.empty(FetchOutcome::BeyondEnd, 4)).cursor,
         0
     );
     assert_eq!(
-        tell(|told| told.nothing(FetchOutcome::Trimmed, 0)).cursor,
+        deliver(|case| case.empty(FetchOutcome::Trimmed, 0)).cursor,
         1
     );
 }
 
 #[test]
-fn a_lie_about_a_log_is_found() {
-    type Lie = fn(&mut Told);
-    let lies: [(&str, Lie); 14] = [
-        ("blocks behind the end are given", |told| told.end = 2),
-        ("nothing is given before the end", |told| {
-            told.nothing(FetchOutcome::Ok, 1);
+fn wrong_fetch_replies_are_detected() {
+    type Mutation = fn(&mut Case);
+    let cases: [(&str, Mutation); 14] = [
+        ("a read returns blocks beyond the end", |case| case.end = 2),
+        ("a read below the end returns no blocks", |case| {
+            case.empty(FetchOutcome::Ok, 1);
         }),
-        ("what was gone at 2 is there again at 1", |told| {
-            told.reader.start_seen = 2;
+        ("a log trimmed to 2 returns offset 1", |case| {
+            case.reader.start_seen = 2;
+        }),
+        ("a linearizable read returns trimmed records", |case| {
+            case.pending.known_start = 2;
+        }),
+        ("a connection's end offset decreases: 3 after 4", |case| {
+            case.reader.end_seen = 4;
+        }),
+        ("a read returns end 4 beyond the committed end 3", |case| {
+            case.end = 4
         }),
         (
-            "a linearizable read is given what was gone before",
-            |told| {
-                told.asked.known_start = 2;
+            "a linearizable read returns end 3 after 4 was known",
+            |case| case.pending.known_end = 4,
+        ),
+        ("3 is not beyond 3", |case| {
+            case.empty(FetchOutcome::BeyondEnd, 3);
+        }),
+        ("1 is not below 1", |case| {
+            case.empty(FetchOutcome::Trimmed, 1);
+        }),
+        ("a log's start offset decreases", |case| {
+            case.empty(FetchOutcome::Trimmed, 0);
+            case.reader.start_seen = 2;
+        }),
+        ("no committed trim starts the log at 2", |case| {
+            case.empty(FetchOutcome::Trimmed, 0);
+            case.first = 2;
+        }),
+        ("a read of log 1 from 1 fails: damaged", |case| {
+            case.empty(FetchOutcome::Damaged, 1);
+        }),
+        ("a read of log 1 from 1 fails: unknown_log", |case| {
+            case.empty(FetchOutcome::UnknownLog, 1);
+        }),
+        (
+            "the first block starts after the requested offset",
+            |case| {
+                case.pending.from = 0;
             },
         ),
-        ("the end goes back for a reader: 3 after 4", |told| {
-            told.reader.end_seen = 4;
-        }),
-        ("a reader is told of 4, committed is 3", |told| told.end = 4),
-        (
-            "a linearizable read sees 3, and 4 was known before",
-            |told| told.asked.known_end = 4,
-        ),
-        ("3 is not beyond 3", |told| {
-            told.nothing(FetchOutcome::BeyondEnd, 3);
-        }),
-        ("1 is not below 1", |told| {
-            told.nothing(FetchOutcome::Trimmed, 1);
-        }),
-        ("a log's start goes back", |told| {
-            told.nothing(FetchOutcome::Trimmed, 0);
-            told.reader.start_seen = 2;
-        }),
-        ("nobody decided to begin at 2", |told| {
-            told.nothing(FetchOutcome::Trimmed, 0);
-            told.first = 2;
-        }),
-        ("a read of 1 from 1 ends: damaged", |told| {
-            told.nothing(FetchOutcome::Damaged, 1);
-        }),
-        ("a read of 1 from 1 ends: unknown_log", |told| {
-            told.nothing(FetchOutcome::UnknownLog, 1);
-        }),
-        ("the first block begins behind what was asked", |told| {
-            told.asked.from = 0;
-        }),
     ];
-    for (sentence, lie) in lies {
-        assert_breaks(sentence, || {
-            tell(lie);
+    for (message, mutate) in cases {
+        assert_violates(message, || {
+            deliver(mutate);
         });
     }
 }

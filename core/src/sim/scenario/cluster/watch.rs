@@ -23,11 +23,11 @@ impl Cluster<'_> {
         {
             let entry = |record| Entry {
                 record,
-                term: Some(self.story_term(block.term).0),
+                term: Some(self.script_term(block.term).0),
                 is_committed: index <= raft.commit(),
             };
             entries.extend(block.records.iter().cloned().map(Some).map(entry));
-            if block.records.is_empty() && self.story_term(block.term).0 > 0 {
+            if block.records.is_empty() && self.script_term(block.term).0 > 0 {
                 entries.push(entry(None));
             }
         }
@@ -56,7 +56,7 @@ impl Watched for Cluster<'_> {
                 raft::Role::Candidate => Role::Candidate,
                 raft::Role::Leader => Role::Leader,
             },
-            term: Some(self.story_term(raft.term()).0),
+            term: Some(self.script_term(raft.term()).0),
             leader: raft.leader().map(|leader| party_of(leader) + 1),
             timer: process
                 .shard
@@ -68,7 +68,7 @@ impl Watched for Cluster<'_> {
     }
 
     fn is_cut(&self, a: Party, b: Party) -> bool {
-        self.world.network.is_walled(a, b) || self.world.network.is_walled(b, a)
+        self.world.network.is_blocked(a, b) || self.world.network.is_blocked(b, a)
     }
 
     fn take_sent(&mut self) -> Vec<Sent> {
@@ -79,7 +79,7 @@ impl Watched for Cluster<'_> {
             | Content::AppendReply { term, .. }
             | Content::Vote { term, .. } = &mut message.content
             {
-                *term = self.story_term(*term);
+                *term = self.script_term(*term);
             }
         }
         sent

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::Session;
 use super::view::{Role, Status};
 use crate::id::Nanos;
-use crate::sim::scenario::backend::Deed;
+use crate::sim::scenario::backend::NodeAction;
 use crate::sim::scenario::command::{Command, Place};
 use crate::sim::world::network::Party;
 
@@ -41,24 +41,26 @@ pub enum Action {
 
 impl Session {
     pub(super) fn perform(&mut self, action: &Action) -> Result<(), String> {
-        let act = |node, deed| Command::Act {
+        let act = |node, action| Command::Act {
             nodes: vec![node],
-            deed,
+            action,
         };
-        let pause = Deed::Pause(Nanos(3 * self.timeout.0));
+        let pause = NodeAction::Pause(Nanos(3 * self.timeout.0));
         let command = match action {
             Action::Continue => return self.continue_story(),
             Action::Kill(node) => act(
                 self.node_in(*node, &[Status::Up, Status::Paused])?,
-                Deed::Crash,
+                NodeAction::Crash,
             ),
-            Action::KillLeader => act(self.leader()?, Deed::Crash),
-            Action::Restart(node) => act(self.node_in(*node, &[Status::Down])?, Deed::Restart),
+            Action::KillLeader => act(self.leader()?, NodeAction::Crash),
+            Action::Restart(node) => {
+                act(self.node_in(*node, &[Status::Down])?, NodeAction::Restart)
+            }
             Action::Pause(node) => act(self.node_in(*node, &[Status::Up])?, pause),
             Action::PauseLeader => act(self.leader()?, pause),
             Action::Partition(nodes) => self.partition(nodes)?,
             Action::Heal => {
-                self.clusters().for_each(|it| it.player.stop_flapping());
+                self.clusters().for_each(|it| it.runner.stop_flapping());
                 Command::Heal
             }
             Action::Flap([a, b]) => self.flap([self.node(*a)?, self.node(*b)?])?,
@@ -111,8 +113,11 @@ impl Session {
         if from.is_empty() || to.is_empty() {
             return Err("a partition needs nodes on both sides".to_owned());
         }
-        let stage = &self.raft.player.stage;
-        if from.iter().all(|a| to.iter().all(|b| stage.is_cut(*a, *b))) {
+        let backend = &self.raft.runner.backend;
+        if from
+            .iter()
+            .all(|a| to.iter().all(|b| backend.is_cut(*a, *b)))
+        {
             return Err("these nodes are already cut off".to_owned());
         }
         Ok(Command::Cut {
@@ -126,7 +131,7 @@ impl Session {
         if ends[0] == ends[1] {
             return Err("a link needs two different nodes".to_owned());
         }
-        if self.raft.player.is_flapping(ends) {
+        if self.raft.runner.is_flapping(ends) {
             return Err("this link is already flapping".to_owned());
         }
         // Each outage outlasts the election timeout.
@@ -145,7 +150,7 @@ impl Session {
             ));
         }
         let name = home.map_or("app".to_owned(), |node| format!("app-{}", node + 1));
-        if !self.raft.player.client_names().contains(&name) {
+        if !self.raft.runner.client_names().contains(&name) {
             self.play(&Command::Client {
                 name: name.clone(),
                 home,

@@ -50,7 +50,7 @@ pub struct Session {
     is_skipping: bool,
     append_count: usize,
     /// The invariant that failed. The session cannot go on.
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 impl std::fmt::Debug for Session {
@@ -105,7 +105,7 @@ impl Session {
             eventful_until: Nanos(0),
             is_skipping: false,
             append_count: 0,
-            broken: None,
+            violation: None,
         }
     }
 
@@ -168,7 +168,7 @@ impl Session {
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
-        if let Some(cause) = &self.broken {
+        if let Some(cause) = &self.violation {
             return Err(cause.clone());
         }
         let now = self.raft.elapsed();
@@ -178,9 +178,12 @@ impl Session {
         self.is_skipping = false;
         self.raft
             .drop_messages(now.since(Nanos(2 * self.latency.0)));
-        caught(|| call(self)).unwrap_or_else(|broken| {
-            let cause = format!("an invariant failed, which is a bug: {}", broken.invariant);
-            Err(self.broken.insert(cause).clone())
+        caught(|| call(self)).unwrap_or_else(|violation| {
+            let cause = format!(
+                "an invariant failed, which is a bug: {}",
+                violation.invariant
+            );
+            Err(self.violation.insert(cause).clone())
         })
     }
 

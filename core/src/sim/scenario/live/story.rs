@@ -99,7 +99,7 @@ impl Session {
             Some(Wait::Settle { deadline }) if deadline < now => {
                 Err("the cluster does not settle".to_owned())
             }
-            Some(Wait::Settle { .. }) => Ok(self.clusters().all(|it| it.player.is_settled())),
+            Some(Wait::Settle { .. }) => Ok(self.clusters().all(|it| it.runner.is_settled())),
         }
     }
 }

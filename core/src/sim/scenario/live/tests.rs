@@ -1,5 +1,5 @@
 use super::*;
-use crate::sim::rng::Chance;
+use crate::sim::rng::Rng;
 
 /// Plays a story to its end, and returns the view after each chapter.
 fn chapters(name: &str, span: Nanos) -> Vec<View> {
@@ -126,12 +126,12 @@ fn a_flapping_link_causes_pre_votes_and_no_election() {
 #[test]
 fn random_actions_lose_nothing_and_the_cluster_recovers() {
     for seed in 0..14 {
-        let (mut chance, count) = (Chance::new(seed), 1 + seed as usize % VOTER_COUNT_MAX);
+        let (mut rng, count) = (Rng::new(seed), 1 + seed as usize % VOTER_COUNT_MAX);
         let mut session = Session::new(count).unwrap();
         for _ in 0..80 {
             // Some of these nodes do not exist.
-            let [a, b] = [(); 2].map(|()| chance.below(count as u64 + 2) as usize);
-            let action = match chance.below(12) {
+            let [a, b] = [(); 2].map(|()| rng.below(count as u64 + 2) as usize);
+            let action = match rng.below(12) {
                 0 => Action::Kill(a),
                 1 => Action::KillLeader,
                 2 | 3 => Action::Restart(a),
@@ -146,7 +146,7 @@ fn random_actions_lose_nothing_and_the_cluster_recovers() {
             };
             let _ = session.act(&action);
             session
-                .advance(Nanos::from_millis(chance.below(3).pow(7)))
+                .advance(Nanos::from_millis(rng.below(3).pow(7)))
                 .unwrap();
         }
         session.act(&Action::Heal).unwrap();

@@ -7,9 +7,9 @@ use super::words;
 use crate::id::{Nanos, Term};
 use crate::sim::clients::caller::{Answer, Operation};
 use crate::sim::report::tap::{Content, Sent};
-use crate::sim::scenario::backend::{News, Stage};
+use crate::sim::scenario::backend::{Backend, Observation};
 use crate::sim::scenario::command::Command;
-use crate::sim::scenario::runner::Player;
+use crate::sim::scenario::runner::Runner;
 use crate::sim::world::network::Party;
 
 const EVENT_COUNT_MAX: usize = 60;
@@ -18,7 +18,7 @@ const MESSAGE_COUNT_MAX: usize = 200;
 const SHOWN_COUNT_MAX: usize = 12;
 
 /// A cluster whose state can be read at any moment.
-pub(in crate::sim::scenario) trait Watched: Stage {
+pub(in crate::sim::scenario) trait Watched: Backend {
     /// `None` if the node is down.
     fn node_view(&self, node: Party) -> Option<NodeView>;
 
@@ -32,7 +32,7 @@ pub(in crate::sim::scenario) trait Watched: Stage {
 }
 
 pub(super) struct Watcher {
-    pub(super) player: Player<dyn Watched>,
+    pub(super) runner: Runner<dyn Watched>,
     origin: Nanos,
     pub(super) nodes: Vec<NodeView>,
     messages: VecDeque<Message>,
@@ -50,14 +50,14 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn new(mut stage: Box<dyn Watched>) -> Self {
-        let count = stage.node_count();
-        stage.take_sent();
-        let view = |node| stage.node_view(node).expect("all nodes have started");
+    pub(super) fn new(mut backend: Box<dyn Watched>) -> Self {
+        let count = backend.node_count();
+        backend.take_sent();
+        let view = |node| backend.node_view(node).expect("all nodes have started");
         Self {
-            origin: stage.now(),
+            origin: backend.now(),
             nodes: (0..count).map(view).collect(),
-            player: Player::new(stage),
+            runner: Runner::new(backend),
             messages: VecDeque::new(),
             message_count: 0,
             appends: Vec::new(),
@@ -71,16 +71,16 @@ impl Watcher {
     }
 
     pub(super) fn elapsed(&self) -> Nanos {
-        self.player.stage.now().since(self.origin)
+        self.runner.backend.now().since(self.origin)
     }
 
     pub(super) fn run_until(&mut self, elapsed: Nanos) {
-        self.player.run_for(elapsed.since(self.elapsed()));
+        self.runner.run_for(elapsed.since(self.elapsed()));
         self.update();
     }
 
     pub(super) fn play(&mut self, command: &Command) -> Result<(), String> {
-        self.player.play(command)?;
+        self.runner.play(command)?;
         match command {
             Command::Append { client, texts } => {
                 self.appends.extend(texts.iter().map(|text| Append {
@@ -101,7 +101,7 @@ impl Watcher {
     }
 
     pub(super) fn end_chapter(&mut self) {
-        self.player.end_block();
+        self.runner.end_block();
         self.seen.clear();
     }
 
@@ -131,15 +131,15 @@ impl Watcher {
         for node in 0..self.nodes.len() {
             self.update_node(node);
         }
-        for sent in self.player.stage.take_sent() {
+        for sent in self.runner.backend.take_sent() {
             self.on_sent(sent);
         }
-        for news in self.player.take_news() {
-            if let News::Told {
+        for observation in self.runner.take_observations() {
+            if let Observation::Completed {
                 client,
                 operation,
                 answer,
-            } = news
+            } = observation
             {
                 self.on_answer(client, &operation, &answer);
             }
@@ -147,7 +147,7 @@ impl Watcher {
     }
 
     fn update_node(&mut self, node: Party) {
-        let Some(new) = self.player.stage.node_view(node) else {
+        let Some(new) = self.runner.backend.node_view(node) else {
             let last = &mut self.nodes[node];
             (last.status, last.timer) = (Status::Down, None);
             return;
@@ -236,7 +236,7 @@ impl Watcher {
             };
             self.set_outcome(record, outcome, offset);
         }
-        let text = words::answer(&self.player.client_names()[client], operation, answer);
+        let text = words::answer(&self.runner.client_names()[client], operation, answer);
         self.report("client", text);
     }
 
@@ -270,7 +270,7 @@ impl Watcher {
         let mut left: Vec<Party> = (0..count)
             .filter(|it| self.nodes[*it].status == Status::Up)
             .collect();
-        let reaches = |a: Party, b: Party| !self.player.stage.is_cut(a, b);
+        let reaches = |a: Party, b: Party| !self.runner.backend.is_cut(a, b);
         let mut sides = Vec::new();
         while !left.is_empty() {
             let mut side = vec![left.remove(0)];
@@ -309,8 +309,8 @@ impl Watcher {
         let appends = &self.appends[self.appends.len().saturating_sub(SHOWN_COUNT_MAX)..];
         ClusterView {
             nodes: self.nodes.iter().map(shorten).collect(),
-            cut: links(&|a, b| self.player.stage.is_cut(a, b)),
-            flapping: links(&|a, b| self.player.is_flapping([a, b])),
+            cut: links(&|a, b| self.runner.backend.is_cut(a, b)),
+            flapping: links(&|a, b| self.runner.is_flapping([a, b])),
             sides: self.sides(),
             messages: self.messages.iter().cloned().collect(),
             appends: appends.iter().map(|it| self.checked(it)).collect(),

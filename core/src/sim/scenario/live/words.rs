@@ -3,7 +3,7 @@
 use super::view::{NodeView, Role, Status};
 use crate::id::Nanos;
 use crate::sim::clients::caller::{Answer, Operation};
-use crate::sim::scenario::backend::Deed;
+use crate::sim::scenario::backend::NodeAction;
 use crate::sim::scenario::command::{Command, Expectation, Place};
 use crate::sim::world::network::Party;
 
@@ -55,10 +55,13 @@ pub(super) fn command(command: &Command) -> Option<Line> {
                 time(*period)
             )
         }
-        Command::Act { nodes: which, deed } => match deed {
-            Deed::Crash => format!("Killed {}", nodes(which)),
-            Deed::Restart => format!("Restarted {}", nodes(which)),
-            Deed::Pause(span) => format!("Paused {} for {}", nodes(which), time(*span)),
+        Command::Act {
+            nodes: which,
+            action,
+        } => match action {
+            NodeAction::Crash => format!("Killed {}", nodes(which)),
+            NodeAction::Restart => format!("Restarted {}", nodes(which)),
+            NodeAction::Pause(span) => format!("Paused {} for {}", nodes(which), time(*span)),
             _ => return None,
         },
         _ => return None,
@@ -151,7 +154,7 @@ pub(super) fn expectation(expectation: &Expectation) -> String {
             nodes: which,
             records,
         } => format!("The log on {} is {}", nodes(which), records.join(" ")),
-        Expectation::Told {
+        Expectation::Reply {
             client,
             text,
             answer,
