@@ -25,7 +25,7 @@ pub(crate) struct View {
     pub(crate) unseen: Vec<String>,
 }
 
-/// How well gossip works on a node.
+/// A node's gossip health and packet counters.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Condition {
     pub(crate) problem: Option<String>,

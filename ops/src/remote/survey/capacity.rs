@@ -1,4 +1,4 @@
-//! What `status` warns of: disks that are nearly full, and logs below their replica count.
+//! Capacity warnings of `status`: nearly full disks, and logs below their replica count.
 //!
 //! Neither makes a cluster unhealthy, because everything in it still works.
 
@@ -10,14 +10,14 @@ use serde::Serialize;
 use crate::cli::output::Wide;
 use crate::cli::units::show_size;
 
-/// A warning names this many logs.
+/// The most log names in one warning.
 const NAME_COUNT_MAX: usize = 5;
 
-/// A part of the document of `status -o json`.
+/// Flattened into the document of `status -o json`.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Capacity {
     pub(crate) warnings: Vec<String>,
-    /// Of the nodes that have reported one.
+    /// Only nodes that have reported their disk usage.
     disks: Vec<NodeDisk>,
     logs_below_count: Vec<ShortLog>,
 }

@@ -1,4 +1,4 @@
-//! Adds the catalog's view to a survey: who should hold what, and what is moving.
+//! Adds the catalog's view to a survey: member states, replica placement and the running operation.
 
 use std::collections::HashMap;
 

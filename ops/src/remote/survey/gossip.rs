@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::Survey;
 use crate::remote::gossip::{Condition, View};
 
-/// A node's part in gossip.
+/// A node's gossip state and health.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct NodeGossip {
     /// The best state in which another node sees it.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::Survey;
 use crate::cli::units::show_size;
 
-/// What has been wrong in every survey so far.
+/// The problems that were present in every survey so far.
 #[derive(Debug)]
 pub(crate) struct Stalls {
     /// Followers that are behind, by node, log and durable index, with their lag in bytes.
