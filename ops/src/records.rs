@@ -25,15 +25,15 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Bytes asked of the stream at a time.
+/// Size of one read from the stream.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// Why no further record comes from a stream.
+/// Why reading records from a stream failed.
 #[derive(Debug)]
 pub(crate) enum LineError {
-    /// The line of this number, counted from 1, is longer than a record may be.
+    /// The line with this one-based number exceeds the record size limit.
     TooLong(u64),
-    /// The line of this number is not a record in JSON form, and why.
+    /// The line with this one-based number is not a JSON record, and the cause.
     Invalid(u64, String),
     /// The stream ended within the records that were to be skipped.
     TooShort,
@@ -110,7 +110,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         };
         assert!(
             self.searched <= self.buffer.len(),
-            "searched what is not there"
+            "the search position is beyond the buffer"
         );
         let newline = self.buffer[self.searched..]
             .iter()
@@ -201,7 +201,7 @@ impl Iterator for Generated {
         let missing = self.size - record.len();
         record.extend(filling.take(missing));
         self.next += 1;
-        assert_eq!(record.len(), self.size, "a record has the size asked for");
+        assert_eq!(record.len(), self.size, "wrong record size");
         Some(record.into())
     }
 }

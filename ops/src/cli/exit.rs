@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_a_cause_and_a_fix_on_a_line_each() {
+    fn failure_prints_cause_and_fix_on_separate_lines() {
         let bare = Failure::new(Exit::Internal, "the sky fell");
         assert_eq!(bare.to_string(), "error: the sky fell");
         let full = bare.fix("look up");

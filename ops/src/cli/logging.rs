@@ -119,7 +119,7 @@ fn one_line(text: &str) -> String {
     lines.join("; ")
 }
 
-/// Takes one formatted event per call.
+/// Writer for `tracing`, which passes one formatted event per call.
 struct Queue;
 
 impl io::Write for Queue {

@@ -177,7 +177,7 @@ mod tests {
         let text = "line\n".repeat(1 << 20);
         Blocking(writer)
             .write_all(text.as_bytes())
-            .expect("it waits");
+            .expect("the write blocks instead of failing");
         assert!(read.join().expect("no panic").expect("text") == text);
     }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_left_is_not_a_failure_and_a_full_disk_is() {
+    fn closed_pipe_is_ignored_but_full_disk_fails() {
         let gone = written(Err(io::ErrorKind::BrokenPipe.into()));
         assert_eq!(gone.expect("not a failure"), Reader::Gone);
         let full = written(Err(io::ErrorKind::StorageFull.into()));

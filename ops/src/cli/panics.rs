@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_expected_only_while_it_is() {
+    fn expected_sets_the_flag_only_during_the_call() {
         assert!(!IS_EXPECTED.get());
         assert!(expected(|| IS_EXPECTED.get()));
         assert!(!IS_EXPECTED.get());

@@ -149,7 +149,7 @@ pub(crate) fn refused(error: impl Display) -> Failure {
     with_exit(Exit::Refused, error)
 }
 
-/// The same with another exit code.
+/// Like [`refused`], with the given exit code.
 pub(crate) fn with_exit(exit: Exit, error: impl Display) -> Failure {
     let message = error.to_string();
     match message.split_once("; ") {
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sentence_is_taken_apart_and_a_known_fix_replaces_its_own() {
+    fn messages_split_into_cause_and_fix_unless_a_specific_fix_exists() {
         let plain = refused("io_uring is forbidden here; fix: set the sysctl; then retry");
         let expected = "error: io_uring is forbidden here\n  fix: set the sysctl; then retry";
         assert_eq!(plain.to_string(), expected);

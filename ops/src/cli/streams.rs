@@ -33,7 +33,7 @@ pub(super) fn write_stderr(text: &str) {
     }
 }
 
-/// Gives queued messages a last chance before the process exits.
+/// Waits briefly for queued messages to be written before the process exits.
 pub(crate) fn flush() {
     STDOUT.wait();
     STDERR.wait();

@@ -7,7 +7,7 @@ use ringwood_net::security::Tls;
 use super::exit::{Exit, Failure};
 use super::refusal;
 
-/// The argument ids, and the variables that stand in for them.
+/// The clap ids of the three flags, and the corresponding environment variables.
 pub(crate) const IDS: [&str; 3] = ["tls_cert", "tls_key", "tls_ca"];
 pub(crate) const VARIABLES: [&str; 3] =
     ["RINGWOOD_TLS_CERT", "RINGWOOD_TLS_KEY", "RINGWOOD_TLS_CA"];
@@ -32,8 +32,8 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Takes the files that no flag names from the environment. Its key belongs to its certificate, so
-    /// `--tls-cert` overrides both.
+    /// Fills in unset flags from the environment. With `--tls-cert`, the key variable is ignored
+    /// too, because that key belongs to the other certificate.
     pub(crate) fn complete_from_environment(&mut self) {
         let [certificate, key, ca] = VARIABLES.map(|name| {
             std::env::var_os(name)

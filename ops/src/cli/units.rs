@@ -161,7 +161,7 @@ mod tests {
             "500y500y",
             "∞s",
         ] {
-            assert!(parse_duration(text).is_err(), "{text:?} was taken");
+            assert!(parse_duration(text).is_err(), "{text:?} was accepted");
         }
     }
 
@@ -222,12 +222,12 @@ mod tests {
             "18446744073709551616",
             "99999999TiB",
         ] {
-            assert!(parse_size(text).is_err(), "{text:?} was taken");
+            assert!(parse_size(text).is_err(), "{text:?} was accepted");
         }
     }
 
     #[test]
-    fn what_is_shown_can_be_read_back() {
+    fn formatted_values_parse_back() {
         for (nanos, shown) in [
             (0, "0ns"),
             (41_000, "41us"),

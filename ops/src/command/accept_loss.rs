@@ -64,11 +64,11 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let deadline = Instant::now() + global.append_timeout();
     let overview = client.overview().await.ok();
     let mut survey = connect::survey_with(&client, overview.as_ref()).await;
-    let is_meant = |log: &&Log| match args.all {
+    let is_selected = |log: &&Log| match args.all {
         true => is_stuck(log),
         false => args.logs.contains(&log.name),
     };
-    let names = survey.logs.iter().filter(is_meant);
+    let names = survey.logs.iter().filter(is_selected);
     let names: Vec<String> = names.map(|log| log.name.clone()).collect();
     // Logs that have a leader now are left alone, even if they lose it later.
     let stuck: Vec<String> = leaderless(&survey, &names)

@@ -130,13 +130,13 @@ pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = parse_age(text)?;
-    let is_possible = (Duration::from_secs(1)..=101 * YEAR).contains(&lifetime);
-    is_possible
+    let is_in_range = (Duration::from_secs(1)..=101 * YEAR).contains(&lifetime);
+    is_in_range
         .then_some(lifetime)
         .ok_or_else(|| "expected 1s to 100years".into())
 }
 
-/// The name also names two files.
+/// Rejects names that are unsafe as file names, because the certificate is written to `NAME.crt`.
 fn parse_file_user(text: &str) -> Result<String, String> {
     let name = parse_user(text)?;
     if name.contains('/') || name.starts_with('.') {
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_read_as_people_type_them() {
+    fn hosts_are_normalised() {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..500 {
             let (v4, v6) = (

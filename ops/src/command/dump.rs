@@ -12,7 +12,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{Output, Reader, RecordWriter};
 use crate::cli::signals;
-use crate::offline::bad::describe_fault;
+use crate::offline::damage::describe_fault;
 use crate::offline::{FileKind, OpenFile, identity_near, unreadable};
 
 /// Print the contents of a journal or segment file
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = RecordWriter::new(false);
     for piece in pieces {
         for line in lines(&piece, args.records) {
-            let line = line.naming(&logs);
+            let line = line.with_log_name(&logs);
             let text = match global.output {
                 Output::Table => line.text(),
                 Output::Json => line.json(),
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 impl Line {
     /// Adds the log's name after the group id, if it is known.
-    fn naming(mut self, logs: &[LogName]) -> Self {
+    fn with_log_name(mut self, logs: &[LogName]) -> Self {
         let is_group = |(name, _): &(&str, Value)| *name == "group";
         if let Some(at) = self.fields.iter().position(is_group) {
             let mut logs = logs.iter();

@@ -49,7 +49,7 @@ pub(crate) async fn run(Args { log, token }: Args, global: &Global) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-/// `what` says what did not happen.
+/// Maps an append error to an exit code and a fix. `what` prefixes the cause.
 pub(crate) fn append_failure(what: &str, error: AppendError) -> Failure {
     if error == AppendError::NotCommitted(NotCommittedReason::NotLeader) {
         return Failure::new(Exit::NoLeader, format!("{what}: the log has no leader"))

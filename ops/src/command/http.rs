@@ -41,7 +41,7 @@ impl Flags {
     }
 }
 
-/// A port that is reserved before the node starts.
+/// A listening socket, bound before the node starts so that a port conflict fails early.
 pub(super) struct Bound {
     pub(super) socket: TcpListener,
     hosts: Vec<String>,

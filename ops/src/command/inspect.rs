@@ -16,12 +16,12 @@ use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Wide};
 use crate::cli::signals;
 use crate::cli::units::show_size;
-use crate::offline::bad::Bad;
+use crate::offline::damage::Damage;
 use crate::offline::journal::Journal;
 use crate::offline::log::{Log, Segment};
 use crate::offline::{Directory, OpenFile, journal_place, segment_file, unreadable};
 
-use super::verify::bad_table;
+use super::verify::damage_table;
 
 /// Summarise a data directory or one of its files
 ///
@@ -62,7 +62,7 @@ struct DirectoryReport {
     logs: Vec<LogReport>,
     /// The catalog's own log, if this node keeps a replica.
     catalog: Option<LogReport>,
-    bad: Vec<Bad>,
+    bad: Vec<Damage>,
     notes: Vec<String>,
 }
 
@@ -162,14 +162,14 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Ok(exit(&report.bad));
     }
     let open = OpenFile::whole(&args.path).map_err(|error| unreadable(&args.path, &error))?;
-    if let Some(report) = pair::look(&args.path, &open) {
+    if let Some(report) = pair::read(&args.path, &open) {
         let _ = match global.output {
             Output::Json => output::print_json(&report)?,
             Output::Table => output::print(&pair::page(&report))?,
         };
         return Ok(exit(&report.bad));
     }
-    let report = file::look(&args.path, open)?;
+    let report = file::read(&args.path, open)?;
     let _ = match global.output {
         Output::Json => output::print_json(&report)?,
         Output::Table => output::print(&file::page(&report))?,
@@ -177,7 +177,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Ok(exit(&report.bad))
 }
 
-fn exit(bad: &[Bad]) -> Exit {
+fn exit(bad: &[Damage]) -> Exit {
     if bad.is_empty() {
         Exit::Ok
     } else {
@@ -186,7 +186,7 @@ fn exit(bad: &[Bad]) -> Exit {
 }
 
 fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
-    let directory = Directory::look(path)?;
+    let directory = Directory::open(path)?;
     let shards = directory.shards();
     let mut report = DirectoryReport {
         schema: "ringwood.inspect/v1",
@@ -204,10 +204,10 @@ fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
     match &directory.identity {
         Ok(identity) => {
             report.node = directory.tag().map(|tag| node(identity, tag));
-            report.bad.extend(directory.bad_identity());
+            report.bad.extend(directory.identity_damage());
         }
         Err(error) => {
-            report.bad.push(Bad::at("node.toml", 0, 0, error));
+            report.bad.push(Damage::at("node.toml", 0, 0, error));
             report.notes.push(
                 "the journal was not read: identifying this node's files needs a valid node.toml"
                     .into(),
@@ -262,7 +262,7 @@ fn add_shard(directory: &Directory, report: &mut DirectoryReport) -> Result<(), 
     });
     let diverged = directory.diverged();
     for log in Log::all(directory, recovered.as_ref())? {
-        report.bad.extend(bad_segments(&log));
+        report.bad.extend(segment_damage(&log));
         let is_diverged = diverged.contains(&log.group);
         if is_diverged {
             let name = &log.name;
@@ -283,7 +283,7 @@ fn add_shard(directory: &Directory, report: &mut DirectoryReport) -> Result<(), 
 }
 
 /// Segments that are missing, or whose first sector is damaged.
-fn bad_segments(log: &Log) -> Vec<Bad> {
+fn segment_damage(log: &Log) -> Vec<Damage> {
     let file = |number| segment_file(log.group, number);
     let damaged = log
         .segments
@@ -291,7 +291,7 @@ fn bad_segments(log: &Log) -> Vec<Bad> {
         .filter(|segment| segment.header.is_none());
     let damaged = damaged.map(|segment| {
         let size = segment.size.min(SEGMENT_HEADER_SIZE as u64);
-        Bad::at(
+        Damage::at(
             file(segment.number),
             0,
             size,
@@ -299,13 +299,10 @@ fn bad_segments(log: &Log) -> Vec<Bad> {
         )
         .of(&log.name)
     });
-    let is_there = |number: &u32| log.segments.iter().any(|segment| segment.number == *number);
-    let missing = log
-        .expected()
-        .into_iter()
-        .filter(|number| !is_there(number));
+    let exists = |number: &u32| log.segments.iter().any(|segment| segment.number == *number);
+    let missing = log.expected().into_iter().filter(|number| !exists(number));
     let missing =
-        missing.map(|number| Bad::at(file(number), 0, 0, "the file is missing").of(&log.name));
+        missing.map(|number| Damage::at(file(number), 0, 0, "the file is missing").of(&log.name));
     damaged.chain(missing).collect()
 }
 
@@ -384,16 +381,16 @@ fn directory_page(report: &DirectoryReport) -> String {
         "SEGMENTS",
         "BYTES",
     ]);
-    let is_here = |log: &&LogReport| log.term.is_some() || !log.segments.is_empty();
-    let logs: Vec<_> = report.logs.iter().filter(is_here).collect();
-    for alike in logs.chunk_by(|one, next| log_cells(one) == log_cells(next)) {
-        let name = match alike {
+    let has_data = |log: &&LogReport| log.term.is_some() || !log.segments.is_empty();
+    let logs: Vec<_> = report.logs.iter().filter(has_data).collect();
+    for equal_rows in logs.chunk_by(|one, next| log_cells(one) == log_cells(next)) {
+        let name = match equal_rows {
             [only] => only.log.clone(),
-            [first, .., last] => format!("{}..{} ({})", first.log, last.log, alike.len()),
+            [first, .., last] => format!("{}..{} ({})", first.log, last.log, equal_rows.len()),
             [] => unreachable!("chunk_by gives no empty chunk"),
         };
         let mut row = vec![name];
-        row.extend(log_cells(alike[0]));
+        row.extend(log_cells(equal_rows[0]));
         table.add_row(row);
     }
     if table.row_count() > 0 {
@@ -402,7 +399,7 @@ fn directory_page(report: &DirectoryReport) -> String {
     }
     if !report.bad.is_empty() {
         page.push('\n');
-        page.push_str(&bad_table(&report.bad));
+        page.push_str(&damage_table(&report.bad));
     }
     page
 }
@@ -421,12 +418,15 @@ fn log_cells(log: &LogReport) -> [String; 7] {
 }
 
 fn journal_line(journal: &JournalReport) -> String {
-    let there = journal
+    let present_count = journal
         .files
         .iter()
         .filter(|file| file.size.is_some())
         .count();
-    let mut line = format!("  journal: {there} of {} files", journal.files.len());
+    let mut line = format!(
+        "  journal: {present_count} of {} files",
+        journal.files.len()
+    );
     if let (Some(Wide(life)), Some(head)) = (journal.life, &journal.head) {
         line.push_str(&format!(
             ", generation {life}, ends at lsn {} ({} at {})",

@@ -15,11 +15,11 @@ use super::admin::logs;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    act: Act,
+    subcommand: Subcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Act {
+enum Subcommand {
     #[command(flatten)]
     Catalog(logs::Subcommand),
     Trim(Trim),
@@ -59,12 +59,12 @@ struct Trimmed<'a> {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    match args.act {
-        Act::Catalog(subcommand) => logs::run(subcommand, global).await,
-        Act::Trim(args) => trim(args, global).await,
-        Act::Fence(args) => super::fence::run(args, global).await,
-        Act::Resolve(args) => super::resolve::run(args, global).await,
-        Act::AcceptLoss(args) => accept_loss::run(args, global).await,
+    match args.subcommand {
+        Subcommand::Catalog(subcommand) => logs::run(subcommand, global).await,
+        Subcommand::Trim(args) => trim(args, global).await,
+        Subcommand::Fence(args) => super::fence::run(args, global).await,
+        Subcommand::Resolve(args) => super::resolve::run(args, global).await,
+        Subcommand::AcceptLoss(args) => accept_loss::run(args, global).await,
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         }
         let mut records = match tail.try_next_batch().await {
             Ok(records) => records,
-            // Once something is printed, skipping trimmed records would leave a hole.
+            // Skip trimmed records only before the first is printed; later it would leave a gap.
             Err(FetchError::Trimmed { first_offset }) if args.from.is_none() && next == from => {
                 from = first_offset;
                 tail = client.tail(&args.log, from);

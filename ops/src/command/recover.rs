@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 
 fn end_offsets(dir: &Path) -> Result<BTreeMap<GroupId, u64>, Failure> {
     let mut ends = BTreeMap::new();
-    for shard in Directory::look(dir)?.shards() {
+    for shard in Directory::open(dir)?.shards() {
         let recovered = shard
             .tag()
             .map(|tag| shard.recover(tag))

@@ -51,9 +51,9 @@ struct NodeScrub<'a> {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
-    let begun = connect::scrub(&client).await?;
+    let at_start = connect::scrub(&client).await?;
     let mut survey = connect::survey(&client).await;
-    while args.wait && !is_done(&begun, &survey) {
+    while args.wait && !is_done(&at_start, &survey) {
         tokio::time::sleep(POLL_INTERVAL).await;
         survey = connect::survey(&client).await;
     }
@@ -62,14 +62,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Output::Json => output::print_json(&report(&survey))?,
         Output::Table => output::print(&page(&survey))?,
     };
-    let is_well = |node: &Node| {
+    let is_repaired = |node: &Node| {
         let scrub = node.scrub.as_ref();
         scrub.is_some_and(|scrub| scrub.damage_found == scrub.damage_healed)
     };
     if survey.reachable_count() == 0 {
         return Ok(Exit::Unreachable);
     }
-    Ok(if survey.nodes.iter().all(is_well) {
+    Ok(if survey.nodes.iter().all(is_repaired) {
         Exit::Ok
     } else {
         Exit::Unhealthy
@@ -77,8 +77,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Whether every node that accepted the request has finished a pass or become unreachable.
-fn is_done(begun: &Survey, now: &Survey) -> bool {
-    begun.nodes.iter().all(|before| {
+fn is_done(at_start: &Survey, now: &Survey) -> bool {
+    at_start.nodes.iter().all(|before| {
         let after = now.nodes.iter().find(|node| node.name == before.name);
         let after = after.and_then(|node| node.scrub);
         match (before.scrub, after) {

@@ -300,8 +300,8 @@ fn gossip_line(node: &Node) -> Option<String> {
 /// Shown only while a node is scrubbing, or if it has found damage.
 fn scrub_line(node: &Node) -> Option<String> {
     let scrub = node.scrub.as_ref()?;
-    let is_told = scrub.done_bytes < scrub.total_bytes || scrub.damage_found > 0;
-    is_told.then(|| format!("{} scrub: {}\n", node.name, scrub_cell(node)))
+    let is_shown = scrub.done_bytes < scrub.total_bytes || scrub.damage_found > 0;
+    is_shown.then(|| format!("{} scrub: {}\n", node.name, scrub_cell(node)))
 }
 
 /// Scrub progress and damage counts.

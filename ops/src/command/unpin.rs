@@ -41,10 +41,10 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let (dir, node) = (&args.dir, &args.node);
     let was_pinned = ringwood_net::unpin(dir, node).map_err(refusal::of_start)?;
     let dir = dir.display();
-    let said = match was_pinned {
+    let text = match was_pinned {
         true => format!("{dir}: unpinned {node}; its next data directory will be accepted\n"),
         false => format!("{dir}: {node} was not pinned\n"),
     };
-    let _ = output::print(&said)?;
+    let _ = output::print(&text)?;
     Ok(Exit::Ok)
 }

@@ -14,7 +14,7 @@ use crate::cli::refusal;
 use crate::cli::signals;
 use crate::cli::units::show_size;
 use crate::offline::Directory;
-use crate::offline::bad::Bad;
+use crate::offline::damage::Damage;
 use crate::offline::donor::Donors;
 use crate::offline::journal::Journal;
 use crate::offline::log::Log;
@@ -64,12 +64,14 @@ struct Report {
     sound: bool,
     /// Logs with data in this directory.
     logs: Vec<LogReport>,
-    bad: Vec<Bad>,
+    bad: Vec<Damage>,
     notes: Vec<String>,
     /// Segments that were rebuilt.
-    mended: Vec<Repaired>,
+    #[serde(rename = "mended")]
+    repaired: Vec<Repaired>,
     /// Segments that could not be rebuilt.
-    not_mended: Vec<NotRepaired>,
+    #[serde(rename = "not_mended")]
+    not_repaired: Vec<NotRepaired>,
 }
 
 #[derive(Debug, Serialize)]
@@ -84,7 +86,7 @@ struct LogReport {
 pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let report = match args.repair_from.is_empty() {
-        true => examine(&Directory::take(&args.dir)?)?,
+        true => examine(&Directory::lock(&args.dir)?)?,
         false => repair(args, global)?,
     };
     let _ = match global.output {
@@ -113,33 +115,37 @@ fn identity(directory: &Directory) -> Result<&Identity, Failure> {
 
 /// Rebuilds as many damaged segments as possible, then verifies the directory.
 fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
-    let seen = Directory::look(&args.dir)?;
-    identity(&seen)?;
+    let directory = Directory::open(&args.dir)?;
+    identity(&directory)?;
     // Lock the directory before reading data, so that no node can change it.
     let access = disk::Access::BufferedForDevelopmentOnly;
     let writer = disk::Directory::open(&args.dir, access);
     let writer = writer.map_err(|error| refusal::of_disk(&error))?;
     let mut donors = None;
-    let (mut mended, mut not_mended) = (Vec::new(), Vec::new());
-    for shard in seen.shards().iter().filter(|shard| shard.path.is_dir()) {
+    let (mut repaired, mut not_repaired) = (Vec::new(), Vec::new());
+    for shard in directory
+        .shards()
+        .iter()
+        .filter(|shard| shard.path.is_dir())
+    {
         let child = shard_directory(shard.shard)
             .map(|name| writer.child(&name))
             .transpose();
         let child = child.map_err(|error| refusal::of_disk(&error))?;
-        let (done, left) = repair_shard(
+        let (done, failed) = repair_shard(
             shard,
             child.as_ref().unwrap_or(&writer),
             &mut donors,
             args,
             global,
         )?;
-        mended.extend(done);
-        not_mended.extend(left);
+        repaired.extend(done);
+        not_repaired.extend(failed);
     }
     Ok(Report {
-        mended,
-        not_mended,
-        ..examine(&seen)?
+        repaired,
+        not_repaired,
+        ..examine(&directory)?
     })
 }
 
@@ -150,7 +156,7 @@ fn repair_shard(
     args: &Args,
     global: &Global,
 ) -> Result<(Vec<Repaired>, Vec<NotRepaired>), Failure> {
-    let mut mended = Vec::new();
+    let mut repaired = Vec::new();
     // Repeat, because a rebuilt segment can supply its neighbour's start or end.
     loop {
         let repairer = Repairer {
@@ -160,7 +166,7 @@ fn repair_shard(
             writer,
         };
         let journal = Journal::read(directory, repairer.tag);
-        let (count, mut not_mended) = (mended.len(), Vec::new());
+        let (count, mut not_repaired) = (repaired.len(), Vec::new());
         for log in Log::all(directory, journal.recovered.as_ref())? {
             for damaged in repairer.damaged_segments(&log) {
                 let donors = match &mut *donors {
@@ -176,17 +182,17 @@ fn repair_shard(
                 match repairer.repair(&log, damaged, donors) {
                     Ok(mut done) => {
                         done.file = directory.in_node(&done.file);
-                        mended.push(done);
+                        repaired.push(done);
                     }
-                    Err(mut left) => {
-                        left.file = directory.in_node(&left.file);
-                        not_mended.push(left);
+                    Err(mut failed) => {
+                        failed.file = directory.in_node(&failed.file);
+                        not_repaired.push(failed);
                     }
                 }
             }
         }
-        if mended.len() == count || not_mended.is_empty() {
-            return Ok((mended, not_mended));
+        if repaired.len() == count || not_repaired.is_empty() {
+            return Ok((repaired, not_repaired));
         }
     }
 }
@@ -196,7 +202,7 @@ fn examine(directory: &Directory) -> Result<Report, Failure> {
     let identity = identity(directory)?;
     let (node, cluster) = (identity.node_name.clone(), identity.cluster_name.clone());
     let shards = directory.shards();
-    let (mut logs, mut bad, mut notes) = (Vec::new(), directory.bad_identity(), Vec::new());
+    let (mut logs, mut bad, mut notes) = (Vec::new(), directory.identity_damage(), Vec::new());
     bad.extend(Directory::lost_shards(&shards));
     for shard in &shards {
         let (shard_bad, shard_notes) = examine_shard(shard, &mut logs)?;
@@ -212,8 +218,8 @@ fn examine(directory: &Directory) -> Result<Report, Failure> {
         logs,
         bad,
         notes,
-        mended: Vec::new(),
-        not_mended: Vec::new(),
+        repaired: Vec::new(),
+        not_repaired: Vec::new(),
     })
 }
 
@@ -221,7 +227,7 @@ fn examine(directory: &Directory) -> Result<Report, Failure> {
 fn examine_shard(
     directory: &Directory,
     logs: &mut Vec<LogReport>,
-) -> Result<(Vec<Bad>, Vec<String>), Failure> {
+) -> Result<(Vec<Damage>, Vec<String>), Failure> {
     let tag = directory.tag().expect("the identity is known");
     let journal = Journal::read(directory, tag);
     let (mut bad, mut notes) = (journal.bad.clone(), journal.notes.clone());
@@ -262,24 +268,24 @@ fn page(report: &Report) -> String {
         report.logs.len(),
         show_size(bytes),
     );
-    page.extend(report.mended.iter().map(|mended| {
-        let (file, count) = (&mended.file, mended.blocks.0);
+    page.extend(report.repaired.iter().map(|repaired| {
+        let (file, count) = (&repaired.file, repaired.blocks.0);
         format!("  {file}: rebuilt with {count} blocks from other nodes\n")
     }));
-    page.extend(report.not_mended.iter().map(|left| {
-        let (file, why) = (&left.file, &left.why);
+    page.extend(report.not_repaired.iter().map(|failed| {
+        let (file, why) = (&failed.file, &failed.why);
         format!("  {file}: not repaired: {why}\n")
     }));
     page.extend(report.notes.iter().map(|note| format!("  {note}\n")));
     if !report.bad.is_empty() {
         page.push('\n');
-        page.push_str(&bad_table(&report.bad));
+        page.push_str(&damage_table(&report.bad));
     }
     page
 }
 
 /// The table of damage, shared with `inspect`.
-pub(super) fn bad_table(bad: &[Bad]) -> String {
+pub(super) fn damage_table(bad: &[Damage]) -> String {
     let mut table = output::table(&["LOG", "OFFSETS", "FILE", "BYTE", "SIZE", "WHAT"]);
     for bad in bad {
         table.add_row([

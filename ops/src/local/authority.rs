@@ -24,9 +24,9 @@ pub(crate) const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// A certificate is valid from this long ago, in case a clock is behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
 
-/// Whom a certificate is for.
+/// The owner of a certificate.
 pub(crate) enum Subject<'a> {
-    /// Its name, and the host names and IP addresses at which clients reach it.
+    /// The node's name, and the host names and IP addresses at which clients reach it.
     Node(&'a str, Vec<String>),
     User(&'a str),
 }
@@ -128,7 +128,7 @@ impl Authority<'_> {
         staged.iter().try_for_each(|it| publish(it))
     }
 
-    /// The path of a name's certificate.
+    /// The path of `NAME.crt`.
     pub(crate) fn certificate(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.crt"))
     }

@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_may_be_called_anything() {
+    fn cpu_ticks_ignores_the_process_name() {
         let stat = "7 (a) R (b) S 1 7 7 0 -1 4194560 90 0 0 0 250 31 5 6 20 0 2 0 100";
         assert_eq!(cpu_ticks(stat), Some(281));
         assert_eq!(cpu_ticks("7 (a) S 1"), None);

@@ -48,7 +48,7 @@ impl Secure {
         Ok(Some(Self { dir, nodes }))
     }
 
-    /// The argument of `serve` for the node at a position.
+    /// The `--tls-cert` flag for the node with this zero-based index.
     pub(crate) fn serve_arg(&self, position: usize) -> String {
         format!(
             "--tls-cert={}/node-{}.crt",
@@ -75,7 +75,7 @@ impl Secure {
             .collect()
     }
 
-    /// The same for kcat.
+    /// The kcat arguments that connect as the administrator.
     pub(crate) fn kcat_args(&self) -> String {
         let [certificate, key, ca] = self.admin_files();
         format!(

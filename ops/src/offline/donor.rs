@@ -46,11 +46,11 @@ impl Donors {
         timeout: Duration,
         tls: Option<&Tls>,
     ) -> Result<Self, Failure> {
-        let mut ahead: Vec<String> = endpoints.iter().rev().cloned().collect();
+        let mut pending: Vec<String> = endpoints.iter().rev().cloned().collect();
         let mut tried: Vec<String> = Vec::new();
         let mut list = Vec::new();
         let mut last_error = "no endpoint was given".to_string();
-        while let Some(address) = ahead.pop() {
+        while let Some(address) = pending.pop() {
             if tried.contains(&address) {
                 continue;
             }
@@ -59,7 +59,7 @@ impl Donors {
                 Ok((wire, welcome)) => {
                     let others = welcome.nodes.iter();
                     let others = others.filter(|node| node.id != identity.node.0);
-                    ahead.extend(others.filter_map(|node| {
+                    pending.extend(others.filter_map(|node| {
                         let address = String::from_utf8(node.address.clone());
                         address.ok()
                     }));
@@ -91,17 +91,17 @@ impl Donors {
         Ok(Self { list })
     }
 
-    /// Tries each node until `take` accepts its blocks. On failure, returns every node's error.
+    /// Tries each node until `accept` accepts its blocks. On failure, returns every node's error.
     pub(crate) fn fetch<E: Display>(
         &mut self,
         group: GroupId,
         missing: Missing,
-        mut take: impl FnMut(&Bytes) -> Result<(), E>,
+        mut accept: impl FnMut(&Bytes) -> Result<(), E>,
     ) -> Result<(), String> {
         let mut errors = Vec::new();
         for donor in &mut self.list {
             let error = match donor.fetch(group, missing) {
-                Ok(bytes) => match take(&bytes) {
+                Ok(bytes) => match accept(&bytes) {
                     Ok(()) => return Ok(()),
                     Err(error) => format!("sent unusable blocks: {error}"),
                 },
@@ -112,25 +112,25 @@ impl Donors {
         Err(errors.join("; "))
     }
 
-    /// The head of the log's first segment, from each node that has block `last` with checksum
-    /// `sum`.
+    /// Returns the header and state snapshot of the log's first segment, from each node that has
+    /// block `last` with checksum `sum`.
     pub(crate) fn heads(&mut self, group: GroupId, last: Index, sum: u32) -> Vec<Vec<u8>> {
         let missing = Missing {
             first: Index(0),
             last,
             sum,
         };
-        let told = self.list.iter_mut().filter_map(|donor| {
-            let (outcome, head) = donor.ask(group, missing).ok()?;
+        let heads = self.list.iter_mut().filter_map(|donor| {
+            let (outcome, head) = donor.request_blocks(group, missing).ok()?;
             (outcome == Some(BlockOutcome::Trimmed) && !head.is_empty()).then_some(head)
         });
-        told.collect()
+        heads.collect()
     }
 }
 
 impl Donor {
     /// Sends one block request, and returns its outcome and payload.
-    fn ask(
+    fn request_blocks(
         &mut self,
         group: GroupId,
         missing: Missing,
@@ -155,8 +155,8 @@ impl Donor {
                 }
                 other => Err(describe_reply(other)),
             })?;
-            let asked = (request.number, request.first, request.group);
-            if (reply.number, reply.first, reply.group) != asked {
+            let requested = (request.number, request.first, request.group);
+            if (reply.number, reply.first, reply.group) != requested {
                 return Err("replied to a different request".into());
             }
             let outcome = BlockOutcome::from_code(reply.outcome);
@@ -177,7 +177,7 @@ impl Donor {
                 first: next,
                 ..missing
             };
-            let (outcome, payload) = self.ask(group, rest)?;
+            let (outcome, payload) = self.request_blocks(group, rest)?;
             match outcome {
                 Some(BlockOutcome::Found) => {
                     next = index_after(&payload, next).ok_or("sent the wrong blocks")?;

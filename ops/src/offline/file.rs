@@ -13,7 +13,7 @@ use ringwood_core::log::segment::link::LinkMap;
 use ringwood_net::disk::{LINK_SUFFIX, PackIndex, Packed};
 use rustix::fs::OFlags;
 
-use super::bad::describe_lost_link;
+use super::damage::describe_lost_link;
 use super::number;
 use crate::cli::output;
 
@@ -81,7 +81,7 @@ impl OpenFile {
         is_segment && self.link.is_none() && self.link_map().is_some()
     }
 
-    /// Up to `size` bytes: fewer where the file ends.
+    /// Reads up to `size` bytes; fewer at the end of the file.
     pub(crate) fn read(&self, position: u64, size: usize) -> Result<Bytes, DiskFault> {
         let mut bytes = vec![0; size];
         let mut done = 0;
@@ -122,7 +122,7 @@ impl OpenFile {
     }
 }
 
-/// What the packs hold of `SHARD/log-G/segment-N`; `None` for any other path.
+/// The packed part of `SHARD/log-G/segment-N`; `None` for any other path.
 fn packed_part(path: &Path) -> std::io::Result<Option<Packed>> {
     let numbered = |path: &Path, prefix| number(path.file_name()?.to_str()?, prefix);
     if let Some(segment) = numbered(path, "segment-")

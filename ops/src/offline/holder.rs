@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_is_found_by_its_file_and_one_that_waits_is_not_taken_for_it() {
+    fn holder_is_found_by_file_and_waiters_are_ignored() {
         let locks = "1: POSIX  ADVISORY  WRITE 100 fe:01:17 0 EOF\n\
                      2: FLOCK  ADVISORY  WRITE 200 fe:01:17 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 300 fe:01:17 0 EOF\n\
@@ -49,7 +49,7 @@ mod tests {
         let path = dir.path().join("lock");
         let file = fs::File::create(&path).expect("a new file");
         assert_eq!(of(&path), None);
-        file.lock().expect("nobody else has it");
+        file.lock().expect("the file is not locked");
         assert_eq!(of(&path), Some(std::process::id()));
         drop(file);
         assert_eq!(of(&path), None);

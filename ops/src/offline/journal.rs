@@ -10,14 +10,14 @@ use ringwood_net::disk::journal_name;
 
 use crate::cli::exit::Failure;
 
-use super::bad::{Bad, describe_fault};
+use super::damage::{Damage, describe_fault};
 use super::{Directory, has_journal_size, journal_place};
 
 pub(crate) struct Journal {
     /// `None` if recovery would fail or there is no journal.
     pub(crate) recovered: Option<Recovered>,
     /// Damage to data that was durable.
-    pub(crate) bad: Vec<Bad>,
+    pub(crate) bad: Vec<Damage>,
     /// Harmless findings, such as writes torn by a crash.
     pub(crate) notes: Vec<String>,
 }
@@ -39,34 +39,36 @@ impl Journal {
         }
         for (slot, file) in (0..).zip(&files) {
             match file {
-                None => journal
-                    .bad
-                    .push(Bad::at(journal_name(slot), 0, 0, "the file is missing")),
+                None => {
+                    journal
+                        .bad
+                        .push(Damage::at(journal_name(slot), 0, 0, "the file is missing"))
+                }
                 Some(file) if !has_journal_size(file) => {
                     let (found, expected) = (file.size, JOURNAL_FILE_SIZE);
                     let what = format!("the file has {found} bytes, expected {expected}");
                     journal
                         .bad
-                        .push(Bad::at(journal_name(slot), found.min(expected), 0, what));
+                        .push(Damage::at(journal_name(slot), found.min(expected), 0, what));
                 }
                 Some(_) => {}
             }
         }
         match directory.recover(tag) {
             Ok(recovered) => {
-                let healed_before = match recovered.is_healed() {
+                let repaired_before = match recovered.is_healed() {
                     true => recovered.opened,
                     false => Lsn(0),
                 };
                 for finding in &recovered.findings {
-                    journal.take(directory, tag, finding, healed_before);
+                    journal.classify(directory, tag, finding, repaired_before);
                 }
                 journal.recovered = Some(recovered);
             }
             // Already reported above, in more detail.
             Err(RecoveryError::Unreadable { .. } | RecoveryError::Short { .. })
                 if !journal.bad.is_empty() => {}
-            Err(error) => journal.bad.extend(refused(directory, tag, &error)),
+            Err(error) => journal.bad.extend(describe_error(directory, tag, &error)),
         }
         journal
     }
@@ -80,15 +82,21 @@ impl Journal {
         Ok(has_written || !directory.groups()?.is_empty())
     }
 
-    /// Classifies a finding. Flushes before `healed_before` were restored by a later start.
-    fn take(&mut self, directory: &Directory, tag: u32, finding: &Finding, healed_before: Lsn) {
+    /// Classifies a finding. Flushes before `repaired_before` were restored by a later start.
+    fn classify(
+        &mut self,
+        directory: &Directory,
+        tag: u32,
+        finding: &Finding,
+        repaired_before: Lsn,
+    ) {
         let place = |lsn: Lsn| journal_place(lsn);
         match *finding {
             Finding::Mended { lsn }
             | Finding::VoteCopyLost { lsn }
             | Finding::Salvaged { lsn }
             | Finding::Gap { from: lsn, .. }
-                if lsn < healed_before =>
+                if lsn < repaired_before =>
             {
                 let (file, byte) = place(lsn);
                 self.notes.push(format!(
@@ -109,11 +117,11 @@ impl Journal {
             Finding::Mended { lsn } => {
                 let (file, byte) = place(lsn);
                 let what = "a flush is damaged, but recoverable from the second copy of its votes";
-                self.bad.push(Bad::at(file, byte, 0, what));
+                self.bad.push(Damage::at(file, byte, 0, what));
             }
             Finding::VoteCopyLost { lsn } => {
                 let (file, byte) = place(lsn);
-                self.bad.push(Bad::at(
+                self.bad.push(Damage::at(
                     file,
                     byte,
                     0,
@@ -123,7 +131,7 @@ impl Journal {
             Finding::Salvaged { lsn } | Finding::Gap { from: lsn, .. } => {
                 let (slot, position) = Ring::STANDARD.locate(lsn);
                 let lost = RecoveryError::Damaged { slot, position };
-                self.bad.extend(refused(directory, tag, &lost));
+                self.bad.extend(describe_error(directory, tag, &lost));
             }
             Finding::Unreadable {
                 slot,
@@ -132,14 +140,14 @@ impl Journal {
             } => {
                 let what = format!("{count} sectors are unreadable, including this one");
                 self.bad
-                    .push(Bad::at(journal_name(slot), position, 0, what));
+                    .push(Damage::at(journal_name(slot), position, 0, what));
             }
         }
     }
 }
 
 /// Describes a recovery error, with the affected records where they are known.
-fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
+fn describe_error(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Damage> {
     match *error {
         RecoveryError::Damaged { slot, position } => {
             let name = journal_name(slot);
@@ -155,7 +163,7 @@ fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
                 Some((at, What::Flush(flush))) if at == position && flush.error.is_some() => {
                     damaged_items(directory, &name, position, &flush)
                 }
-                _ => vec![Bad::at(
+                _ => vec![Damage::at(
                     name,
                     position,
                     0,
@@ -168,7 +176,7 @@ fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
             position,
             fault,
         } => {
-            vec![Bad::at(
+            vec![Damage::at(
                 journal_name(slot),
                 position,
                 0,
@@ -176,7 +184,7 @@ fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
             )]
         }
         RecoveryError::Short { slot, position } => {
-            vec![Bad::at(
+            vec![Damage::at(
                 journal_name(slot),
                 position,
                 0,
@@ -184,7 +192,7 @@ fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
             )]
         }
         RecoveryError::Foreign { slot, .. } => {
-            vec![Bad::at(
+            vec![Damage::at(
                 journal_name(slot),
                 0,
                 JOURNAL_FILE_SIZE,
@@ -193,21 +201,31 @@ fn refused(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec<Bad> {
         }
         RecoveryError::Contradiction { group, index } => {
             let what = format!("the journal is inconsistent at block {index}");
-            vec![Bad::at("journal", 0, 0, what).of(directory.log_name(group))]
+            vec![Damage::at("journal", 0, 0, what).of(directory.log_name(group))]
         }
-        RecoveryError::Full => vec![Bad::at("journal", 0, 0, "the journal is too full to open")],
+        RecoveryError::Full => vec![Damage::at(
+            "journal",
+            0,
+            0,
+            "the journal is too full to open",
+        )],
     }
 }
 
 /// The damaged items of a flush. Their headers are unverified but probably right, so they are used.
-fn damaged_items(directory: &Directory, file: &str, position: u64, flush: &FlushPiece) -> Vec<Bad> {
+fn damaged_items(
+    directory: &Directory,
+    file: &str,
+    position: u64,
+    flush: &FlushPiece,
+) -> Vec<Damage> {
     let mut bad = Vec::new();
     for item in &flush.items {
         let Err((error, group)) = &item.item else {
             continue;
         };
         let byte = position + u64::from(item.offset);
-        let mut one = Bad::at(file, byte, item.bytes.len() as u64, error);
+        let mut one = Damage::at(file, byte, item.bytes.len() as u64, error);
         if let Some(group) = group {
             one = one.of(directory.log_name(*group));
         }
@@ -219,7 +237,12 @@ fn damaged_items(directory: &Directory, file: &str, position: u64, flush: &Flush
         bad.push(one);
     }
     if let (Some(error), true) = (&flush.error, bad.is_empty()) {
-        bad.push(Bad::at(file, position, u64::from(flush.header.size), error));
+        bad.push(Damage::at(
+            file,
+            position,
+            u64::from(flush.header.size),
+            error,
+        ));
     }
     bad
 }

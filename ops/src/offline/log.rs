@@ -10,7 +10,7 @@ use ringwood_core::log::recovery::Recovered;
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader};
 use ringwood_net::disk::segment_name;
 
-use super::bad::{Bad, describe_lost_link};
+use super::damage::{Damage, describe_lost_link};
 use super::{Directory, segment_file};
 use crate::cli::exit::Failure;
 
@@ -25,7 +25,7 @@ pub(crate) struct Log {
     pub(crate) origin: u32,
 }
 
-/// What the journal knows of a log.
+/// A log's state as recovered from the journal.
 pub(crate) struct Known {
     pub(crate) hard: HardState,
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -46,7 +46,7 @@ pub(crate) struct Segment {
 
 /// The result of checking a log's segments.
 pub(crate) struct Audited {
-    pub(crate) bad: Vec<Bad>,
+    pub(crate) bad: Vec<Damage>,
     pub(crate) notes: Vec<String>,
     pub(crate) block_count: u64,
     pub(crate) block_size: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Audited {
 }
 
 impl Log {
-    /// All logs that the identity, the journal or a directory name, by group.
+    /// All logs that appear in the identity, in the journal or as a directory, ordered by group id.
     pub(crate) fn all(
         directory: &Directory,
         recovered: Option<&Recovered>,
@@ -71,7 +71,7 @@ impl Log {
         }
         groups.sort_unstable();
         groups.dedup();
-        // The next start deletes what is left of these.
+        // Skip deleted logs: the next start removes their remaining files.
         groups.retain(|group| {
             !directory
                 .topology
@@ -200,7 +200,7 @@ impl Log {
                     let pieces = SegmentPieces::new(file.size, file.reader());
                     audit.segment(number, segment.end, pieces);
                 }
-                // Only the next segment can tell its size.
+                // The segment is missing or unreadable. A nonzero size makes the audit report it.
                 _ => audit.segment(number, End::Grows(1), std::iter::empty::<Piece>()),
             }
         }
@@ -217,7 +217,7 @@ impl Log {
         let findings = audit.finish(checkpoint.map(Checkpoint::base));
         let bad = findings.faults.iter().map(|fault| {
             let file = segment_file(self.group, fault.number);
-            let mut bad = Bad::in_segment(&self.name, file, fault);
+            let mut bad = Damage::in_segment(&self.name, file, fault);
             let segment = directory.segment(self.group, fault.number);
             if fault.kind == FaultKind::Unknown && segment.is_some_and(|it| it.lacks_link()) {
                 bad.what = describe_lost_link(segment_name(fault.number));

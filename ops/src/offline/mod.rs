@@ -1,7 +1,7 @@
 //! Access to a data directory for `inspect`, `verify` and `dump`. Only `repair` writes; the parsers
 //! are in `ringwood-core`.
 
-pub(crate) mod bad;
+pub(crate) mod damage;
 pub(crate) mod donor;
 mod file;
 mod holder;
@@ -32,7 +32,7 @@ use ringwood_net::disk::{PACKS_DIRECTORY, PERSIST_FILE, PINS_FILE, PackIndex};
 use ringwood_net::disk::{journal_name, log_name, segment_name, spare_name};
 
 use crate::cli::exit::{Exit, Failure};
-use bad::Bad;
+use damage::Damage;
 pub(crate) use file::OpenFile;
 use file::fault;
 
@@ -47,13 +47,13 @@ pub(crate) struct Directory {
     packs: RefCell<Option<PackIndex>>,
     /// The node's identity with this shard's logs, or why it cannot be read.
     pub(crate) identity: Result<Identity, ConfigError>,
-    /// Keeps others out while it lives.
+    /// Holds the directory lock, if it was taken.
     _lock: Option<File>,
 }
 
 impl Directory {
-    /// Looks at a directory, whoever works in it.
-    pub(crate) fn look(path: &Path) -> Result<Self, Failure> {
+    /// Opens a directory without locking it, so a node may be running in it.
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let found = fs::metadata(path).map_err(|error| unreadable(path, &error))?;
         if !found.is_dir() {
             let cause = format!("{} is not a directory", path.display());
@@ -113,10 +113,10 @@ impl Directory {
     }
 
     /// The shards that have no journal although another shard has run.
-    pub(crate) fn lost_shards(shards: &[Self]) -> Vec<Bad> {
+    pub(crate) fn lost_shards(shards: &[Self]) -> Vec<Damage> {
         let has_run = |shard: &Self| {
             shard
-                .open(PINS_FILE)
+                .open_file(PINS_FILE)
                 .and_then(|file| file.read(0, PINS_FILE_SIZE).ok())
                 .is_some_and(|pins| pins.iter().any(|byte| *byte != 0))
         };
@@ -126,7 +126,7 @@ impl Directory {
                 && shards.iter().any(has_run)
         };
         let bad = |shard: &Self| {
-            Bad::at(
+            Damage::at(
                 shard.in_node(&journal_name(0)),
                 0,
                 0,
@@ -141,8 +141,8 @@ impl Directory {
         shard_directory(self.shard).map_or_else(|| file.to_owned(), |name| format!("{name}/{file}"))
     }
 
-    /// Makes findings about this shard name it.
-    pub(crate) fn label(&self, bad: &mut [Bad], notes: &mut [String]) {
+    /// Adds the shard's directory to file names, and its number to notes.
+    pub(crate) fn label(&self, bad: &mut [Damage], notes: &mut [String]) {
         for bad in bad {
             bad.file = self.in_node(&bad.file);
         }
@@ -152,8 +152,8 @@ impl Directory {
     }
 
     /// Locks the directory until dropped, without writing to it. Fails while a node runs there.
-    pub(crate) fn take(path: &Path) -> Result<Self, Failure> {
-        let mut directory = Self::look(path)?;
+    pub(crate) fn lock(path: &Path) -> Result<Self, Failure> {
+        let mut directory = Self::open(path)?;
         let lock = path.join("lock");
         directory._lock = match File::open(&lock) {
             Ok(file) => match file.try_lock() {
@@ -188,7 +188,7 @@ impl Directory {
     /// The journal files by slot; `None` for a missing one.
     pub(crate) fn journal_files(&self) -> Vec<Option<OpenFile>> {
         (0..JOURNAL_FILE_COUNT)
-            .map(|slot| self.open(&journal_name(slot)))
+            .map(|slot| self.open_file(&journal_name(slot)))
             .collect()
     }
 
@@ -200,7 +200,7 @@ impl Directory {
             .collect())
     }
 
-    /// The segments of a group that are there, in order.
+    /// The numbers of a group's existing segments, in order.
     pub(crate) fn segments(&self, group: GroupId) -> Result<Vec<u32>, Failure> {
         let path = self.path.join(log_name(group));
         if path.is_dir() {
@@ -210,12 +210,12 @@ impl Directory {
         }
     }
 
-    /// Call it after the packs have changed.
+    /// Drops the cached pack index. Call it after the packs have changed.
     pub(crate) fn forget_packs(&self) {
         self.packs.take();
     }
 
-    /// A segment's file, if it is there.
+    /// Opens a segment; `None` if it is missing or unreadable.
     pub(crate) fn segment(&self, group: GroupId, number: u32) -> Option<OpenFile> {
         let mut packs = self.packs.borrow_mut();
         if packs.is_none() {
@@ -225,7 +225,7 @@ impl Directory {
         OpenFile::segment(&self.path.join(segment_file(group, number)), packed).ok()
     }
 
-    fn open(&self, name: &str) -> Option<OpenFile> {
+    fn open_file(&self, name: &str) -> Option<OpenFile> {
         OpenFile::open(&self.path.join(name)).ok()
     }
 
@@ -243,7 +243,7 @@ impl Directory {
             ring: Ring::STANDARD,
             node_tag: tag,
         };
-        let record = self.open(PERSIST_FILE);
+        let record = self.open_file(PERSIST_FILE);
         let record = record.and_then(|file| file.read(0, PERSIST_FILE_SIZE).ok());
         let record = PersistRecord::newest(&record.unwrap_or_default(), tag);
         let (recorded, _) = record.unwrap_or_default();
@@ -252,16 +252,14 @@ impl Directory {
             &recorded,
             &mut |slot, position, size| match &files[slot as usize] {
                 Some(file) => file.read(position, size),
-                None => Err(DiskFault {
-                    errno: libc_enoent(),
-                }),
+                None => Err(DiskFault { errno: enoent() }),
             },
         )
     }
 
     /// Checks `pins` and `journal.persist`, and returns damage and notes. Both are created before
     /// the first flush, so they must exist if the node has run.
-    pub(crate) fn check_pairs(&self, tag: u32, has_run: bool) -> (Vec<Bad>, Vec<String>) {
+    pub(crate) fn check_pairs(&self, tag: u32, has_run: bool) -> (Vec<Damage>, Vec<String>) {
         let pins = self.check_pair(
             PINS_FILE,
             PINS_FILE_SIZE_MAX,
@@ -291,28 +289,31 @@ impl Directory {
         &self,
         name: &str,
         size: usize,
-        says: &str,
+        contents: &str,
         has_run: bool,
         damaged_sectors: impl Fn(&[u8]) -> Vec<usize>,
-    ) -> (Option<Bad>, Option<String>) {
-        let bad = |size: usize, what: String| Some(Bad::at(name, 0, size as u64, what));
+    ) -> (Option<Damage>, Option<String>) {
+        let bad = |size: usize, what: String| Some(Damage::at(name, 0, size as u64, what));
         let read = OpenFile::open(&self.path.join(name)).map_err(fault);
         let bytes = match read.and_then(|file| file.read(0, size)) {
             Ok(bytes) => bytes,
-            Err(fault) if fault.errno == libc_enoent() => {
-                let what = format!("the file is missing; it records {says}");
+            Err(fault) if fault.errno == enoent() => {
+                let what = format!("the file is missing; it records {contents}");
                 return (bad(0, what).filter(|_| has_run), None);
             }
-            Err(fault) => return (bad(size, bad::describe_fault(fault)), None),
+            Err(fault) => return (bad(size, damage::describe_fault(fault)), None),
         };
         match damaged_sectors(&bytes)[..] {
             [] => (None, None),
             [sector] => (
                 None,
-                Some(format!("{name}: {}", bad::describe_torn_sector(sector))),
+                Some(format!("{name}: {}", damage::describe_torn_sector(sector))),
             ),
             _ => (
-                bad(bytes.len(), format!("both copies of {says} are damaged")),
+                bad(
+                    bytes.len(),
+                    format!("both copies of {contents} are damaged"),
+                ),
                 None,
             ),
         }
@@ -323,7 +324,7 @@ impl Directory {
         let (Some(tag), Ok(identity)) = (self.tag(), &self.identity) else {
             return Vec::new();
         };
-        let bytes = self.open(PINS_FILE);
+        let bytes = self.open_file(PINS_FILE);
         let bytes = bytes.and_then(|file| file.read(0, PINS_FILE_SIZE_MAX).ok());
         let founding = identity.logs.iter().map(|log| log.group).collect();
         let pins = PinsFile::read(&bytes.unwrap_or_default(), tag, founding);
@@ -331,7 +332,7 @@ impl Directory {
     }
 
     /// Damage to node.toml, the catalog file and their copies.
-    pub(crate) fn bad_identity(&self) -> Vec<Bad> {
+    pub(crate) fn identity_damage(&self) -> Vec<Damage> {
         let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
         let read = |name| {
             Identity::read_file(&self.path, name)
@@ -339,9 +340,9 @@ impl Directory {
                 .map(|error| (name, error))
         };
         let bad = names.into_iter().filter_map(read);
-        bad.map(|(name, error)| Bad::at(name, 0, 0, error))
+        bad.map(|(name, error)| Damage::at(name, 0, 0, error))
             .chain(damaged_catalog_files(&self.path).map(|name| {
-                Bad::at(
+                Damage::at(
                     name,
                     0,
                     0,
@@ -351,7 +352,7 @@ impl Directory {
             .collect()
     }
 
-    /// The voters of a log when it was empty.
+    /// A log's initial voters.
     pub(crate) fn founders(&self, group: GroupId) -> Vec<NodeId> {
         let log = self.topology.as_ref().and_then(|it| it.logs.get(&group));
         log.map(|log| log.founders.clone()).unwrap_or_default()
@@ -407,7 +408,7 @@ pub(crate) fn segment_file(group: GroupId, number: u32) -> String {
     format!("{}/{}", log_name(group), segment_name(number))
 }
 
-/// File and byte of a place in the journal.
+/// The journal file and byte position of an LSN.
 pub(crate) fn journal_place(lsn: Lsn) -> (String, u64) {
     let (slot, position) = Ring::STANDARD.locate(lsn);
     (journal_name(slot), position)
@@ -425,7 +426,7 @@ pub(crate) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     }
 }
 
-fn libc_enoent() -> i32 {
+fn enoent() -> i32 {
     rustix::io::Errno::NOENT.raw_os_error()
 }
 

@@ -227,11 +227,11 @@ impl Repairer<'_> {
         let file = self.directory.segment(log.group, number)?;
         let bytes = file.read(at, SEGMENT_FOOTER_SIZE).ok()?;
         let footer = SegmentFooter::check(&bytes).ok()?;
-        let is_its = footer.cluster == self.identity.cluster
+        let is_ours = footer.cluster == self.identity.cluster
             && footer.node_tag == self.tag
             && (footer.group, footer.segment) == (log.group, number)
             && footer.data_size == at;
-        is_its.then_some(footer)
+        is_ours.then_some(footer)
     }
 
     /// Derives a header from the previous segment's footer, or from the start of the log. Only the
@@ -338,7 +338,7 @@ fn end_of(log: &Log, metadata: &Metadata, number: u32) -> Option<SegmentEnd> {
             sealed_at: None,
         });
     }
-    let sealed_at = Some(footer.map_or_else(today, |footer| footer.sealed_at));
+    let sealed_at = Some(footer.map_or_else(unix_now, |footer| footer.sealed_at));
     if let Some(next) = metadata.heads.get(&(number + 1)) {
         return Some(SegmentEnd {
             last: Index(next.first_index.0 - 1),
@@ -355,7 +355,7 @@ fn end_of(log: &Log, metadata: &Metadata, number: u32) -> Option<SegmentEnd> {
     })
 }
 
-fn today() -> UnixSeconds {
+fn unix_now() -> UnixSeconds {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     UnixSeconds(now.map_or(0, |now| now.as_secs()))
 }

@@ -15,7 +15,8 @@ pub(super) enum Transport {
     Tls(Option<Principal>),
 }
 
-/// Restricts the routes so far to those who may run `status`, and gives their requests a [`Principal`].
+/// Restricts the existing routes to users who may run `status`, and adds the [`Principal`] to their
+/// requests.
 pub(super) fn restrict(routes: Router, security: Security) -> Router {
     routes.route_layer(from_fn_with_state(security, check))
 }

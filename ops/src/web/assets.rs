@@ -1,4 +1,4 @@
-//! The pages' files, embedded as they are.
+//! The static files of the web pages, embedded in the binary.
 
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;

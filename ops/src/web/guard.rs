@@ -28,7 +28,7 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
     ),
 ];
 
-/// Guards the routes so far. `hosts` are the DNS names that lead to this listener.
+/// Adds these checks to the existing routes. `hosts` are the allowed DNS names.
 pub(super) fn protect(routes: Router, hosts: Vec<String>) -> Router {
     routes.route_layer(from_fn_with_state(Arc::from(hosts), check))
 }
@@ -68,7 +68,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// An outsider controls no IP address's meaning, and no name without a dot.
+/// IP addresses and names without a dot are always allowed: DNS rebinding needs a domain name.
 fn is_known(name: &str, hosts: &[String]) -> bool {
     let name = name.trim_end_matches('.');
     !name.contains('.')

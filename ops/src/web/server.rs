@@ -22,13 +22,13 @@ use super::access::Transport;
 /// A panic on this thread ends one request, not the node.
 pub(crate) const THREAD_NAME: &str = "http";
 
-/// A further connection closes the oldest, so that idle ones cannot lock out health checks.
+/// At the limit, a new connection closes the oldest, so that idle ones cannot block health checks.
 const CONNECTION_COUNT_MAX: usize = 128;
 /// For a request's headers, which include the cookies of every other service on the host.
 const HEADER_SIZE_MAX: usize = 32 << 10;
 /// How long a connection may wait for a request. It is longer than common scrape intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// For the first byte, and for a TLS handshake.
+/// Time allowed for the first byte, and for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -124,7 +124,7 @@ async fn accept(listener: TcpListener, security: Option<Security>, routes: Route
             && let Some(oldest) = connections.pop_front()
         {
             oldest.abort();
-            // Its descriptor is free once it has ended.
+            // Wait for the task to end, so that its descriptor is closed.
             let _ = oldest.await;
         }
         connections.push_back(tokio::spawn(open(

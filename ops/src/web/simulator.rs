@@ -19,13 +19,13 @@ use super::stories::STORIES;
 use super::{Server, assets, guard};
 use crate::cli::panics;
 
-/// A further simulation ends the one that was used least recently.
+/// At the limit, a new simulation evicts the least recently used one.
 const SESSION_COUNT_MAX: usize = 16;
 const BODY_SIZE_MAX: usize = 4 << 10;
 
 #[derive(Debug, Deserialize)]
 struct Request {
-    /// The simulation, which a start replaces.
+    /// The id of the tab's simulation. `Nodes` and `Story` replace that simulation.
     session: Option<String>,
     command: Command,
 }

@@ -142,7 +142,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let summary = tally.summary(&args.log);
     let _ = match global.output {
         Output::Json => output::print_json(&summary)?,
-        Output::Table => output::print(&summary.sentence())?,
+        Output::Table => output::print(&summary.text())?,
     };
     let waited = global.append_timeout();
     match ending {
@@ -249,7 +249,7 @@ impl Appender<'_> {
             let wants_more = self.feed(stop).await;
             assert!(
                 self.pending.len() <= PENDING_COUNT_MAX,
-                "the window is a bound"
+                "too many records are pending"
             );
             if self.pending.is_empty()
                 && let Some(ending) = self.ending.take()
@@ -260,10 +260,10 @@ impl Appender<'_> {
             tokio::select! {
                 biased;
                 (outcome, error) = next_outcome(&mut self.pending), if !self.pending.is_empty() => {
-                    self.note(outcome, error);
+                    self.record_outcome(outcome, error);
                 }
                 _ = stop.requested() => self.interrupt(),
-                () = at(give_up_at) => {
+                () = sleep_until_some(give_up_at) => {
                     self.tally.give_up(self.pending.len());
                     self.pending.clear();
                 }
@@ -321,13 +321,13 @@ impl Appender<'_> {
                 Ending::Done,
             ),
             Some(Err(AppendError::Unknown(receipt))) => {
-                self.tally.note_receipt(receipt);
+                self.tally.record_receipt(receipt);
                 (Outcome::Unknown, Ending::Done)
             }
             Some(Err(error)) => (error.outcome(), Ending::Refused(error)),
             None => (Outcome::Unknown, Ending::Interrupted),
         };
-        (0..count as u64).for_each(|place| self.tally.note(outcome.further(place)));
+        (0..count as u64).for_each(|place| self.tally.record_outcome(outcome.further(place)));
         (self.tally, ending)
     }
 
@@ -347,16 +347,16 @@ impl Appender<'_> {
         Ok(messages)
     }
 
-    fn note(&mut self, outcome: Outcome, error: Option<AppendError>) {
+    fn record_outcome(&mut self, outcome: Outcome, error: Option<AppendError>) {
         if self.tally.is_behind(outcome) {
             self.ending = Some(Ending::Rewound);
         }
-        self.tally.note(outcome);
+        self.tally.record_outcome(outcome);
         match error {
             None => {}
             // Stop here: this record could still be stored after a later one.
             Some(AppendError::Unknown(receipt)) => {
-                self.tally.note_receipt(receipt);
+                self.tally.record_receipt(receipt);
                 self.end(Ending::Done);
             }
             Some(error) => self.end(Ending::Refused(error)),
@@ -381,7 +381,7 @@ impl Appender<'_> {
 }
 
 /// Sleeps until `instant`, or forever if it is `None`.
-async fn at(instant: Option<Instant>) {
+async fn sleep_until_some(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
         None => std::future::pending().await,
@@ -391,7 +391,7 @@ async fn at(instant: Option<Instant>) {
 async fn next_outcome(pending: &mut VecDeque<Pending>) -> (Outcome, Option<AppendError>) {
     let outcome = pending
         .front_mut()
-        .expect("asked only when something is pending")
+        .expect("called only while a record is pending")
         .await;
     (outcome, pending.pop_front().and_then(|it| it.error()))
 }

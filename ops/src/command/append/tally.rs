@@ -54,7 +54,7 @@ impl Tally {
     }
 
     /// Counts an outcome. Call in input order.
-    pub(crate) fn note(&mut self, outcome: Outcome) {
+    pub(crate) fn record_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Committed {
                 offset,
@@ -79,7 +79,7 @@ impl Tally {
         self.unknown += count as u64;
     }
 
-    pub(crate) fn note_receipt(&mut self, next: Option<Receipt>) {
+    pub(crate) fn record_receipt(&mut self, next: Option<Receipt>) {
         self.receipt = self
             .receipt
             .zip(next)
@@ -207,7 +207,7 @@ pub(crate) fn rewound_failure(log: &str) -> Failure {
         .fix("it may have been restored from a backup; read it before you append again")
 }
 
-/// What `append` reports. Fields are only ever added.
+/// The document of `append -o json`. Fields are only ever added.
 #[derive(Debug, Serialize)]
 pub(crate) struct Summary<'a> {
     schema: &'static str,
@@ -233,20 +233,20 @@ pub(crate) struct Summary<'a> {
 
 impl Summary<'_> {
     /// The one-line text summary.
-    pub(crate) fn sentence(&self) -> String {
-        let mut sentence = format!("appended {} to {}", records(self.count.0), self.log);
+    pub(crate) fn text(&self) -> String {
+        let mut text = format!("appended {} to {}", records(self.count.0), self.log);
         if let (Some(first), Some(last), Some(term)) = (self.first, self.last, self.term) {
             let (first, last, term) = (first.0, last.0, term.0);
-            sentence.push_str(&format!(": first {first}, last {last}, term {term}"));
+            text.push_str(&format!(": first {first}, last {last}, term {term}"));
         }
         if let Some(durability) = self.durability {
-            sentence.push_str(&format!(", durable on a {durability}"));
+            text.push_str(&format!(", durable on a {durability}"));
         }
         if self.unknown.0 > 0 {
-            sentence.push_str(&format!("; {} unknown", self.unknown.0));
+            text.push_str(&format!("; {} unknown", self.unknown.0));
         }
-        sentence.push('\n');
-        sentence
+        text.push('\n');
+        text
     }
 }
 
@@ -271,16 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_counts_every_end() {
+    fn summary_counts_every_outcome() {
         let mut tally = Tally::default();
         for outcome in [committed(5), committed(6), committed(9)] {
-            tally.note(outcome);
+            tally.record_outcome(outcome);
         }
-        tally.note(Outcome::Unknown);
-        tally.note(Outcome::NotCommitted(NotCommittedReason::SequenceGap));
+        tally.record_outcome(Outcome::Unknown);
+        tally.record_outcome(Outcome::NotCommitted(NotCommittedReason::SequenceGap));
         let summary = tally.summary("log-0");
         assert_eq!(
-            summary.sentence(),
+            summary.text(),
             "appended 3 records to log-0: first 5, last 9, term 3, durable on a quorum; 1 unknown\n"
         );
         let json = serde_json::to_value(&summary).expect("plain data");
@@ -308,7 +308,7 @@ mod tests {
             Outcome::Unknown,
         ] {
             assert!(!tally.is_behind(outcome));
-            tally.note(outcome);
+            tally.record_outcome(outcome);
         }
         assert_eq!(
             tally.resume(),
@@ -318,9 +318,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_appended_is_said_as_such() {
+    fn empty_run_reports_zero_records() {
         assert_eq!(
-            Tally::default().summary("l").sentence(),
+            Tally::default().summary("l").text(),
             "appended 0 records to l\n"
         );
         let json = serde_json::to_value(Tally::default().summary("l")).expect("plain data");

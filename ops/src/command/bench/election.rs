@@ -40,11 +40,12 @@ impl ElectionWatch {
             .ok_or_else(|| format!("log {log} does not exist"))?
             .group;
         let id = cluster.id;
-        let dial = |address: String| spawn_blocking(move || Wire::connect(id, &address, TIMEOUT));
-        let dialled: Vec<_> = addresses.into_iter().map(dial).collect();
+        let connect =
+            |address: String| spawn_blocking(move || Wire::connect(id, &address, TIMEOUT));
+        let connecting: Vec<_> = addresses.into_iter().map(connect).collect();
         let mut wires = Vec::new();
-        for wire in dialled {
-            wires.push(wire.await.expect("dialling does not panic")?.0);
+        for wire in connecting {
+            wires.push(wire.await.expect("connecting does not panic")?.0);
         }
         // A leader rejects this offset immediately; other nodes reply `NotLeader`.
         let request = Fetch {
@@ -69,7 +70,7 @@ impl ElectionWatch {
     pub(crate) async fn end(self) -> Option<Nanos> {
         for poller in self.pollers {
             // If polling one node fails, another may still become leader.
-            let _ = poller.await.expect("asking does not panic");
+            let _ = poller.await.expect("polling does not panic");
         }
         self.elected_at.get().copied()
     }
@@ -77,8 +78,8 @@ impl ElectionWatch {
 
 /// Polls one node until any node leads.
 fn poll(mut wire: Wire, request: &Fetch, elected_at: &OnceLock<Nanos>) -> Result<(), String> {
-    let begun = Instant::now();
-    while elected_at.get().is_none() && begun.elapsed() < TIMEOUT {
+    let started = Instant::now();
+    while elected_at.get().is_none() && started.elapsed() < TIMEOUT {
         wire.send(request)?;
         let leads = wire.receive(|frame| match frame.message() {
             Ok(Message::FetchReply(reply)) => Ok(reply.outcome != FetchOutcome::NotLeader.code()),

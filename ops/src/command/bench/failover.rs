@@ -142,7 +142,7 @@ impl Args {
                 rate_per_s: self.rate,
                 arrivals: Arrivals::Even,
             },
-            payload: Payload::fixed(256).expect("a record's size"),
+            payload: Payload::fixed(256).expect("a valid record size"),
             seed: 1,
             warmup: self.warmup.min(bench::DURATION_MAX),
             duration: WINDOW,
@@ -161,7 +161,7 @@ impl Args {
                 let fix = "give each node a directory on a dedicated file system";
                 return Err(Failure::new(Exit::Usage, cause).fix(fix));
             }
-            frozen_disk::require_own(&self.disks)?;
+            frozen_disk::require_dedicated(&self.disks)?;
             let dirs = self.disks.iter();
             return dirs.map(|dir| Scratch::make(Some(dir))).collect();
         }
@@ -203,16 +203,16 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
             .map(|one| one.path().join("node"))
             .collect();
     }
-    let witness = match &scratches[..] {
+    let disk_probe = match &scratches[..] {
         [shared] => Some(Witness::new(shared.path()).map_err(bench::floor_failure)?),
         _ => None,
     };
     let mut children = Children::start(&options).await?;
     let (plan, mut trials) = (args.plan(), Vec::new());
     let relays = options.relays.as_ref();
-    let losing = run_trials(&mut children, relays, witness, args, &plan, &mut trials);
+    let running = run_trials(&mut children, relays, disk_probe, args, &plan, &mut trials);
     let ended = tokio::select! {
-        ended = losing => ended.map(|()| Exit::Ok),
+        ended = running => ended.map(|()| Exit::Ok),
         _ = stop.requested() => Ok(Exit::Interrupted),
     };
     children.stop().await;
@@ -227,7 +227,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
 async fn run_trials(
     children: &mut Children,
     relays: Option<&Relays>,
-    witness: Option<Witness>,
+    disk_probe: Option<Witness>,
     args: &Args,
     plan: &Plan,
     trials: &mut Vec<Trial>,
@@ -239,13 +239,13 @@ async fn run_trials(
         thawed_at: None,
         children,
         relays,
-        witness,
+        disk_probe,
         disks: &args.disks,
         client,
         target,
     };
-    let is_asked = |kind: &Kind| args.kind.contains(kind);
-    for kind in Kind::ALL.into_iter().filter(is_asked) {
+    let is_selected = |kind: &Kind| args.kind.contains(kind);
+    for kind in Kind::ALL.into_iter().filter(is_selected) {
         for number in 1..=args.trials {
             cluster.wait_until_healthy().await?;
             let delay_ms = DELAY_STEP_MS * u64::from(number) % DELAY_MAX_MS;
@@ -274,7 +274,7 @@ struct Cluster<'a> {
     /// Present for `cut` and `--rtt`.
     relays: Option<&'a Relays>,
     /// Detects stalls of the disk, if the nodes share one.
-    witness: Option<Witness>,
+    disk_probe: Option<Witness>,
     /// One directory per node, for `stall`.
     disks: &'a [PathBuf],
     /// When a disk was last thawed.
@@ -309,9 +309,9 @@ impl Cluster<'_> {
             tokio::time::sleep_until((thawed_at + SLOW_DISK_MEMORY).into()).await;
         }
         let load = workload::run(&self.target, plan);
-        let (measured, (watch, lost)) = tokio::join!(load, async {
+        let (measured, (watch, failed)) = tokio::join!(load, async {
             tokio::time::sleep(plan.warmup).await;
-            let watch = self.witness.as_ref().map(Witness::watch);
+            let watch = self.disk_probe.as_ref().map(Witness::watch);
             tokio::time::sleep(delay).await;
             (watch, self.fail_leader(kind).await)
         });
@@ -319,29 +319,29 @@ impl Cluster<'_> {
             .map(Watch::end)
             .transpose()
             .map_err(bench::floor_failure)?;
-        let (measured, lost) = (measured.map_err(bench::no_timer)?, lost?);
+        let (measured, failed) = (measured.map_err(bench::timer_failure)?, failed?);
         // This can outlast the load: if other disks were slow too, only a long stall moves a
         // leader.
-        let elected_at = lost.election.end().await;
+        let elected_at = failed.election.end().await;
         match kind {
-            Kind::Kill => self.children.restart(lost.number).await?,
-            Kind::Freeze => self.signal(lost.number, Signal::CONT)?,
+            Kind::Kill => self.children.restart(failed.number).await?,
+            Kind::Freeze => self.signal(failed.number, Signal::CONT)?,
             Kind::Cut => self.relays().heal(),
             Kind::Stall => {
-                drop(lost.disk);
+                drop(failed.disk);
                 self.thawed_at = Some(Instant::now());
             }
             Kind::Transfer => {}
         }
         let loss = Loss {
             kind,
-            leader: self.name(lost.number),
-            timeout: lost.timeout,
-            leaderless: elected_at.map(|elected_at| elected_at.since(lost.at)),
+            leader: self.name(failed.number),
+            timeout: failed.timeout,
+            leaderless: elected_at.map(|elected_at| elected_at.since(failed.at)),
             disk_max,
         };
-        let is_seen = measured.window.measures(lost.at);
-        Ok(is_seen.then(|| Trial::new(loss, &measured)))
+        let is_in_window = measured.window.measures(failed.at);
+        Ok(is_in_window.then(|| Trial::new(loss, &measured)))
     }
 
     async fn fail_leader(&self, kind: Kind) -> Result<FailedLeader, Failure> {
@@ -370,8 +370,8 @@ impl Cluster<'_> {
             }
             Kind::Transfer => {
                 let successor = self.name((number + 1) % NODE_COUNT);
-                let asked = self.client.transfer_leadership(LOG, &successor).await;
-                asked.map_err(|error| {
+                let transfer = self.client.transfer_leadership(LOG, &successor).await;
+                transfer.map_err(|error| {
                     Failure::new(
                         Exit::Refused,
                         format!("leadership transfer to {successor} failed: {error}"),
@@ -399,16 +399,20 @@ impl Cluster<'_> {
 
     fn name(&self, number: usize) -> String {
         let child = self.children.iter().nth(number);
-        child.expect("a child's number").name().to_string()
+        child.expect("a valid child index").name().to_string()
     }
 
     fn relays(&self) -> &Relays {
-        self.relays.expect("they are there if one is to be cut off")
+        self.relays.expect("relays are started for the cut failure")
     }
 
     fn signal(&self, number: usize, signal: Signal) -> Result<(), Failure> {
-        let child = self.children.iter().nth(number).expect("a child's number");
-        let pid = Pid::from_raw(child.pid.cast_signed()).expect("a process has a number");
+        let child = self
+            .children
+            .iter()
+            .nth(number)
+            .expect("a valid child index");
+        let pid = Pid::from_raw(child.pid.cast_signed()).expect("a pid is positive");
         kill_process(pid, signal).map_err(|error| {
             let cause = format!("cannot signal {}: {error}", child.name());
             Failure::new(Exit::Internal, cause).fix("see the node's messages above")
@@ -416,13 +420,13 @@ impl Cluster<'_> {
     }
 
     async fn wait_until_healthy(&self) -> Result<Survey, Failure> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let survey = connect::survey(&self.client).await;
             if survey.healthy {
                 return Ok(survey);
             }
-            if begun.elapsed() > HEALTH_TIMEOUT {
+            if started.elapsed() > HEALTH_TIMEOUT {
                 return Err(unhealthy(&survey));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -66,7 +66,7 @@ impl Drop for FrozenDisk {
 }
 
 /// Rejects directories that share a file system with each other or with the operating system.
-pub(crate) fn require_own(dirs: &[PathBuf]) -> Result<(), Failure> {
+pub(crate) fn require_dedicated(dirs: &[PathBuf]) -> Result<(), Failure> {
     let refused = |cause: String| {
         let fix = "give each node a directory on a dedicated ext4 or xfs file system";
         Err(Failure::new(Exit::Refused, cause).fix(fix))
@@ -98,6 +98,6 @@ pub(crate) fn require_own(dirs: &[PathBuf]) -> Result<(), Failure> {
 fn is_ext4_or_xfs(dir: &Path) -> bool {
     const EXT4: i64 = 0xef53;
     const XFS: i64 = 0x5846_5342;
-    #[allow(clippy::unnecessary_cast)] // Its type differs between machines.
+    #[allow(clippy::unnecessary_cast)] // The type of `f_type` depends on the platform.
     rustix::fs::statfs(dir).is_ok_and(|at| [EXT4, XFS].contains(&(at.f_type as i64)))
 }

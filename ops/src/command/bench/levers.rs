@@ -75,7 +75,7 @@ pub(crate) struct Args {
     rounds: usize,
 
     /// Duration of each load
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = bench::parse_span)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = bench::parse_positive_duration)]
     duration: Duration,
 
     /// Directory for temporary node data, on the disk to measure [default: /var/tmp]
@@ -128,12 +128,12 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
             Scratch::make(args.dir.as_deref())?,
             Scratch::make(args.dir.as_deref())?,
         ],
-        payload: Payload::fixed(256).expect("a record's size"),
+        payload: Payload::fixed(256).expect("a valid record size"),
         duration: args.duration.min(bench::DURATION_MAX),
         environment,
     };
     let mut reports = Vec::new();
-    let mut ended = Ok(Exit::Ok);
+    let mut result = Ok(Exit::Ok);
     'all: for lever in names {
         let mut rounds = IN_FLIGHT.map(|_| Vec::new());
         for number in 1..=args.rounds {
@@ -146,11 +146,11 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
                         .for_each(|(all, one)| all.push(one));
                 }
                 Ok(None) => {
-                    ended = Ok(Exit::Interrupted);
+                    result = Ok(Exit::Interrupted);
                     break 'all;
                 }
                 Err(failure) => {
-                    ended = Err(failure);
+                    result = Err(failure);
                     break 'all;
                 }
             }
@@ -164,7 +164,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let report = Levers::new(payload, reports, command_line(), environment);
         bench::print(global.output, &report)?;
     }
-    ended
+    result
 }
 
 struct Bench {
@@ -237,13 +237,13 @@ impl Bench {
         second: &Cluster,
         concurrency: usize,
     ) -> Result<[Side; 2], Failure> {
-        let begun = self.load(first, concurrency).await?;
+        let before = self.load(first, concurrency).await?;
         let between = [
             self.load(second, concurrency).await?,
             self.load(second, concurrency).await?,
         ];
-        let ended = self.load(first, concurrency).await?;
-        Ok([Side::mean([begun, ended]), Side::mean(between)])
+        let after = self.load(first, concurrency).await?;
+        Ok([Side::mean([before, after]), Side::mean(between)])
     }
 
     async fn load(&self, cluster: &Cluster, concurrency: usize) -> Result<Side, Failure> {
@@ -262,7 +262,7 @@ impl Bench {
         let target = ClusterTarget::new(vec![cluster.client.clone()], logs.to_vec());
         let before = cluster.children.cpu_time()?;
         let measured = workload::run(&target, &plan).await;
-        let measured = measured.map_err(bench::no_timer)?;
+        let measured = measured.map_err(bench::timer_failure)?;
         let cpu = cluster.children.cpu_time()?.saturating_sub(before);
         let environment = self.environment.clone();
         let report = Report::new(&plan, &logs, &measured, command_line(), environment);

@@ -48,7 +48,7 @@ use crate::cli::refusal;
 use crate::cli::signals;
 use crate::cli::units::parse_duration;
 use crate::command::bench::parse::{
-    Spread, parse_ladder, parse_objective, parse_payload, parse_read_from, parse_spread,
+    ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
 use crate::command::fence::append_failure;
 use crate::remote::connect;
@@ -110,8 +110,8 @@ pub(crate) struct Args {
     pub(super) rate: u64,
 
     /// Arrival pattern: even, poisson (not with --closed), or bursts:N with N from 1 to 1048576
-    #[arg(long, value_name = "HOW", default_value = "even", value_parser = parse_spread)]
-    arrivals: Spread,
+    #[arg(long, value_name = "HOW", default_value = "even", value_parser = parse_arrivals)]
+    arrivals: ArrivalPattern,
 
     /// Random seed; the same seed gives the same schedule and record sizes
     #[arg(long, value_name = "N", default_value = "1")]
@@ -159,7 +159,7 @@ pub(crate) struct Args {
     hdr_log: Option<PathBuf>,
 
     /// How long to measure
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_span)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_positive_duration)]
     duration: Duration,
 
     /// Unmeasured load before the measurement
@@ -224,8 +224,10 @@ impl Args {
     /// Rejects flag combinations that clap cannot check.
     fn check(&self) -> Result<(), Failure> {
         let cause = match self.arrivals {
-            Spread::Poisson if self.closed => "--arrivals poisson cannot be used with --closed",
-            Spread::Bursts(size) if self.closed && size > self.concurrency as u64 => {
+            ArrivalPattern::Poisson if self.closed => {
+                "--arrivals poisson cannot be used with --closed"
+            }
+            ArrivalPattern::Bursts(size) if self.closed && size > self.concurrency as u64 => {
                 "the burst size exceeds --concurrency"
             }
             _ => return Ok(()),
@@ -241,16 +243,16 @@ impl Args {
                 true => Mode::Closed {
                     concurrency: self.concurrency,
                     burst_size: match self.arrivals {
-                        Spread::Bursts(size) => size as usize,
-                        Spread::Even | Spread::Poisson => 1,
+                        ArrivalPattern::Bursts(size) => size as usize,
+                        ArrivalPattern::Even | ArrivalPattern::Poisson => 1,
                     },
                 },
                 false => Mode::Open {
                     rate_per_s,
                     arrivals: match self.arrivals {
-                        Spread::Even => Arrivals::Even,
-                        Spread::Poisson => Arrivals::Poisson { seed: self.seed },
-                        Spread::Bursts(size) => Arrivals::Bursts { size },
+                        ArrivalPattern::Even => Arrivals::Even,
+                        ArrivalPattern::Poisson => Arrivals::Poisson { seed: self.seed },
+                        ArrivalPattern::Bursts(size) => Arrivals::Bursts { size },
                     },
                 },
             },
@@ -414,7 +416,7 @@ impl Bench<'_> {
         if let Some(readers) = &readers {
             readers.count_in(window);
         }
-        let meter = Meter::start(window).map_err(no_timer)?;
+        let meter = Meter::start(window).map_err(timer_failure)?;
         let started = SystemTime::now();
         let warm = async {
             tokio::time::sleep(plan.warmup).await;
@@ -426,7 +428,7 @@ impl Bench<'_> {
                 _ => workload::run(&self.target, plan).await,
             }
         };
-        let (measured, before) = tokio::try_join!(run, warm).map_err(no_timer)?;
+        let (measured, before) = tokio::try_join!(run, warm).map_err(timer_failure)?;
         if let Some((path, file)) = log {
             let intervals = &measured.tally.intervals;
             let written = write_log(file, intervals, started + plan.warmup);
@@ -486,8 +488,11 @@ pub(super) fn print(output: Output, report: &(impl Serialize + Display)) -> Resu
     Ok(())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
-pub(super) fn no_timer(error: io::Error) -> Failure {
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "map_err passes the error by value"
+)]
+pub(super) fn timer_failure(error: io::Error) -> Failure {
     let cause = format!("the load generator's timer failed: {error}");
     Failure::new(Exit::Internal, cause)
 }
@@ -544,7 +549,7 @@ fn write_log(file: File, intervals: &Intervals, started: SystemTime) -> io::Resu
     out.flush()
 }
 
-pub(super) fn parse_span(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         Duration::ZERO => Err("the duration must be greater than zero".into()),
         duration => Ok(duration),

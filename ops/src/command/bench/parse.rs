@@ -14,7 +14,7 @@ use crate::cli::flags::lists;
 use crate::cli::units::{parse_duration, parse_size};
 
 /// The percentiles that an objective may name.
-const SHARES: [(&str, Share); 5] = [
+const PERCENTILES: [(&str, Share); 5] = [
     ("p50", Share::P50),
     ("p90", Share::P90),
     ("p99", Share::P99),
@@ -24,17 +24,19 @@ const SHARES: [(&str, Share); 5] = [
 
 /// `Arrivals` before the seed is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Spread {
+pub(crate) enum ArrivalPattern {
     Even,
     Poisson,
     Bursts(u64),
 }
 
-pub(crate) fn parse_spread(text: &str) -> Result<Spread, String> {
+pub(crate) fn parse_arrivals(text: &str) -> Result<ArrivalPattern, String> {
     match (text, text.strip_prefix("bursts:").map(str::parse)) {
-        ("even", _) => Ok(Spread::Even),
-        ("poisson", _) => Ok(Spread::Poisson),
-        (_, Some(Ok(size))) if (1..=BURST_SIZE_MAX).contains(&size) => Ok(Spread::Bursts(size)),
+        ("even", _) => Ok(ArrivalPattern::Even),
+        ("poisson", _) => Ok(ArrivalPattern::Poisson),
+        (_, Some(Ok(size))) if (1..=BURST_SIZE_MAX).contains(&size) => {
+            Ok(ArrivalPattern::Bursts(size))
+        }
         _ => Err(format!(
             "expected even, poisson, or bursts:N with N from 1 to {BURST_SIZE_MAX}"
         )),
@@ -51,13 +53,13 @@ pub(crate) fn parse_read_from(text: &str) -> Result<ReadFrom, String> {
 
 /// Reads `rate=10k..1M:x1.5` or `rate=10k..100k:+10k`.
 pub(crate) fn parse_ladder(text: &str) -> Result<Ladder, String> {
-    let wrong =
+    let invalid =
         || "expected rate=FIRST..LAST:xFACTOR or :+STEP, such as rate=10k..1M:x1.5".to_string();
     let (range, step) = text
         .strip_prefix("rate=")
         .and_then(|rest| rest.split_once(':'))
-        .ok_or_else(wrong)?;
-    let (first, last) = range.split_once("..").ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
+    let (first, last) = range.split_once("..").ok_or_else(invalid)?;
     let rung = match (step.strip_prefix('x'), step.strip_prefix('+')) {
         (Some(factor), _) => thousandths(factor).map(Rung::Times),
         (_, Some(step)) => parse_count(step).map(Rung::Plus),
@@ -65,26 +67,26 @@ pub(crate) fn parse_ladder(text: &str) -> Result<Ladder, String> {
     };
     let (Some(first), Some(last), Some(rung)) = (parse_count(first), parse_count(last), rung)
     else {
-        return Err(wrong());
+        return Err(invalid());
     };
     Ladder::new(first, last, rung).map_err(|error| error.to_string())
 }
 
 /// Reads `p99=1ms`.
 pub(crate) fn parse_objective(text: &str) -> Result<Objective, String> {
-    let names = SHARES.map(|(name, _)| name).join(", ");
-    let wrong =
+    let names = PERCENTILES.map(|(name, _)| name).join(", ");
+    let invalid =
         || format!("expected PERCENTILE=DURATION, such as p99=1ms; percentiles are {names}");
-    let (name, limit) = text.split_once('=').ok_or_else(wrong)?;
-    let (_, share) = SHARES
+    let (name, limit) = text.split_once('=').ok_or_else(invalid)?;
+    let (_, share) = PERCENTILES
         .iter()
         .find(|(known, _)| *known == name)
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     match parse_duration(limit)? {
         Duration::ZERO => Err("the latency limit must be greater than zero".into()),
         limit => Ok(Objective {
             share: *share,
-            limit: Nanos(u64::try_from(limit.as_nanos()).map_err(|_| wrong())?),
+            limit: Nanos(u64::try_from(limit.as_nanos()).map_err(|_| invalid())?),
         }),
     }
 }
@@ -95,12 +97,12 @@ pub(crate) fn parse_payload(text: &str) -> Result<Payload, String> {
         let text = lists::normalise(text);
         let choices: Result<Vec<Choice>, String> = text.split(',').map(parse_choice).collect();
         Payload::choices(choices?)
-    } else if let Some((least, rest)) = text.split_once("..") {
-        let (most, shape) = rest.split_once(':').unwrap_or((rest, "uniform"));
-        let (least, most) = (parse_record_size(least)?, parse_record_size(most)?);
+    } else if let Some((min, rest)) = text.split_once("..") {
+        let (max, shape) = rest.split_once(':').unwrap_or((rest, "uniform"));
+        let (min, max) = (parse_record_size(min)?, parse_record_size(max)?);
         match shape {
-            "uniform" => Payload::uniform(least, most),
-            "lognormal" => Payload::log_normal(least, most),
+            "uniform" => Payload::uniform(min, max),
+            "lognormal" => Payload::log_normal(min, max),
             _ => {
                 return Err(format!(
                     "unknown distribution '{shape}'; expected uniform or lognormal"
@@ -114,11 +116,11 @@ pub(crate) fn parse_payload(text: &str) -> Result<Payload, String> {
 }
 
 fn parse_choice(text: &str) -> Result<Choice, String> {
-    let wrong = || format!("'{text}' is not SIZE=WEIGHT, such as 64=9");
-    let (size, weight) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("'{text}' is not SIZE=WEIGHT, such as 64=9");
+    let (size, weight) = text.split_once('=').ok_or_else(invalid)?;
     Ok(Choice {
         size: parse_record_size(size)?,
-        weight: weight.parse().map_err(|_| wrong())?,
+        weight: weight.parse().map_err(|_| invalid())?,
     })
 }
 
@@ -153,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_have_a_thousand_and_a_million() {
+    fn counts_accept_k_and_m_suffixes() {
         for (text, count) in [
             ("1", 1),
             ("10k", 10_000),
@@ -173,12 +175,12 @@ mod tests {
             "1.5",
             "99999999999999999999M",
         ] {
-            assert_eq!(parse_count(text), None, "{text:?} was taken");
+            assert_eq!(parse_count(text), None, "{text:?} was accepted");
         }
     }
 
     #[test]
-    fn a_ladder_has_a_first_a_last_and_a_step() {
+    fn sweep_needs_a_range_and_a_step() {
         let same = Ladder::new(10_000, 1_000_000, Rung::Times(1_500)).expect("a ladder");
         assert_eq!(parse_ladder("rate=10k..1M:x1.5"), Ok(same));
         let same = Ladder::new(1, 5, Rung::Plus(2)).expect("a ladder");
@@ -192,24 +194,24 @@ mod tests {
             "rate=2..1:x2",
             "rate=1..2:x1",
         ] {
-            assert!(parse_ladder(text).is_err(), "{text:?} was taken");
+            assert!(parse_ladder(text).is_err(), "{text:?} was accepted");
         }
     }
 
     #[test]
-    fn an_objective_is_a_percentile_and_a_bound() {
+    fn objective_needs_a_percentile_and_a_limit() {
         let objective = parse_objective("p99.9=250us").expect("an objective");
         assert_eq!(
             (objective.share, objective.limit),
             (Share::P999, Nanos(250_000))
         );
         for text in ["", "p99", "p98=1ms", "p99=1", "p99=0ms", "max=1ms"] {
-            assert!(parse_objective(text).is_err(), "{text:?} was taken");
+            assert!(parse_objective(text).is_err(), "{text:?} was accepted");
         }
     }
 
     #[test]
-    fn records_have_a_size_or_a_distribution() {
+    fn payload_is_a_size_or_a_distribution() {
         for (text, same) in [
             ("1KiB", Payload::fixed(1_024)),
             ("64..4KiB", Payload::uniform(64, 4_096)),
@@ -240,15 +242,15 @@ mod tests {
             "1=0",
             "1,2",
         ] {
-            assert!(parse_payload(text).is_err(), "{text:?} was taken");
+            assert!(parse_payload(text).is_err(), "{text:?} was accepted");
         }
     }
 
     #[test]
-    fn arrivals_have_a_name() {
-        assert_eq!(parse_spread("bursts:64"), Ok(Spread::Bursts(64)));
+    fn arrival_patterns_parse_by_name() {
+        assert_eq!(parse_arrivals("bursts:64"), Ok(ArrivalPattern::Bursts(64)));
         for text in ["", "bursts", "bursts:", "bursts:0", "Even", "poisson:1"] {
-            assert!(parse_spread(text).is_err(), "{text:?} was taken");
+            assert!(parse_arrivals(text).is_err(), "{text:?} was accepted");
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::cli::flags::{Global, parse_name};
 use crate::cli::signals;
 use crate::remote::connect;
 
-/// Reads of one kind in a row. The first batch of each is a warm-up.
+/// Consecutive reads of one kind. The first batch of each kind is a warm-up.
 const BATCH_COUNT: usize = 100;
 
 /// Compare the latency of lease reads and quorum reads

@@ -122,7 +122,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         page.findings.add_annotated(read_rivals(path)?);
     }
     if args.from.is_empty() {
-        page.try_path()?;
+        page.check_writable()?;
         let suite = if args.quick { &QUICK } else { &FULL };
         measure(suite, args.dir.as_deref(), global, &mut page).await?;
     } else {
@@ -147,11 +147,11 @@ impl Page {
     }
 
     /// Checks that the path is writable, without changing an existing report.
-    fn try_path(&self) -> Result<(), Failure> {
-        let was_there = self.path.exists();
+    fn check_writable(&self) -> Result<(), Failure> {
+        let existed = self.path.exists();
         let file = File::options().append(true).create(true).open(&self.path);
         file.map_err(|error| self.refused(&error))?;
-        if !was_there {
+        if !existed {
             std::fs::remove_file(&self.path).map_err(|error| self.refused(&error))?;
         }
         Ok(())
@@ -219,7 +219,10 @@ async fn measure(
             client: connect::open(&global).await?,
             global: &global,
             environment,
-            disk: scratch.path().parent().expect("it was made in one"),
+            disk: scratch
+                .path()
+                .parent()
+                .expect("a scratch directory has a parent"),
         };
         cluster.measure_all(suite, page).await
     };
@@ -312,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_measured_can_be_typed() {
+    fn suite_arguments_are_valid_bench_flags() {
         parse(WARM_UP);
         for suite in [FULL, QUICK] {
             let all = suite.others.into_iter().chain([suite.one_in_flight]);

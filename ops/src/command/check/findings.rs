@@ -19,7 +19,7 @@ const WRITE_SLOW_US: f64 = 5_000.0;
 /// Warning threshold for the ratio of the slowest disk to the fastest.
 const WRITE_FACTOR_MAX: f64 = 3.0;
 
-/// A turn is microseconds of work, so a longer one has waited for a CPU.
+/// An event loop turn is microseconds of work, so a longer one has waited for a CPU.
 const TURN_SLOW_US: f64 = 2_000.0;
 
 /// Warning threshold for replica lag.
@@ -52,7 +52,7 @@ pub(super) struct Disk {
     pub(super) node: String,
     /// Durable write latency of the sampled appends.
     pub(super) write: StageSpan,
-    /// What the node measured when it started.
+    /// The storage calibration that the node reported at startup.
     pub(super) at_start: String,
 }
 
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_bad_where_a_log_has_no_leader() {
+    fn leaderless_log_makes_the_cluster_bad() {
         assert_eq!(cluster(&survey(&led())).state, State::Ok);
         let mut answers = led();
         answers[1].status = Err("connection refused".into());
@@ -286,10 +286,10 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_slow_by_itself_or_beside_the_others() {
+    fn disk_is_slow_in_absolute_or_relative_terms() {
         assert_eq!(disk(&[]).state, State::Ok);
-        let well = disk(&disks([200.0, 590.0]));
-        assert_eq!((well.state, well.cause), (State::Ok, None));
+        let healthy = disk(&disks([200.0, 590.0]));
+        assert_eq!((healthy.state, healthy.cause), (State::Ok, None));
         let one = disk(&disks([200.0, 610.0]));
         let cause = "node-2's disk is much slower than node-1's";
         assert_eq!(one.cause.as_deref(), Some(cause));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_leader_and_a_replica_behind_are_named() {
+    fn unreachable_leader_and_lagging_replica_are_reported() {
         let mut answers = led();
         let client_rtt = network(&survey(&answers), Some(Nanos(250_000)));
         let finding = "highest RTT between nodes: 42us (node-1 to node-2), client to leader: 250us";
@@ -320,13 +320,13 @@ mod tests {
     }
 
     #[test]
-    fn an_objective_does_not_hold_where_nothing_was_appended() {
+    fn objective_fails_if_nothing_was_appended() {
         assert_eq!(end_to_end(None, None), None);
         let slo = Objective {
             share: Share::P99,
             limit: Nanos(5_000_000),
         };
-        let found = end_to_end(None, Some(slo)).expect("a verdict was asked for");
+        let found = end_to_end(None, Some(slo)).expect("an objective always gives a finding");
         assert_eq!(found.state, State::Bad);
     }
 

@@ -230,11 +230,11 @@ impl TestLog {
     async fn find(client: &Client, log: &str) -> Result<Self, FetchError> {
         let end = client.end_offset(log).await?;
         let mode = ReadMode::Linearizable;
-        let there = client.fetch(log, end, 0, Duration::ZERO, mode).await?;
+        let fetched = client.fetch(log, end, 0, Duration::ZERO, mode).await?;
         Ok(Self {
             log: log.to_string(),
-            end: there.end_offset,
-            is_empty: there.first_offset == there.end_offset,
+            end: fetched.end_offset,
+            is_empty: fetched.first_offset == fetched.end_offset,
         })
     }
 
@@ -250,7 +250,7 @@ impl TestLog {
                 rate_per_s: args.rate,
                 arrivals: Arrivals::Even,
             },
-            payload: Payload::fixed(RECORD_SIZE).expect("a record's size"),
+            payload: Payload::fixed(RECORD_SIZE).expect("a valid record size"),
             seed: 1,
             // `clear` needs every append counted, to detect other producers' records.
             warmup: Duration::ZERO,
@@ -261,7 +261,7 @@ impl TestLog {
             spin: SpinMode::default(),
         };
         let measured = workload::run(&target, &plan).await;
-        Ok((plan, measured.map_err(bench::no_timer)?))
+        Ok((plan, measured.map_err(bench::timer_failure)?))
     }
 
     /// Trims the test records, if the log contains no others.
@@ -295,11 +295,11 @@ async fn round_trip(client: &Client) -> Option<Nanos> {
     let log = &cluster.logs.first()?.name;
     let mut round_trips = Latencies::default();
     for _ in 0..ROUND_TRIP_COUNT {
-        let asked = clock::now();
+        let sent_at = clock::now();
         // The leader rejects this offset immediately, without disk I/O.
         let mode = ReadMode::Committed;
         match client.fetch(log, u64::MAX, 0, Duration::ZERO, mode).await {
-            Err(FetchError::BeyondEnd { .. }) => round_trips.record(clock::now().since(asked)),
+            Err(FetchError::BeyondEnd { .. }) => round_trips.record(clock::now().since(sent_at)),
             _ => return None,
         }
     }

@@ -29,7 +29,7 @@ const DESCRIPTOR_COUNT_MIN: u64 = 256;
 const REGISTERED_SIZE: u64 = 70 << 20;
 
 /// Clocks that are read without entering the kernel.
-const QUICK_CLOCKS: [&str; 4] = [
+const VDSO_CLOCKS: [&str; 4] = [
     "tsc",
     "kvm-clock",
     "arch_sys_counter",
@@ -164,7 +164,7 @@ pub(super) fn clock_source() -> Finding {
 fn assess_clock_source(name: &str) -> Finding {
     match name {
         "" => Finding::ok("clock", "clock source unknown"),
-        name if QUICK_CLOCKS.contains(&name) => Finding::ok("clock", name),
+        name if VDSO_CLOCKS.contains(&name) => Finding::ok("clock", name),
         name => Finding::ok("clock", name).problem(
             State::Warn,
             "reading this clock takes a system call (1 us or more) in every event loop turn",
@@ -255,7 +255,7 @@ fn assess_disk(floor: &Floor) -> Finding {
             floor.calibration.device
         ),
     );
-    let (least, most) = (one.medians[0], one.medians[one.medians.len() - 1]);
+    let (min, max) = (one.medians[0], one.medians[one.medians.len() - 1]);
     if one.p50() > DURABLE_SLOW {
         return found.problem(
             State::Warn,
@@ -266,14 +266,14 @@ fn assess_disk(floor: &Floor) -> Finding {
             "use an SSD, preferably with power-loss protection",
         );
     }
-    match most.0 > least.0 * ROUNDS_FACTOR_MAX {
+    match max.0 > min.0 * ROUNDS_FACTOR_MAX {
         false => found,
         true => found.problem(
             State::Warn,
             format!(
                 "median write latency varies from {:.0} to {:.0} us between rounds",
-                micros(least),
-                micros(most)
+                micros(min),
+                micros(max)
             ),
             "check for other writers, and give the node a dedicated disk",
         ),
@@ -291,21 +291,21 @@ mod tests {
 
     fn states<const N: usize>(findings: [Finding; N]) -> [State; N] {
         findings.map(|finding| {
-            let is_well = finding.state == State::Ok;
-            assert_eq!(is_well, finding.cause.is_none() && finding.fix.is_none());
+            let is_ok = finding.state == State::Ok;
+            assert_eq!(is_ok, finding.cause.is_none() && finding.fix.is_none());
             finding.state
         })
     }
 
     #[test]
-    fn a_kernel_is_new_enough_by_number() {
+    fn kernel_versions_compare_numerically() {
         let found = ["6.1.0", "6.18.44-x", "7.0", "6.0.19", "5.15.0-91", "", "x"].map(kernel);
         use State::{Bad, Ok};
         assert_eq!(states(found), [Ok, Ok, Ok, Bad, Bad, Bad, Bad]);
     }
 
     #[test]
-    fn limits_are_judged_by_what_a_node_needs() {
+    fn low_resource_limits_are_reported() {
         use State::{Bad, Ok, Warn};
         let memlock = [(None, true), (Some(8 << 20), false), (Some(8 << 20), true)];
         assert_eq!(
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_clocks_and_sleepy_processors_are_named() {
+    fn slow_clock_governor_and_load_cause_warnings() {
         use State::{Ok, Warn};
         assert_eq!(
             states(["tsc", "kvm-clock", "", "hpet"].map(assess_clock_source)),
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_judged_by_its_medians() {
+    fn slow_or_variable_disk_causes_a_warning() {
         let part = |medians: [u64; 3]| Part {
             medians: medians.map(|us| Nanos(us * 1_000)).to_vec(),
             all: Latencies::default(),

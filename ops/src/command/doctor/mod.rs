@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_finding_is_the_verdict_and_has_its_fix_below() {
+    fn worst_finding_sets_the_state_and_fixes_follow_the_table() {
         let report = |kernel: &str, load| {
             let findings = vec![checks::kernel(kernel), checks::load(load, 2)];
             Report::new(findings, None, Environment::look())

@@ -27,7 +27,7 @@ use crate::remote::connect;
 
 /// The command gets this fraction of the TTL between SIGTERM and SIGKILL.
 const GRACE_DIVISOR: u32 = 10;
-/// How often the watchdog is told the lease's end, which each renewal moves.
+/// The watchdog's deadlines are updated this often per TTL, since each renewal moves them.
 const UPDATES_PER_TTL: u32 = 50;
 
 /// Run a command on one host at a time

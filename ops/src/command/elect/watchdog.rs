@@ -48,7 +48,7 @@ pub(super) enum Order {
 pub(super) struct Report {
     /// The command's exit code, or 128 + N after signal N.
     pub(super) code: u8,
-    /// It had not ended by the first deadline.
+    /// The command was still running at the SIGTERM deadline.
     pub(super) is_late: bool,
 }
 

@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::cli::exit::Failure;
 use crate::cli::output::Wide;
 use crate::cli::units::show_size;
-use crate::command::verify::bad_table;
-use crate::offline::bad::{Bad, describe_fault};
+use crate::command::verify::damage_table;
+use crate::offline::damage::{Damage, describe_fault};
 use crate::offline::{FileKind, OpenFile};
 
 /// A file as JSON.
@@ -23,9 +23,9 @@ pub(super) struct FileReport {
     path: String,
     size: Wide,
     node_tag: Option<String>,
-    /// Of a segment.
+    /// `None` for a journal file.
     head: Option<HeadReport>,
-    /// Voters and producers that a segment's head names.
+    /// The number of voters and producers in a segment's state snapshot.
     voters: u64,
     producers: u64,
     /// Whether a segment has its footer.
@@ -44,7 +44,7 @@ pub(super) struct FileReport {
     end_offset: Option<Wide>,
     zero_bytes: Wide,
     unknown_bytes: Wide,
-    pub(super) bad: Vec<Bad>,
+    pub(super) bad: Vec<Damage>,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,7 +59,7 @@ struct HeadReport {
     previous_size: Wide,
 }
 
-pub(super) fn look(path: &Path, file: OpenFile) -> Result<FileReport, Failure> {
+pub(super) fn read(path: &Path, file: OpenFile) -> Result<FileReport, Failure> {
     let kind = FileKind::of(path, &file)?;
     let (name, file_size) = (path.display().to_string(), file.size);
     let mut report = FileReport {
@@ -75,7 +75,7 @@ pub(super) fn look(path: &Path, file: OpenFile) -> Result<FileReport, Failure> {
     }
     if kind == FileKind::Journal && report.unknown_bytes == report.size && file_size > 0 {
         let what = "no recognisable journal data";
-        report.bad.push(Bad::at(name, 0, file_size, what));
+        report.bad.push(Damage::at(name, 0, file_size, what));
     }
     Ok(report)
 }
@@ -88,9 +88,9 @@ impl FileReport {
             what,
         } = piece;
         let mut bad =
-            |what: &dyn std::fmt::Display| self.bad.push(Bad::at(name, position, size, what));
+            |what: &dyn std::fmt::Display| self.bad.push(Damage::at(name, position, size, what));
         match what {
-            What::Head(Ok(head)) => self.take_head(&head),
+            What::Head(Ok(head)) => self.add_header(&head),
             What::Head(Err(error)) => bad(&format!("segment header: {error}")),
             What::State(Ok(state)) => {
                 self.voters = state.voters.len() as u64;
@@ -110,7 +110,7 @@ impl FileReport {
             What::Unreadable(fault) => bad(&describe_fault(fault)),
             What::Block(block) => match &block.error {
                 Some(error) => bad(error),
-                None => self.take_block(&block.header),
+                None => self.add_block(&block.header),
             },
             What::Flush(flush) => {
                 if let Some(error) = &flush.error {
@@ -127,11 +127,8 @@ impl FileReport {
                     .map_or(header.lsn.0, |lsn| lsn.0.min(header.lsn.0));
                 let end = self.end_lsn.map_or(0, |lsn| lsn.0).max(header.end().0);
                 (self.first_lsn, self.end_lsn) = (Some(Wide(first)), Some(Wide(end)));
-                let [least, most] = self.lives.unwrap_or([Wide(header.life); 2]);
-                self.lives = Some([
-                    Wide(least.0.min(header.life)),
-                    Wide(most.0.max(header.life)),
-                ]);
+                let [min, max] = self.lives.unwrap_or([Wide(header.life); 2]);
+                self.lives = Some([Wide(min.0.min(header.life)), Wide(max.0.max(header.life))]);
                 for item in flush
                     .items
                     .iter()
@@ -152,7 +149,7 @@ impl FileReport {
         }
     }
 
-    fn take_head(&mut self, head: &SegmentHeader) {
+    fn add_header(&mut self, head: &SegmentHeader) {
         self.node_tag = Some(format!("{:08x}", head.node_tag));
         self.head = Some(HeadReport {
             cluster_id: format!("{:032x}", head.cluster.0),
@@ -166,7 +163,7 @@ impl FileReport {
         });
     }
 
-    fn take_block(&mut self, header: &BlockHeader) {
+    fn add_block(&mut self, header: &BlockHeader) {
         self.blocks.0 += 1;
         self.records.0 += u64::from(header.record_count);
         self.first_index.get_or_insert(Wide(header.index.0));
@@ -203,13 +200,13 @@ pub(super) fn page(report: &FileReport) -> String {
             }
         ));
     }
-    if let (Some(first), Some(end), Some([least, most])) =
+    if let (Some(first), Some(end), Some([min, max])) =
         (report.first_lsn, report.end_lsn, report.lives)
     {
         page.push_str(&format!(
             "  {} flushes, lsn {} to {}, generations {} to {}; {} votes and terms, {} \
              checkpoints\n",
-            report.flushes, first.0, end.0, least.0, most.0, report.votes, report.checkpoints
+            report.flushes, first.0, end.0, min.0, max.0, report.votes, report.checkpoints
         ));
     }
     page.push_str(&format!(
@@ -229,7 +226,7 @@ pub(super) fn page(report: &FileReport) -> String {
     ));
     if !report.bad.is_empty() {
         page.push('\n');
-        page.push_str(&bad_table(&report.bad));
+        page.push_str(&damage_table(&report.bad));
     }
     page
 }

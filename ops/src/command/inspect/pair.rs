@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::PlaceReport;
 use crate::cli::output::{self, Wide};
-use crate::offline::bad::{Bad, describe_fault, describe_torn_sector};
+use crate::offline::damage::{Damage, describe_fault, describe_torn_sector};
 use crate::offline::{OpenFile, identity_near};
 
 /// The contents of the newer copy.
@@ -27,15 +27,15 @@ pub(super) struct PairReport {
     damaged_sectors: Vec<usize>,
     /// The latest journal generation in the file.
     life: Option<Wide>,
-    /// Of `persist`: all of the journal before this was durable.
+    /// `persist` only: the journal was durable up to this position.
     durable_through: Option<PlaceReport>,
-    /// Of `pins`: the node's own starts, the latest first.
+    /// `pins` only: the node's own starts, latest first.
     starts: Vec<StartReport>,
-    /// Of `pins`: the latest start of each other voter.
+    /// `pins` only: the latest start of each other voter.
     voters: Vec<VoterReport>,
-    /// Of `pins`: the diverged logs, by position in node.toml.
+    /// `pins` only: the diverged logs, by position in node.toml.
     diverged: Vec<usize>,
-    pub(super) bad: Vec<Bad>,
+    pub(super) bad: Vec<Damage>,
 }
 
 #[derive(Debug, Serialize)]
@@ -62,13 +62,13 @@ struct VoterReport {
 }
 
 /// Returns `None` for any other kind of file.
-pub(super) fn look(path: &Path, file: &OpenFile) -> Option<PairReport> {
+pub(super) fn read(path: &Path, file: &OpenFile) -> Option<PairReport> {
     let read = file.read(0, PINS_FILE_SIZE);
     let name = path.file_name().unwrap_or_default();
-    let begins = |magic: &[u8]| read.as_ref().is_ok_and(|bytes| bytes.starts_with(magic));
-    let kind = if name == PINS_FILE || begins(b"RWPN") {
+    let starts_with = |magic: &[u8]| read.as_ref().is_ok_and(|bytes| bytes.starts_with(magic));
+    let kind = if name == PINS_FILE || starts_with(b"RWPN") {
         "pins"
-    } else if name == PERSIST_FILE || begins(b"RWPR") {
+    } else if name == PERSIST_FILE || starts_with(b"RWPR") {
         "persist"
     } else {
         return None;
@@ -88,15 +88,15 @@ pub(super) fn look(path: &Path, file: &OpenFile) -> Option<PairReport> {
         bad: Vec::new(),
     };
     match read {
-        Err(fault) => report.say_bad(&describe_fault(fault)),
+        Err(fault) => report.report_damage(&describe_fault(fault)),
         Ok(bytes) => {
-            // Only a valid sector identifies the node.
+            // The node tag is part of the checksum, so try the tag of each non-empty sector.
             let written = |sector: &&[u8]| sector.iter().any(|byte| *byte != 0);
             let sectors = bytes.chunks(SECTOR_SIZE).filter(written);
             let tags: Vec<u32> = sectors.filter_map(node_tag_of).collect();
-            if !tags.is_empty() && !tags.iter().any(|tag| report.take(path, &bytes, *tag)) {
+            if !tags.is_empty() && !tags.iter().any(|tag| report.decode(path, &bytes, *tag)) {
                 report.damaged_sectors = vec![0, 1];
-                report.say_bad(&"both copies are damaged");
+                report.report_damage(&"both copies are damaged");
             }
         }
     }
@@ -104,8 +104,8 @@ pub(super) fn look(path: &Path, file: &OpenFile) -> Option<PairReport> {
 }
 
 impl PairReport {
-    /// Decodes the file, if `tag` is its node's.
-    fn take(&mut self, path: &Path, bytes: &[u8], tag: u32) -> bool {
+    /// Decodes the file into the report. Returns false if no sector is valid for `tag`.
+    fn decode(&mut self, path: &Path, bytes: &[u8], tag: u32) -> bool {
         let damaged = if self.kind == "pins" {
             let Ok((pins, _)) = Pins::newest(bytes, tag) else {
                 return false;
@@ -130,8 +130,8 @@ impl PairReport {
         true
     }
 
-    fn say_bad(&mut self, what: &dyn std::fmt::Display) {
-        let bad = Bad::at(self.path.clone(), 0, self.size.0, what);
+    fn report_damage(&mut self, what: &dyn std::fmt::Display) {
+        let bad = Damage::at(self.path.clone(), 0, self.size.0, what);
         self.bad.push(bad);
     }
 }
@@ -155,11 +155,11 @@ fn voters(path: &Path, pins: &[Pin]) -> Vec<VoterReport> {
 }
 
 pub(super) fn page(report: &PairReport) -> String {
-    let says = match report.kind {
+    let contents = match report.kind {
         "pins" => "the voters' directory identities",
         _ => "the journal's durable position when it was last idle",
     };
-    let mut page = format!("{}: {says}", report.path);
+    let mut page = format!("{}: {contents}", report.path);
     if let Some(tag) = &report.node_tag {
         page.push_str(&format!(", node tag {tag}"));
     }
@@ -181,10 +181,10 @@ pub(super) fn page(report: &PairReport) -> String {
         ));
     }
     if !report.diverged.is_empty() {
-        let places: Vec<String> = report.diverged.iter().map(usize::to_string).collect();
+        let positions: Vec<String> = report.diverged.iter().map(usize::to_string).collect();
         page.push_str(&format!(
             "  diverged logs (positions in node.toml, from 0): {}\n",
-            places.join(", ")
+            positions.join(", ")
         ));
     }
     if !report.voters.is_empty() {
@@ -203,7 +203,7 @@ pub(super) fn page(report: &PairReport) -> String {
     }
     if !report.bad.is_empty() {
         page.push('\n');
-        page.push_str(&super::bad_table(&report.bad));
+        page.push_str(&super::damage_table(&report.bad));
     }
     page
 }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use ringwood_core::sim::{self, Failure, Marks, Report};
 
-use super::Change;
+use super::Overrides;
 use crate::cli::panics;
 
 /// Refresh interval of the progress bar.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Which seeds, and how many at a time.
+/// A range of seeds, and the number of threads that run them.
 #[derive(Debug)]
 pub(super) struct Campaign {
     pub(super) first: u64,
@@ -30,7 +30,7 @@ pub(super) struct Totals {
     pub(super) wall: Duration,
     pub(super) marks: Marks,
     pub(super) trace_sum: u128,
-    /// The lowest seed of those that failed.
+    /// The failure with the lowest seed.
     pub(super) failure: Option<Box<Failure>>,
 }
 
@@ -43,9 +43,9 @@ struct Outcome {
 
 impl Campaign {
     /// Runs seeds until one fails or the user interrupts. Runs in progress always finish.
-    pub(super) fn play(&self, change: &Change, is_enough: &AtomicBool) -> Totals {
+    pub(super) fn play(&self, overrides: &Overrides, is_interrupted: &AtomicBool) -> Totals {
         let started = Instant::now();
-        let (next, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+        let (next, has_failed) = (AtomicU64::new(0), AtomicBool::new(false));
         let (sender, outcomes) = mpsc::channel();
         let bar = bar(self.count);
         let mut totals = Totals::default();
@@ -54,13 +54,15 @@ impl Campaign {
                 let sender = sender.clone();
                 scope.spawn(|| {
                     let sender = sender;
-                    change.arm();
-                    while !is_over.load(Ordering::Relaxed) && !is_enough.load(Ordering::Relaxed) {
+                    overrides.inject_bug();
+                    while !has_failed.load(Ordering::Relaxed)
+                        && !is_interrupted.load(Ordering::Relaxed)
+                    {
                         let number = next.fetch_add(1, Ordering::Relaxed);
                         if number >= self.count {
                             break;
                         }
-                        let outcome = outcome(self.first.wrapping_add(number), change);
+                        let outcome = outcome(self.first.wrapping_add(number), overrides);
                         if sender.send(outcome).is_err() {
                             break;
                         }
@@ -70,7 +72,7 @@ impl Campaign {
             drop(sender);
             for outcome in outcomes {
                 if outcome.result.is_err() {
-                    is_over.store(true, Ordering::Relaxed);
+                    has_failed.store(true, Ordering::Relaxed);
                 }
                 totals.add(outcome);
                 totals.wall = started.elapsed();
@@ -83,9 +85,9 @@ impl Campaign {
     }
 }
 
-fn outcome(seed: u64, change: &Change) -> Outcome {
-    let swarm = change.applied(seed);
-    let result = panics::expected(|| sim::run_sharded(&swarm, change.shard_count, None));
+fn outcome(seed: u64, overrides: &Overrides) -> Outcome {
+    let swarm = overrides.swarm_for(seed);
+    let result = panics::expected(|| sim::run_sharded(&swarm, overrides.shard_count, None));
     let simulated = match &result {
         Ok(report) => swarm.fault_span.0 + report.heal_span.0,
         Err(failure) => failure.at.0,
@@ -97,11 +99,11 @@ fn outcome(seed: u64, change: &Change) -> Outcome {
     }
 }
 
-/// On stderr, and only if that is a terminal.
+/// A progress bar on stderr, hidden unless that is a terminal.
 fn bar(count: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {msg}  {eta} left");
-    let bar = ProgressBar::new(count).with_style(style.expect("a template that was tried"));
-    bar.enable_steady_tick(LOOK_INTERVAL);
+    let bar = ProgressBar::new(count).with_style(style.expect("a valid template"));
+    bar.enable_steady_tick(REFRESH_INTERVAL);
     bar
 }
 
@@ -144,7 +146,7 @@ impl Totals {
     }
 
     /// The coverage marks that no run reached.
-    pub(super) fn never(&self) -> Vec<&'static str> {
+    pub(super) fn unreached_marks(&self) -> Vec<&'static str> {
         let list = self.marks.list().into_iter();
         list.filter(|(_, count)| *count == 0)
             .map(|(name, _)| name)
@@ -156,7 +158,7 @@ impl Totals {
         format!(
             "{:.1}/s  {} of {mark_count} marks",
             self.seeds_per_s(),
-            mark_count - self.never().len()
+            mark_count - self.unreached_marks().len()
         )
     }
 }
@@ -166,8 +168,8 @@ mod tests {
     use super::super::Size;
     use super::*;
 
-    fn change() -> Change {
-        Change {
+    fn overrides() -> Overrides {
+        Overrides {
             shard_count: 1,
             size: Size::Quick,
             span: Some(ringwood_core::id::Nanos(50_000_000)),
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_does_not_depend_on_the_number_of_threads() {
+    fn digest_is_independent_of_the_thread_count() {
         let sums: Vec<_> = [1, 3]
             .map(|thread_count| {
                 let campaign = Campaign {
@@ -187,7 +189,7 @@ mod tests {
                     count: 12,
                     thread_count,
                 };
-                let totals = campaign.play(&change(), &AtomicBool::new(false));
+                let totals = campaign.play(&overrides(), &AtomicBool::new(false));
                 assert!(totals.failure.is_none(), "{:?}", totals.failure);
                 assert_eq!(totals.seed_count, 12);
                 (totals.trace_sum, totals.event_count)
@@ -200,7 +202,7 @@ mod tests {
                 count: 6,
                 thread_count: 2,
             };
-            campaign.play(&change(), &AtomicBool::new(false))
+            campaign.play(&overrides(), &AtomicBool::new(false))
         });
         half.join(rest);
         assert_eq!((half.trace_sum, half.event_count), sums[0]);
@@ -209,9 +211,9 @@ mod tests {
             count: 12,
             thread_count: 2,
         };
-        let totals = other.play(&change(), &AtomicBool::new(false));
+        let totals = other.play(&overrides(), &AtomicBool::new(false));
         assert_ne!(totals.trace_sum, sums[0].0);
-        let totals = other.play(&change(), &AtomicBool::new(true));
-        assert_eq!(totals.seed_count, 0, "nobody wants any");
+        let totals = other.play(&overrides(), &AtomicBool::new(true));
+        assert_eq!(totals.seed_count, 0, "an interrupted campaign runs no seed");
     }
 }

@@ -164,13 +164,13 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
     if let Some(name) = &args.scenario {
         return scenarios::play(name, args.trace, global.output);
     }
-    let change = args.change()?;
-    change.arm();
+    let overrides = args.overrides()?;
+    overrides.inject_bug();
     if args.trace {
-        let seed = args.seed.expect("clap has seen to it");
-        let swarm = change.applied(seed);
+        let seed = args.seed.expect("clap requires --seed");
+        let swarm = overrides.swarm_for(seed);
         let play = |sink: sim::Sink<'_>| sim::run_sharded(&swarm, args.shards, Some(sink));
-        return trace::print(Subject::Seed(&swarm), global.output, play, whole);
+        return trace::print(Subject::Seed(&swarm), global.output, play, pass_summary);
     }
     let mut campaign = Campaign {
         first: args.seed.unwrap_or_else(random_seed),
@@ -185,19 +185,19 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
         // Printed first, so that even a crashed campaign can be replayed.
         output::message(format_args!("starting at seed {}", campaign.first));
     }
-    let mut totals = campaign.play(&change, &interrupted);
-    let is_whole = totals.failure.is_none() && totals.seed_count == campaign.count;
-    if args.all_marks && is_whole && !totals.never().is_empty() {
+    let mut totals = campaign.play(&overrides, &interrupted);
+    let is_complete = totals.failure.is_none() && totals.seed_count == campaign.count;
+    if args.all_marks && is_complete && !totals.unreached_marks().is_empty() {
         // Some marks are reached by only one seed in a thousand.
         output::message("some coverage marks were not reached; doubling the seed count");
         let first = campaign.first.wrapping_add(campaign.count);
-        totals.join(Campaign { first, ..campaign }.play(&change, &interrupted));
+        totals.join(Campaign { first, ..campaign }.play(&overrides, &interrupted));
         campaign.count *= 2;
     }
     let found = totals
         .failure
         .as_ref()
-        .map(|failure| Found::new(&change, failure));
+        .map(|failure| ShrunkFailure::new(&overrides, failure));
     let found = found.transpose()?;
     let _ = match global.output {
         Output::Json => output::print_json(&document(&campaign, &totals, found.as_ref()))?,
@@ -206,9 +206,9 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
     if found.is_none() && totals.seed_count < campaign.count {
         return Ok(Exit::Interrupted);
     }
-    let never = totals.never();
-    if found.is_none() && args.all_marks && !never.is_empty() {
-        let cause = format!("marks not reached: {}", never.join(", "));
+    let unreached_marks = totals.unreached_marks();
+    if found.is_none() && args.all_marks && !unreached_marks.is_empty() {
+        let cause = format!("marks not reached: {}", unreached_marks.join(", "));
         return Err(exit::Failure::new(Exit::Internal, cause)
             .fix("run more seeds; if that does not help, the simulator has a coverage gap"));
     }
@@ -230,7 +230,7 @@ enum Size {
 
 /// Command-line overrides for every run.
 #[derive(Debug)]
-struct Change {
+struct Overrides {
     size: Size,
     span: Option<Nanos>,
     node_count: Option<usize>,
@@ -246,7 +246,7 @@ impl Args {
         !self.list && self.scenario.is_none() && !self.trace
     }
 
-    fn change(&self) -> Result<Change, exit::Failure> {
+    fn overrides(&self) -> Result<Overrides, exit::Failure> {
         for name in &self.without {
             check_fault_name(name)?;
         }
@@ -254,7 +254,7 @@ impl Args {
             .minutes
             .map(|minutes| Duration::from_secs(60 * minutes));
         let span = self.span.or(minutes);
-        let change = Change {
+        let overrides = Overrides {
             size: match (self.whole, self.quick) {
                 (true, _) => Size::Whole,
                 (_, true) => Size::Quick,
@@ -270,9 +270,9 @@ impl Args {
         if let Some(seed) = self.seed
             && self.seeds.is_none_or(|count| count == 1)
         {
-            change.check_numbers(seed)?;
+            overrides.check_numbers(seed)?;
         }
-        Ok(change)
+        Ok(overrides)
     }
 }
 
@@ -283,9 +283,9 @@ fn find_bug(name: &str) -> Result<Bug, exit::Failure> {
 
 /// Accepts a kind of fault, or a positive fault number.
 fn check_fault_name(name: &str) -> Result<(), exit::Failure> {
-    let troubles = Swarm::troubles();
+    let fault_kinds = Swarm::troubles();
     let is_number = name.parse::<u32>().is_ok_and(|number| number > 0);
-    if is_number || troubles.contains(&name) {
+    if is_number || fault_kinds.contains(&name) {
         return Ok(());
     }
     let mut options = Swarm::new(0).options().into_iter();
@@ -294,20 +294,23 @@ fn check_fault_name(name: &str) -> Result<(), exit::Failure> {
     } else {
         format!("unknown kind of fault '{name}'")
     };
-    let fix = format!("use a fault's number, or one of: {}", troubles.join(", "));
+    let fix = format!(
+        "use a fault's number, or one of: {}",
+        fault_kinds.join(", ")
+    );
     Err(exit::Failure::new(Exit::Usage, cause).fix(fix))
 }
 
-impl Change {
+impl Overrides {
     /// Injects the requested bug on this thread, if the `bugs` feature is on.
-    fn arm(&self) {
+    fn inject_bug(&self) {
         #[cfg(feature = "bugs")]
         ringwood_core::bugs::inject(self.bug);
     }
 
     /// Checks that the fault numbers in `--without` exist.
     fn check_numbers(&self, seed: u64) -> Result<(), exit::Failure> {
-        let number_max = self.applied(seed).fault_number_max();
+        let number_max = self.swarm_for(seed).fault_number_max();
         let mut numbers = self.without.iter().filter_map(|name| name.parse().ok());
         let Some(beyond) = numbers.find(|number: &u32| *number > number_max) else {
             return Ok(());
@@ -321,7 +324,7 @@ impl Change {
     }
 
     /// A seed's configuration with the overrides applied.
-    fn applied(&self, seed: u64) -> Swarm {
+    fn swarm_for(&self, seed: u64) -> Swarm {
         let mut swarm = match self.size {
             Size::Mixed => Swarm::mixed(seed),
             Size::Whole => Swarm::whole(seed),
@@ -343,7 +346,7 @@ fn random_seed() -> u64 {
     (nanos ^ (nanos >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_000_000_000
 }
 
-fn whole(report: &Report) -> String {
+fn pass_summary(report: &Report) -> String {
     format!(
         "\npassed after {} events, recovered within {}, trace {:032x}\n",
         report.event_count,
@@ -353,9 +356,9 @@ fn whole(report: &Report) -> String {
 }
 
 /// A shrunk failure with its trace and replay command.
-struct Found {
+struct ShrunkFailure {
     /// The original failure.
-    met: Failure,
+    original: Failure,
     shrunk: Shrunk,
     /// Kinds of fault that shrinking removed.
     unneeded: Vec<&'static str>,
@@ -365,11 +368,11 @@ struct Found {
     command: String,
 }
 
-impl Found {
-    fn new(change: &Change, met: &Failure) -> Result<Self, exit::Failure> {
-        let swarm = change.applied(met.seed);
+impl ShrunkFailure {
+    fn new(overrides: &Overrides, original: &Failure) -> Result<Self, exit::Failure> {
+        let swarm = overrides.swarm_for(original.seed);
         let shrunk = panics::expected(|| {
-            sim::shrink_sharded(&swarm, change.shard_count, met, SHRINK_COUNT_MAX)
+            sim::shrink_sharded(&swarm, overrides.shard_count, original, SHRINK_COUNT_MAX)
         });
         let unneeded: Vec<_> = swarm
             .options()
@@ -378,19 +381,19 @@ impl Found {
             .filter(|(before, after)| before.is_trouble && !after.is_trouble)
             .map(|(before, _)| before.name)
             .collect();
-        let mut command = format!("{} sim --seed {}", output::program(), met.seed);
-        match change.size {
+        let mut command = format!("{} sim --seed {}", output::program(), original.seed);
+        match overrides.size {
             Size::Mixed => {}
             Size::Whole => command += " --whole",
             Size::Quick => command += " --quick",
         }
-        if let Some(node_count) = change.node_count {
+        if let Some(node_count) = overrides.node_count {
             command += &format!(" --nodes {node_count}");
         }
-        if change.shard_count > 1 {
-            command += &format!(" --shards {}", change.shard_count);
+        if overrides.shard_count > 1 {
+            command += &format!(" --shards {}", overrides.shard_count);
         }
-        for name in change
+        for name in overrides
             .without
             .iter()
             .map(String::as_str)
@@ -402,19 +405,20 @@ impl Found {
             command += &format!(" --without {fault}");
         }
         #[cfg(feature = "bugs")]
-        if let Some(bug) = change.bug {
+        if let Some(bug) = overrides.bug {
             command += &format!(" --bug {bug:?}");
         }
         command += &format!(" --span {}ns --trace", shrunk.swarm.fault_span.0);
-        let path = std::env::temp_dir().join(format!("ringwood-sim-{}.trace.jsonl", met.seed));
-        let last_lines = keep(&shrunk.swarm, change.shard_count, &path).map_err(|error| {
-            let cause = format!("cannot write the trace to {}: {error}", path.display());
-            exit::Failure::new(Exit::Internal, format!("{met}\n{cause}")).fix(format!(
-                "free disk space or set TMPDIR, then run: {command}"
-            ))
-        })?;
+        let path = std::env::temp_dir().join(format!("ringwood-sim-{}.trace.jsonl", original.seed));
+        let last_lines =
+            save_trace(&shrunk.swarm, overrides.shard_count, &path).map_err(|error| {
+                let cause = format!("cannot write the trace to {}: {error}", path.display());
+                exit::Failure::new(Exit::Internal, format!("{original}\n{cause}")).fix(format!(
+                    "free disk space or set TMPDIR, then run: {command}"
+                ))
+            })?;
         Ok(Self {
-            met: met.clone(),
+            original: original.clone(),
             shrunk,
             unneeded,
             last_lines,
@@ -425,7 +429,7 @@ impl Found {
 }
 
 /// Replays a run, saves its trace, and returns the last lines as text.
-fn keep(swarm: &Swarm, shard_count: u16, path: &std::path::Path) -> io::Result<Vec<String>> {
+fn save_trace(swarm: &Swarm, shard_count: u16, path: &std::path::Path) -> io::Result<Vec<String>> {
     let mut file = BufWriter::new(File::create(path)?);
     let mut trace = TextTrace::new(swarm.node_count);
     let mut last = std::collections::VecDeque::with_capacity(LAST_LINE_COUNT);
@@ -445,15 +449,18 @@ fn keep(swarm: &Swarm, shard_count: u16, path: &std::path::Path) -> io::Result<V
     });
     lines.end()?;
     file.flush()?;
-    assert!(played.is_err(), "a seed that fails does so again");
+    assert!(played.is_err(), "a failing seed must fail again on replay");
     Ok(last.into())
 }
 
-fn page(campaign: &Campaign, totals: &Totals, found: Option<&Found>) -> String {
+fn page(campaign: &Campaign, totals: &Totals, found: Option<&ShrunkFailure>) -> String {
     let mut page = String::new();
     if let Some(found) = found {
         let failure = &found.shrunk.failure;
-        page += &format!("seed {} violates: {}\n", found.met.seed, failure.invariant);
+        page += &format!(
+            "seed {} violates: {}\n",
+            found.original.seed, failure.invariant
+        );
         if !failure.detail.is_empty() {
             page += &format!("{}\n", failure.detail);
         }
@@ -506,14 +513,14 @@ fn page(campaign: &Campaign, totals: &Totals, found: Option<&Found>) -> String {
         totals.event_count,
         totals.trace_sum,
     );
-    let never = totals.never();
-    if !never.is_empty() {
-        page += &format!("marks not reached: {}\n", never.join(", "));
+    let unreached_marks = totals.unreached_marks();
+    if !unreached_marks.is_empty() {
+        page += &format!("marks not reached: {}\n", unreached_marks.join(", "));
     }
     page
 }
 
-/// The result for programs: `ringwood.sim/v1`.
+/// The document of `sim -o json`. Fields are only ever added.
 #[derive(Serialize)]
 struct Document {
     schema: &'static str,
@@ -550,7 +557,7 @@ struct FaultDocument {
     kind: String,
 }
 
-fn document(campaign: &Campaign, totals: &Totals, found: Option<&Found>) -> Document {
+fn document(campaign: &Campaign, totals: &Totals, found: Option<&ShrunkFailure>) -> Document {
     Document {
         schema: "ringwood.sim/v1",
         first_seed: Wide(campaign.first),
@@ -568,7 +575,7 @@ fn document(campaign: &Campaign, totals: &Totals, found: Option<&Found>) -> Docu
             .map(|(name, count)| (name, Wide(count)))
             .collect(),
         failure: found.map(|found| FailureDocument {
-            seed: Wide(found.met.seed),
+            seed: Wide(found.original.seed),
             invariant: found.shrunk.failure.invariant.clone(),
             detail: found.shrunk.failure.detail.clone(),
             at_us: Wide(found.shrunk.failure.at.0 / 1_000),

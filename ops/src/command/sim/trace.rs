@@ -36,18 +36,18 @@ pub(super) fn print<T, E: fmt::Display>(
                 ),
                 Subject::Scenario(_) => (TextTrace::new(0), Ok(())),
             };
-            let mut tell = |record: &Record<'_>| {
+            let mut sink = |record: &Record<'_>| {
                 let line = trace.line(record);
                 if result.is_ok() {
                     result = writeln!(out, "{line}");
                 }
             };
-            (panics::expected(|| play(&mut tell)), result)
+            (panics::expected(|| play(&mut sink)), result)
         }
         Output::Json => {
             let mut lines = JsonLines::begin(&mut out, subject);
-            let mut tell = |record: &Record<'_>| lines.add(record);
-            (panics::expected(|| play(&mut tell)), lines.end())
+            let mut sink = |record: &Record<'_>| lines.add(record);
+            (panics::expected(|| play(&mut sink)), lines.end())
         }
     };
     let ended = result.and_then(|()| match (&played, output) {
@@ -64,14 +64,14 @@ pub(super) fn print<T, E: fmt::Display>(
 
 /// A node's role, shown as one letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mark {
+enum Role {
     Down,
     Follower,
     Candidate,
     Leader,
 }
 
-impl Mark {
+impl Role {
     fn letter(self) -> char {
         match self {
             Self::Down => '.',
@@ -85,13 +85,13 @@ impl Mark {
 /// The text format. Each node's column shows its role in the first group that it reported.
 #[derive(Debug)]
 pub(super) struct TextTrace {
-    nodes: Vec<Mark>,
+    nodes: Vec<Role>,
 }
 
 impl TextTrace {
     pub(super) fn new(node_count: usize) -> Self {
         Self {
-            nodes: vec![Mark::Down; node_count],
+            nodes: vec![Role::Down; node_count],
         }
     }
 
@@ -100,13 +100,13 @@ impl TextTrace {
         let text = record.text.to_string();
         if let Lane::Node(node) = record.lane {
             let lane_count = self.nodes.len().max(node + 1);
-            self.nodes.resize(lane_count, Mark::Down);
+            self.nodes.resize(lane_count, Role::Down);
             self.nodes[node] = match (record.kind, text.as_str()) {
-                ("start", _) => Mark::Follower,
-                ("crash" | "left", _) => Mark::Down,
-                ("role", "leads") => Mark::Leader,
-                ("role", "follows") => Mark::Follower,
-                ("role", _) => Mark::Candidate,
+                ("start", _) => Role::Follower,
+                ("crash" | "left", _) => Role::Down,
+                ("role", "leads") => Role::Leader,
+                ("role", "follows") => Role::Follower,
+                ("role", _) => Role::Candidate,
                 _ => self.nodes[node],
             };
         }
@@ -203,7 +203,6 @@ impl<'w> JsonLines<'w> {
         lines
     }
 
-    /// Writes a record.
     pub(super) fn add(&mut self, record: &Record<'_>) {
         let (node, client) = match record.lane {
             Lane::World => (None, None),
@@ -234,7 +233,7 @@ impl<'w> JsonLines<'w> {
         }
     }
 
-    /// Whether everything was written.
+    /// Returns the first write error, if any.
     pub(super) fn end(self) -> io::Result<()> {
         self.result
     }
@@ -246,13 +245,13 @@ mod tests {
     use ringwood_core::id::{GroupId, Index, Nanos, Term};
     use ringwood_core::sim::Standing;
 
-    fn told<T>(
+    fn with_record<T>(
         lane: Lane,
         kind: &'static str,
         text: &str,
-        tell: impl FnOnce(&Record<'_>) -> T,
+        sink: impl FnOnce(&Record<'_>) -> T,
     ) -> T {
-        tell(&Record {
+        sink(&Record {
             at: Nanos(12_345_678),
             event: 9,
             lane,
@@ -268,29 +267,29 @@ mod tests {
     }
 
     #[test]
-    fn the_acting_lane_is_in_brackets_and_roles_stay() {
+    fn acting_node_is_in_brackets_and_roles_persist() {
         let mut trace = TextTrace::new(3);
         for node in 0..3 {
-            told(Lane::Node(node), "start", "life 1", |r| trace.line(r));
+            with_record(Lane::Node(node), "start", "life 1", |r| trace.line(r));
         }
-        let line = told(Lane::Node(1), "role", "leads", |r| trace.line(r));
+        let line = with_record(Lane::Node(1), "role", "leads", |r| trace.line(r));
         assert_eq!(
             line,
             "     12.345 ms  f [L] f  node 1    role     log 1 term 3 commit 4/5  leads"
         );
-        let line = told(Lane::Node(0), "crash", "ends", |r| trace.line(r));
+        let line = with_record(Lane::Node(0), "crash", "ends", |r| trace.line(r));
         assert!(line.contains("[.] L  f "), "{line}");
-        let line = told(Lane::World, "calm", "faults end", |r| trace.line(r));
+        let line = with_record(Lane::World, "calm", "faults end", |r| trace.line(r));
         assert!(line.contains(" .  L  f "), "{line}");
     }
 
     #[test]
-    fn json_lines_have_a_head_and_leave_out_what_is_not_there() {
+    fn json_lines_start_with_a_header_and_omit_absent_fields() {
         let mut bytes = Vec::new();
         let mut lines = JsonLines::begin(&mut bytes, Subject::Seed(&Swarm::new(17)));
-        told(Lane::Node(2), "role", "leads", |r| lines.add(r));
-        told(Lane::World, "calm", "faults end", |r| lines.add(r));
-        lines.end().expect("memory takes everything");
+        with_record(Lane::Node(2), "role", "leads", |r| lines.add(r));
+        with_record(Lane::World, "calm", "faults end", |r| lines.add(r));
+        lines.end().expect("writing to a Vec succeeds");
         let text = String::from_utf8(bytes).expect("JSON is text");
         let mut lines = text.lines();
         let head: serde_json::Value =

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::watch::unix_ms;
 use crate::remote::survey::Survey;
 
-/// Nodes asked after one survey. The others are asked after the next.
+/// The most nodes to query after one survey. The others wait for the next.
 const ASKED_COUNT_MAX: usize = 32;
 const ELECTION_COUNT_MAX: usize = 30;
 

@@ -40,7 +40,7 @@ const OBSERVATION_LIFETIME: Duration = Duration::from_millis(200);
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for new data from other nodes before it uses the previous data.
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
-/// How long it waits if there is no previous data.
+/// The same wait, if there is no previous data.
 const FIRST_SURVEY_WAIT: Duration = Duration::from_secs(8);
 
 /// An error status and its cause.
@@ -48,7 +48,7 @@ type Refusal = (StatusCode, String);
 
 struct Context {
     observer: Observer,
-    /// It has all rights.
+    /// Builds clients that authenticate as the node, and so have all rights.
     client: ClientBuilder,
     security: Security,
     started_at: SystemTime,

@@ -71,10 +71,10 @@ pub(super) async fn run(context: Arc<Context>) {
 
 #[derive(Default)]
 struct Watch {
-    /// Each log's end in the previous survey, and its time.
+    /// The time of the previous survey, and each log's end offset in it.
     ends: Option<(Instant, HashMap<u32, u64>)>,
     samples: VecDeque<Sample>,
-    /// What has been stuck since that time.
+    /// Stalls that have lasted since this time, but not yet for `STALL_TIMEOUT`.
     suspected: Option<(Instant, Stalls)>,
     confirmed: Option<Stalls>,
     elections: RecentElections,

@@ -21,7 +21,7 @@ fn encode_histogram(out: &mut MetricEncoder<'_>, value: &Histogram) -> fmt::Resu
     out.encode_histogram::<NoLabelSet>(seconds(value.sum), value.count(), &buckets, None)
 }
 
-/// A method in the plural writes one series for each value of a label.
+/// `gauges`, `counters` and `histograms` write one series per value of a label.
 pub(super) struct Writer<'a>(pub(super) DescriptorEncoder<'a>);
 
 impl Writer<'_> {

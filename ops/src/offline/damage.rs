@@ -12,7 +12,7 @@ use crate::cli::output::Wide;
 
 /// One damaged range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Bad {
+pub(crate) struct Damage {
     /// `None` if the log is unknown.
     pub(crate) log: Option<String>,
     /// The first and last unreadable block.
@@ -29,8 +29,8 @@ pub(crate) struct Bad {
     pub(crate) what: String,
 }
 
-impl Bad {
-    /// Damage to unknown contents.
+impl Damage {
+    /// Damage at a file position, with no known log, blocks or offsets.
     pub(crate) fn at(file: impl Into<String>, byte: u64, size: u64, what: impl Display) -> Self {
         Self {
             log: None,
