@@ -60,7 +60,8 @@ fn write(layout: Layout, dir: &Path, bytes: &[u8], batch: usize, size: usize) {
                 .expect("a working disk");
             let end = position + batch;
             if matches!(layout, Layout::JournalAndSegment) && end.is_multiple_of(bytes.len()) {
-                due.send((end - bytes.len()) as u64).expect("the copy runs");
+                due.send((end - bytes.len()) as u64)
+                    .expect("the segment writer is running");
             }
         }
         drop(due);
@@ -92,25 +93,28 @@ fn main() {
         for (dir, name) in dirs.iter().flat_map(|dir| [(dir, "new"), (dir, "segment")]) {
             let _ = std::fs::remove_file(dir.path().join(name));
         }
-        rustix::fs::syncfs(File::open(dirs[0].path()).expect("it exists")).expect("a working disk");
+        rustix::fs::syncfs(File::open(dirs[0].path()).expect("the directory exists"))
+            .expect("a working disk");
         rate
     };
-    println!("MB/s per writer with today's layout; then each other's ratio to it: median (range)");
+    println!(
+        "MB/s per writer with journal and segment, then the other layouts' ratios to it: median (range)"
+    );
     for batch in [32 << 10, 128 << 10, 512 << 10] {
         let mut columns = [const { Vec::new() }; 3];
         for _ in 0..round_count {
-            let today = rate(Layout::JournalAndSegment, batch);
-            columns[0].push(today);
-            columns[1].push(rate(Layout::OncePreallocated, batch) / today);
-            columns[2].push(rate(Layout::OnceRecycled, batch) / today);
+            let baseline = rate(Layout::JournalAndSegment, batch);
+            columns[0].push(baseline);
+            columns[1].push(rate(Layout::OncePreallocated, batch) / baseline);
+            columns[2].push(rate(Layout::OnceRecycled, batch) / baseline);
         }
-        let [today, preallocated, recycled] = columns.map(|mut column| {
+        let [baseline, preallocated, recycled] = columns.map(|mut column| {
             column.sort_by(f64::total_cmp);
             let [min, median, max] = [0, round_count / 2, round_count - 1].map(|at| column[at]);
             format!("{median:.2} ({min:.2} to {max:.2})")
         });
         println!(
-            "{} KiB: {today}; preallocated {preallocated}; recycled {recycled}",
+            "{} KiB: {baseline}; preallocated {preallocated}; recycled {recycled}",
             batch >> 10
         );
     }

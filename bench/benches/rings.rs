@@ -19,7 +19,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// Number of connections that are active in each turn.
 const STREAM_COUNT: usize = 8;
 
-/// Bytes of a frame.
+/// Size of a frame, in bytes.
 const FRAME_SIZE: usize = 256;
 
 const PAGE_SIZE: usize = 4096;
@@ -30,15 +30,15 @@ const TURN_COUNT: u32 = 100;
 const ROUND_COUNT: usize = 200;
 
 /// A ring that owns both ends of its connections.
-struct Loop {
+struct Fixture {
     ring: Ring,
-    out: Vec<Socket>,
-    back: Vec<Socket>,
+    senders: Vec<Socket>,
+    receivers: Vec<Socket>,
     file: File,
     is_multishot: bool,
 }
 
-impl Loop {
+impl Fixture {
     /// Creates a ring without the given lever, and registers `memory` as the source of its writes.
     fn new(without: Option<Lever>, memory: &Arenas) -> Self {
         let mut options = RingOptions {
@@ -49,33 +49,33 @@ impl Loop {
         let mut ring = Ring::new(&options).expect("io_uring");
         ring.register(memory.regions().iter().copied());
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("it has one");
+        let address = listener.local_addr().expect("the listener is bound");
         let pair = |_| {
-            let out = TcpStream::connect(address).expect("it listens");
-            let (back, _) = listener.accept().expect("it called");
-            out.set_nodelay(true).expect("a stream");
+            let sender = TcpStream::connect(address).expect("connect to loopback");
+            let (receiver, _) = listener.accept().expect("accept the connection");
+            sender.set_nodelay(true).expect("a stream");
             let socket = |stream: TcpStream| Socket::from(OwnedFd::from(stream));
-            (socket(out), socket(back))
+            (socket(sender), socket(receiver))
         };
-        let (out, back) = (0..STREAM_COUNT).map(pair).unzip();
+        let (senders, receivers) = (0..STREAM_COUNT).map(pair).unzip();
         let file = tempfile::tempfile().expect("a temporary file");
         let file = File::from(OwnedFd::from(file));
         let is_multishot = ring.probe().uses(Lever::MultishotReceive);
-        let mut own = Self {
+        let mut fixture = Self {
             ring,
-            out,
-            back,
+            senders,
+            receivers,
             file,
             is_multishot,
         };
         if is_multishot {
-            own.receive();
+            fixture.receive();
         }
-        own
+        fixture
     }
 
     fn receive(&mut self) {
-        for socket in &self.back {
+        for socket in &self.receivers {
             self.ring.receive(Token(0), socket);
         }
     }
@@ -84,7 +84,7 @@ impl Loop {
         if !self.is_multishot {
             self.receive();
         }
-        for socket in &self.out {
+        for socket in &self.senders {
             self.ring.send(Token(1), socket, [frame.clone()]);
         }
         let mode = WriteMode::Plain;
@@ -96,10 +96,10 @@ impl Loop {
             let waited = self.ring.submit_and_wait(None, &mut completions);
             waited.expect("the ring works");
             for completion in completions.drain(..) {
-                left -= match completion.result.expect("nothing fails") {
+                left -= match completion.result.expect("the operation succeeds") {
                     Outcome::Received(lease) => lease.len(),
                     Outcome::Sent(_) | Outcome::Written(_) => 1,
-                    other => panic!("nobody asked for {other:?}"),
+                    other => panic!("unexpected completion: {other:?}"),
                 };
             }
         }
@@ -112,12 +112,12 @@ fn cpu_time() -> Duration {
 }
 
 /// Mean CPU time of `count` turns.
-fn spent(own: &mut Loop, frame: &Bytes, page: &Bytes, count: u32) -> Duration {
-    let began = cpu_time();
+fn mean_turn_cpu(fixture: &mut Fixture, frame: &Bytes, page: &Bytes, count: u32) -> Duration {
+    let started = cpu_time();
     for _ in 0..count {
-        own.turn(frame, page);
+        fixture.turn(frame, page);
     }
-    (cpu_time() - began) / count
+    (cpu_time() - started) / count
 }
 
 fn main() {
@@ -128,28 +128,31 @@ fn main() {
     };
     let frame = Bytes::from(vec![7; FRAME_SIZE]);
     let mut memory = Arenas::new(PAGE_SIZE, 1);
-    assert!(memory.make_room(PAGE_SIZE), "nothing is in it");
+    assert!(
+        memory.make_room(PAGE_SIZE),
+        "an empty arena has space for a page"
+    );
     memory.current().put_bytes(7, PAGE_SIZE);
     let page = memory.cut().freeze();
     // Skip CoopTaskrun: DeferTaskrun supersedes it, so disabling it changes nothing.
     let levers = Lever::ALL
         .into_iter()
         .filter(|lever| *lever != Lever::CoopTaskrun);
-    let mut whole = Loop::new(None, &memory);
+    let mut baseline = Fixture::new(None, &memory);
     println!(
-        "a turn without a lever costs so many times what it costs with all: median, quartiles"
+        "CPU time per turn without each optimisation, relative to all enabled: median (quartiles)"
     );
     for lever in levers {
-        let mut other = Loop::new(Some(lever), &memory);
+        let mut other = Fixture::new(Some(lever), &memory);
         let mut ratios: Vec<f64> = (0..round_count)
             .map(|_| {
-                let with = spent(&mut whole, &frame, &page, turn_count);
-                let without = spent(&mut other, &frame, &page, turn_count);
+                let with = mean_turn_cpu(&mut baseline, &frame, &page, turn_count);
+                let without = mean_turn_cpu(&mut other, &frame, &page, turn_count);
                 without.as_secs_f64() / with.as_secs_f64()
             })
             .collect();
         ratios.sort_by(f64::total_cmp);
-        let [low, middle, high] = [1, 2, 3].map(|part| ratios[(ratios.len() - 1) * part / 4]);
-        println!("{lever:?}: {middle:.3} ({low:.3} to {high:.3})");
+        let [low, median, high] = [1, 2, 3].map(|part| ratios[(ratios.len() - 1) * part / 4]);
+        println!("{lever:?}: {median:.3} ({low:.3} to {high:.3})");
     }
 }

@@ -151,7 +151,7 @@ fn measure(dir: &Path, shard_count: usize, append_count: usize) -> [f64; 2] {
         node_cpu * 1e9 / count,
     ];
     cluster.stop().expect("a clean stop");
-    std::fs::remove_dir_all(dir).expect("the directory is ours");
+    std::fs::remove_dir_all(dir).expect("the directory can be removed");
     result
 }
 

@@ -8,10 +8,10 @@ use serde::Serialize;
 use crate::hiccups::Hiccups;
 use crate::histogram::Summary;
 use crate::objective::ObjectiveReport;
-use crate::page::{write_heading, write_row};
 use crate::repeats::Repeats;
 use crate::report::Report;
 use crate::sweep::Sweep;
+use crate::text::{write_heading, write_row};
 
 /// A document, with lists that have one entry per run or are empty.
 #[derive(Clone, Debug, Serialize)]
@@ -20,7 +20,7 @@ pub struct Annotated<T> {
     /// The report.
     #[serde(flatten)]
     pub document: T,
-    /// The machine's stalls.
+    /// The host's scheduling stalls, measured by `hiccups::Meter`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hiccups: Vec<Hiccups>,
     /// The time from sending an append until a reader had its record.
@@ -38,7 +38,7 @@ impl<T> Annotated<T> {
         }
     }
 
-    /// Keeps the annotations for another form of the same runs.
+    /// Converts the document, and keeps its annotations.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Annotated<U> {
         Annotated {
             document: convert(self.document),

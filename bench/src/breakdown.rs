@@ -28,7 +28,7 @@ const FOLLOWER: [Stage; 3] = [
 
 /// The latency of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct StageSpan {
     /// Number of appends sampled in this stage.
     pub count: u64,
@@ -59,7 +59,7 @@ pub struct Breakdown {
 
 /// One node's statistics for one stage.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct StageTotals {
     count: u64,
     sum_ns: u64,
     p50_ns: u64,
@@ -93,10 +93,10 @@ impl Breakdown {
             || tenth(sum(&LEADER)),
             |service| tenth(service.histogram().mean() / 1e3),
         );
-        let rest = |whole: f64, part: f64| tenth((whole - part).max(0.0));
+        let remainder = |whole: f64, part: f64| tenth((whole - part).max(0.0));
         let quorum_us = stages[Stage::Quorum.word()].mean_us;
-        let client_and_wire_us = rest(service_us, sum(&LEADER));
-        let peer_and_wire_us = rest(quorum_us, sum(&FOLLOWER));
+        let client_and_wire_us = remainder(service_us, sum(&LEADER));
+        let peer_and_wire_us = remainder(quorum_us, sum(&FOLLOWER));
         let mut parts = vec![
             ("client_and_wire", client_and_wire_us),
             ("peer_and_wire", peer_and_wire_us),
@@ -164,13 +164,14 @@ impl StageSpan {
         let (mut count, mut sum_ns) = (0, 0);
         let (mut p50_ns, mut p99_ns) = (0, 0);
         for report in after {
-            let now = told(report, stage);
+            let now = totals(report, stage);
             let earlier = before.iter().find(|earlier| earlier.node == report.node);
-            let earlier = earlier.map_or_else(Told::default, |earlier| told(earlier, stage));
+            let earlier =
+                earlier.map_or_else(StageTotals::default, |earlier| totals(earlier, stage));
             // A counter that went down means that the node restarted, so count from zero.
             let earlier = match earlier.count <= now.count {
                 true => earlier,
-                false => Told::default(),
+                false => StageTotals::default(),
             };
             if now.count > earlier.count {
                 count += now.count - earlier.count;
@@ -188,15 +189,15 @@ impl StageSpan {
     }
 }
 
-fn told(report: &NodeReport, stage: Stage) -> Told {
+fn totals(report: &NodeReport, stage: Stage) -> StageTotals {
     let status = report.result.as_ref().ok();
     let mut stages = status.into_iter().flat_map(|status| &status.stages);
-    let told = stages.find(|told| told.stage == stage.code());
-    told.map_or_else(Told::default, |told| Told {
-        count: told.count,
-        sum_ns: told.sum_ns,
-        p50_ns: told.p50_ns,
-        p99_ns: told.p99_ns,
+    let found = stages.find(|it| it.stage == stage.code());
+    found.map_or_else(StageTotals::default, |it| StageTotals {
+        count: it.count,
+        sum_ns: it.sum_ns,
+        p50_ns: it.p50_ns,
+        p99_ns: it.p99_ns,
     })
 }
 
@@ -281,11 +282,11 @@ pub(crate) mod tests {
 
     pub(crate) fn sample() -> Breakdown {
         let after = [leader(1_000), follower(2, 1_000, 220)];
-        Breakdown::new(&[], &after, Some(&service(400))).expect("enough were followed")
+        Breakdown::new(&[], &after, Some(&service(400))).expect("enough samples")
     }
 
     #[test]
-    fn the_parts_add_up_to_what_the_client_saw() {
+    fn parts_add_up_to_the_service_time() {
         let before = [
             leader(1_000),
             follower(2, 5_000, 900),
@@ -297,28 +298,34 @@ pub(crate) mod tests {
             follower(2, 1_000, 240),
             follower(3, 2_000, 200),
         ];
-        let told =
-            Breakdown::new(&before, &after, Some(&service(400))).expect("enough were followed");
-        assert_eq!(told.stages["quorum"].count, 1_000);
-        assert_eq!(told.stages["follower_disk"].mean_us, 220.0);
-        assert_eq!(told.stages["follower_disk"].p99_us, 480.0);
-        assert!((told.service_us - 400.0).abs() < 1.0);
-        let rest = told.service_us - 315.0;
-        assert!((told.client_and_wire_us - rest).abs() < 0.2, "{told:?}");
-        assert_eq!(told.peer_and_wire_us, 300.0 - 244.0);
-        assert_eq!((&*told.longest, told.longest_us), ("follower_disk", 220.0));
-        let page = told.to_string();
+        let breakdown =
+            Breakdown::new(&before, &after, Some(&service(400))).expect("enough samples");
+        assert_eq!(breakdown.stages["quorum"].count, 1_000);
+        assert_eq!(breakdown.stages["follower_disk"].mean_us, 220.0);
+        assert_eq!(breakdown.stages["follower_disk"].p99_us, 480.0);
+        assert!((breakdown.service_us - 400.0).abs() < 1.0);
+        let remainder = breakdown.service_us - 315.0;
+        assert!(
+            (breakdown.client_and_wire_us - remainder).abs() < 0.2,
+            "{breakdown:?}"
+        );
+        assert_eq!(breakdown.peer_and_wire_us, 300.0 - 244.0);
+        assert_eq!(
+            (&*breakdown.longest, breakdown.longest_us),
+            ("follower_disk", 220.0)
+        );
+        let page = breakdown.to_string();
         assert!(page.contains("mean us of 1000 appends"), "{page}");
         assert!(
             page.contains("    follower_disk         220.0   55 %"),
             "{page}"
         );
-        let others = Breakdown::new(&before, &after, None).expect("enough were followed");
+        let others = Breakdown::new(&before, &after, None).expect("enough samples");
         assert_eq!((others.service_us, others.client_and_wire_us), (315.0, 0.0));
     }
 
     #[test]
-    fn too_few_tell_nothing() {
+    fn too_few_samples_give_no_breakdown() {
         let before = [leader(1_000), follower(2, 1_000, 200)];
         let after = [leader(1_099), follower(2, 2_000, 200)];
         assert_eq!(Breakdown::new(&before, &after, Some(&service(400))), None);

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::environment::Environment;
 
-/// What is read of a document of the schema `ringwood.compare/v1`.
+/// The part of a `ringwood.compare/v1` document that the report uses.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Comparison {
     pub schema: String,
     /// One entry for each other system.
@@ -40,7 +40,7 @@ pub struct Rival {
 
 /// One metric for Ringwood and for the other system (`figure`); `None` if unavailable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct RivalRow {
     pub load: String,
     pub unit: String,
@@ -61,7 +61,7 @@ pub struct RivalRound {
 
 /// A system that was left out of the comparison.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Skipped {
     pub system: String,
     pub reason: String,

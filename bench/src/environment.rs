@@ -15,7 +15,7 @@ pub struct Environment {
     pub at: String,
     /// Release of the kernel.
     pub kernel: String,
-    /// Instruction set.
+    /// The CPU architecture.
     pub machine: String,
     /// The CPU model, or "unknown".
     pub cpu: String,
@@ -36,15 +36,15 @@ impl Environment {
     #[must_use]
     pub fn look() -> Self {
         let name = rustix::system::uname();
-        let tell = |path| read_to_string(path).unwrap_or_default();
+        let read = |path| read_to_string(path).unwrap_or_default();
         Self {
             at: format_rfc3339_seconds(SystemTime::now()).to_string(),
             kernel: name.release().to_string_lossy().into_owned(),
             machine: name.machine().to_string_lossy().into_owned(),
-            cpu: cpu_of(&tell("/proc/cpuinfo")),
+            cpu: cpu_of(&read("/proc/cpuinfo")),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
-            memory_bytes: memory_of(&tell("/proc/meminfo")),
-            load_average_before: load_of(&tell("/proc/loadavg")),
+            memory_bytes: memory_of(&read("/proc/meminfo")),
+            load_average_before: load_of(&read("/proc/loadavg")),
             version: env!("CARGO_PKG_VERSION").into(),
             profile: match cfg!(debug_assertions) {
                 true => "debug".into(),
@@ -99,13 +99,13 @@ impl fmt::Display for Environment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MachineTime {
     /// Time during which a CPU had work to do, including steal time.
-    wanted: u64,
+    busy: u64,
     /// Steal time: the part that the hypervisor gave to other guests.
     stolen: u64,
 }
 
 impl MachineTime {
-    pub(crate) fn look() -> Self {
+    pub(crate) fn now() -> Self {
         Self::of(&read_to_string("/proc/stat").unwrap_or_default())
     }
 
@@ -114,20 +114,17 @@ impl MachineTime {
         let ticks: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match ticks[..] {
             [user, nice, system, _idle, _io_wait, hard, soft, stolen, ..] => Self {
-                wanted: user + nice + system + hard + soft + stolen,
+                busy: user + nice + system + hard + soft + stolen,
                 stolen,
             },
-            _ => Self {
-                wanted: 0,
-                stolen: 0,
-            },
+            _ => Self { busy: 0, stolen: 0 },
         }
     }
 
     /// Steal time since `earlier`, as a share of the non-idle time.
     pub(crate) fn stolen_share_since(self, earlier: Self) -> f64 {
-        let wanted = self.wanted.saturating_sub(earlier.wanted);
-        self.stolen.saturating_sub(earlier.stolen) as f64 / wanted.max(1) as f64
+        let busy = self.busy.saturating_sub(earlier.busy);
+        self.stolen.saturating_sub(earlier.stolen) as f64 / busy.max(1) as f64
     }
 }
 
@@ -202,7 +199,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_a_hypervisor_takes_is_a_share_of_what_was_wanted() {
+    fn steal_time_is_a_share_of_non_idle_time() {
         let before = MachineTime::of("cpu  100 0 100 5000 70 0 0 10 0 0\ncpu0 1 2 3\n");
         let after = MachineTime::of("cpu  130 10 120 9000 90 5 5 40 7 0\n");
         assert_eq!(after.stolen_share_since(before), 0.3);
@@ -211,7 +208,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_kernels_files_are_read_and_may_be_missing() {
+    fn proc_files_are_parsed_and_may_be_empty() {
         let cpuinfo = "processor\t: 0\nmodel name\t: AMD EPYC 7763\nmodel name\t: other\n";
         assert_eq!(cpu_of(cpuinfo), "AMD EPYC 7763");
         assert_eq!(
@@ -226,14 +223,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn this_machine_says_something() {
+    fn snapshot_describes_this_machine() {
         let here = Environment::look();
         assert!(!here.kernel.is_empty() && here.cores > 0 && here.memory_bytes > 0);
         assert!(here.to_string().contains(&here.kernel));
     }
 
     #[test]
-    fn a_command_can_be_pasted() {
+    fn arguments_are_quoted_for_a_shell() {
         let quoted = ["--rate=1000", "a b", "", "it's"].map(quote);
         assert_eq!(quoted, ["--rate=1000", "'a b'", "''", r"'it'\''s'"]);
     }

@@ -19,7 +19,7 @@ const SLIP_SHARE_MAX: f64 = 0.1;
 
 /// A trial counts as a host stall if the disk or the generator stalled for more than this share of
 /// its gap.
-const HALT_SHARE_MAX: f64 = 0.5;
+const STALL_SHARE_MAX: f64 = 0.5;
 
 /// Maximum length of a histogram bar, in characters.
 const BAR_SIZE_MAX: u64 = 50;
@@ -66,7 +66,7 @@ impl Kind {
 
 /// The result of one leader loss.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Trial {
     pub kind: Kind,
     pub leader: String,
@@ -134,15 +134,15 @@ impl Trial {
     }
 
     /// Whether a stall of the host, and not the failover, explains most of the gap.
-    fn is_halted(&self) -> bool {
+    fn has_host_stall(&self) -> bool {
         let longest_ms = self.slip_max_ms.max(self.disk_max_ms.unwrap_or_default());
-        longest_ms > self.gap_ms * HALT_SHARE_MAX
+        longest_ms > self.gap_ms * STALL_SHARE_MAX
     }
 }
 
 /// The report of all trials.
 #[derive(Clone, Debug, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Failover {
     pub schema: &'static str,
     /// Warnings about the reliability of the results.
@@ -161,7 +161,7 @@ pub struct Failover {
 
 /// All trials of one kind.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct KindReport {
     pub kind: Kind,
     pub trials: u64,
@@ -182,7 +182,7 @@ pub struct KindReport {
 
 /// Percentiles of a small sample. A percentile is `None` if no sample ranks above it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Spans {
     pub p50_ms: Option<f64>,
     pub p90_ms: Option<f64>,
@@ -193,7 +193,7 @@ pub struct Spans {
 /// A histogram bucket: the trials with a gap above the previous bucket's bound and at most
 /// `up_to_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Bar {
     pub up_to_ms: f64,
     pub trials: u64,
@@ -247,7 +247,7 @@ impl KindReport {
     fn new(kind: Kind, trials: &[Trial]) -> Option<Self> {
         let of_kind = || trials.iter().filter(|trial| trial.kind == kind);
         let gaps: Vec<f64> = of_kind().map(|trial| trial.gap_ms).collect();
-        let unhalted = of_kind().filter(|trial| !trial.is_halted());
+        let unhalted = of_kind().filter(|trial| !trial.has_host_stall());
         let unhalted: Vec<f64> = unhalted.map(|trial| trial.gap_ms).collect();
         Some(Self {
             kind,
@@ -271,14 +271,14 @@ impl Spans {
         spans_ms.sort_by(f64::total_cmp);
         let count = spans_ms.len();
         // Trials take seconds each, so one sample above a percentile suffices here, instead of 100.
-        let told = |percent: usize| {
+        let percentile = |percent: usize| {
             let rank = (count * percent).div_ceil(100);
             (rank < count).then(|| spans_ms[rank - 1])
         };
         Some(Self {
-            p50_ms: told(50),
-            p90_ms: told(90),
-            p99_ms: told(99),
+            p50_ms: percentile(50),
+            p90_ms: percentile(90),
+            p99_ms: percentile(99),
             max_ms: *spans_ms.last()?,
         })
     }
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_of_trials_has_at_least_one_above_it() {
+    fn percentile_needs_one_trial_above_it() {
         let of = |count: u32| Spans::of((1..=count).map(f64::from).collect()).unwrap();
         assert_eq!((of(1).p50_ms, of(1).max_ms), (None, 1.0));
         assert_eq!((of(9).p50_ms, of(9).p90_ms), (Some(5.0), None));
@@ -443,37 +443,40 @@ mod tests {
     }
 
     #[test]
-    fn every_gap_has_its_bar() {
-        let told = |gaps: &[f64]| -> Vec<(f64, u64)> {
+    fn every_gap_falls_into_one_bucket() {
+        let buckets = |gaps: &[f64]| -> Vec<(f64, u64)> {
             let bars = bars(gaps).into_iter();
             bars.map(|bar| (bar.up_to_ms, bar.trials)).collect()
         };
-        assert_eq!(told(&[]), []);
-        assert_eq!(told(&[0.1, 1.0, 1.1]), [(1.0, 2), (1.2, 1)]);
+        assert_eq!(buckets(&[]), []);
+        assert_eq!(buckets(&[0.1, 1.0, 1.1]), [(1.0, 2), (1.2, 1)]);
         assert_eq!(
-            told(&[31.0, 12.0, 16.0, 12.1]),
+            buckets(&[31.0, 12.0, 16.0, 12.1]),
             [(12.0, 1), (16.0, 2), (20.0, 0), (25.0, 0), (32.0, 1)]
         );
-        assert_eq!(told(&[2_900.0]), [(3_200.0, 1)]);
+        assert_eq!(buckets(&[2_900.0]), [(3_200.0, 1)]);
     }
 
     #[test]
-    fn a_machine_that_stood_still_is_told_apart() {
+    fn trials_with_host_stalls_are_reported_separately() {
         let mut trials = [20.0, 30.0, 25.0, 90.0, 70.0].map(|gap| trial(Kind::Kill, gap));
         (trials[3].disk_max_ms, trials[4].slip_max_ms) = (Some(80.0), 60.0);
         let report = report(trials.to_vec());
-        let told = &report.kinds[0];
-        assert_eq!((told.gap.p50_ms, told.gap.max_ms), (Some(30.0), 90.0));
-        let unhalted = told.unhalted.expect("three of them");
-        assert_eq!((unhalted.max_ms, told.unhalted_trials), (30.0, 3));
+        let kill = &report.kinds[0];
+        assert_eq!((kill.gap.p50_ms, kill.gap.max_ms), (Some(30.0), 90.0));
+        let unhalted = kill.unhalted.expect("three trials have no stall");
+        assert_eq!((unhalted.max_ms, kill.unhalted_trials), (30.0, 3));
         let text = report.to_string();
         assert!(text.contains("3 trials"), "{text}");
-        let calm = self::report(trials[..3].to_vec()).to_string();
-        assert!(!calm.contains("no host stall"), "{calm}");
+        let without_stalls = self::report(trials[..3].to_vec()).to_string();
+        assert!(
+            !without_stalls.contains("no host stall"),
+            "{without_stalls}"
+        );
     }
 
     #[test]
-    fn a_kind_after_which_nobody_led_is_told_all_the_same() {
+    fn trials_without_a_new_leader_are_reported() {
         let mut lost = trial(Kind::Kill, 35_000.0);
         lost.leaderless_ms = None;
         let report = report(vec![lost]);
@@ -485,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_lines_and_a_late_generator_is_named() {
+    fn report_lists_each_kind_and_warns_of_a_late_generator() {
         let mut trials = vec![trial(Kind::Freeze, 80.0), trial(Kind::Kill, 18.0)];
         trials.push(trial(Kind::Kill, 22.5));
         trials[0].slip_max_ms = 9.0;

@@ -98,12 +98,12 @@ impl Document {
     fn from_json(value: Value) -> Result<Vec<Annotated<Self>>, ReadError> {
         let schema = value["schema"].as_str();
         let schema = schema.ok_or(ReadError::NoSchema)?.to_owned();
-        let mut notes = Annotated::new(());
+        let mut annotations = Annotated::new(());
         if let Some(list) = value.get("hiccups") {
-            notes.hiccups = fields(&schema, list.clone())?;
+            annotations.hiccups = fields(&schema, list.clone())?;
         }
         if let Some(list) = value.get("append_to_reader") {
-            notes.append_to_reader = fields(&schema, list.clone())?;
+            annotations.append_to_reader = fields(&schema, list.clone())?;
         }
         let document = match schema.as_str() {
             "ringwood.floor/v1" => Self::Floor(fields(&schema, value)?),
@@ -112,12 +112,12 @@ impl Document {
             "ringwood.compare/v1" => Self::Comparison(fields(&schema, value)?),
             "ringwood.bench.repeats/v1" => {
                 let repeats: Repeats = fields(&schema, value)?;
-                let runs = notes.map(|()| repeats.runs).into_runs();
+                let runs = annotations.map(|()| repeats.runs).into_runs();
                 return Ok(runs.map(|run| run.map(Box::new).map(Self::Run)).collect());
             }
             "ringwood.bench.slo/v1" => {
                 let search: ObjectiveReport = fields(&schema, value)?;
-                let mut runs: Vec<_> = notes.map(|()| search.runs).into_runs().collect();
+                let mut runs: Vec<_> = annotations.map(|()| search.runs).into_runs().collect();
                 runs.sort_by_key(|run| run.document.rate_per_s);
                 let mut sorted = Annotated::new(Vec::new());
                 runs.into_iter().for_each(|run| sorted.push(run));
@@ -132,7 +132,7 @@ impl Document {
             }
             _ => return Err(ReadError::Schema(schema)),
         };
-        Ok(vec![notes.map(|()| document)])
+        Ok(vec![annotations.map(|()| document)])
     }
 }
 
@@ -146,14 +146,14 @@ fn fields<T: DeserializeOwned>(schema: &str, value: Value) -> Result<T, ReadErro
 /// A run with its annotations. A run with one append in flight also has the latest floor measured
 /// before it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Beside<'a> {
+pub(crate) struct RunWithFloor<'a> {
     pub(crate) run: &'a Report,
     pub(crate) floor: Option<&'a FloorReport>,
     pub(crate) hiccups: Option<&'a Hiccups>,
     pub(crate) append_to_reader: Option<&'a Summary>,
 }
 
-impl Beside<'_> {
+impl RunWithFloor<'_> {
     pub(crate) fn p50_ratio(self) -> Option<f64> {
         Some(self.run.response.p50_us? / self.floor?.floor_us)
     }
@@ -167,13 +167,13 @@ impl Beside<'_> {
 #[derive(Clone, Debug)]
 pub(crate) struct Load<'a> {
     pub(crate) name: String,
-    pub(crate) runs: Vec<Beside<'a>>,
+    pub(crate) runs: Vec<RunWithFloor<'a>>,
 }
 
 impl<'a> Load<'a> {
     /// The name for plots. It marks an invalid run, because plots have no verdict column.
     pub(crate) fn label(&self) -> String {
-        match self.middle().run.invalid {
+        match self.median_run().run.invalid {
             Some(_) => format!("{}, INVALID", self.name),
             None => self.name.clone(),
         }
@@ -181,9 +181,9 @@ impl<'a> Load<'a> {
 
     /// The representative run: the one with the median ratio to the floor or, without a floor, the
     /// median p50.
-    pub(crate) fn middle(&self) -> Beside<'a> {
+    pub(crate) fn median_run(&self) -> RunWithFloor<'a> {
         let mut runs = self.runs.clone();
-        let rank = |run: &Beside<'_>| run.p50_ratio().or(run.run.p50_us).unwrap_or(f64::MAX);
+        let rank = |run: &RunWithFloor<'_>| run.p50_ratio().or(run.run.p50_us).unwrap_or(f64::MAX);
         runs.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
         runs[(runs.len() - 1) / 2]
     }
@@ -273,7 +273,7 @@ impl Findings {
             let floor = floor.filter(|floor| {
                 run.concurrency == Some(1) && run.environment.is_same_machine(&floor.environment)
             });
-            let beside = Beside {
+            let paired = RunWithFloor {
                 run,
                 floor,
                 hiccups: annotated.hiccups.first(),
@@ -284,17 +284,17 @@ impl Findings {
                 first.load() == run.load() && first.environment == run.environment
             };
             match loads.iter_mut().find(is_equal) {
-                Some(load) => load.runs.push(beside),
+                Some(load) => load.runs.push(paired),
                 None => {
-                    let offer = run.offer();
+                    let load_name = run.load_name();
                     let same = loads
                         .iter()
-                        .filter(|load| load.runs[0].run.offer() == offer);
+                        .filter(|load| load.runs[0].run.load_name() == load_name);
                     let name = match same.count() {
-                        0 => offer,
-                        before => format!("{offer} ({})", before + 1),
+                        0 => load_name,
+                        before => format!("{load_name} ({})", before + 1),
                     };
-                    let runs = vec![beside];
+                    let runs = vec![paired];
                     loads.push(Load { name, runs });
                 }
             }
@@ -314,8 +314,8 @@ impl Findings {
 /// With a floor, reports ratios to it, because they vary less between days. Otherwise reports
 /// absolute values.
 fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
-    let middle = load.middle();
-    let Beside { run, floor, .. } = middle;
+    let median_run = load.median_run();
+    let RunWithFloor { run, floor, .. } = median_run;
     let headline = |what: &str, figure, detail| Headline {
         what: format!("{}{what}", load.name),
         figure,
@@ -339,8 +339,8 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
             ),
         }];
     };
-    let against = |name: &str, us, floor_us, ratio: fn(Beside<'a>) -> Option<f64>| {
-        let figure = match ratio(middle) {
+    let against = |name: &str, us, floor_us, ratio: fn(RunWithFloor<'a>) -> Option<f64>| {
+        let figure = match ratio(median_run) {
             Some(ratio) => format!("{ratio:.2}x the floor"),
             None => "n/a".into(),
         };
@@ -361,13 +361,13 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
             "p50",
             response.p50_us,
             Some(floor.floor_us),
-            Beside::p50_ratio,
+            RunWithFloor::p50_ratio,
         ),
         against(
             "p99",
             response.p99_us,
             floor.floor_p99_us,
-            Beside::p99_ratio,
+            RunWithFloor::p99_ratio,
         ),
     ]
 }
@@ -482,7 +482,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_was_printed_is_read_back() {
+    fn json_output_round_trips() {
         let printed = serde_json::to_string(&sample("log-0")).unwrap();
         let mut again = Findings::default();
         for document in Document::read_annotated(&printed).unwrap() {
@@ -492,7 +492,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn many_runs_of_one_command_are_read_as_what_they_are() {
+    fn repeats_are_read_as_separate_runs() {
         let read = |report: Value| Document::read(&report.to_string()).unwrap();
         let runs = vec![run(OPEN), run(OPEN)];
         let repeats = read(serde_json::to_value(Repeats::new(runs)).unwrap());
@@ -500,7 +500,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_document_is_refused_with_its_reason() {
+    fn invalid_documents_are_refused_with_a_cause() {
         let refused = |text: &str| Document::read(text).unwrap_err().to_string();
         assert!(refused("ready").starts_with("invalid JSON: "));
         assert_eq!(refused("[1]"), "the JSON document has no schema field");
@@ -513,7 +513,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn one_append_in_flight_is_held_against_the_floor_before_it() {
+    fn single_append_runs_are_paired_with_the_preceding_floor() {
         let mut findings = Findings::default();
         for floor_us in [250.0, 400.0, 500.0] {
             findings.add(floor(floor_us));

@@ -37,7 +37,7 @@ const MESSAGE_SIZE: usize = 256;
 const WARM_UP_COUNT: usize = 50;
 
 /// Timeout of one operation; over 100 times longer than any that completes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for measuring the floor.
 #[derive(Clone, Debug)]
@@ -113,14 +113,14 @@ impl Part {
     }
 
     fn of(rounds: Vec<Latencies>) -> Self {
-        assert!(!rounds.is_empty(), "a part has a round");
+        assert!(!rounds.is_empty(), "no rounds were measured");
         let mut all = Latencies::default();
         rounds.iter().for_each(|round| all.add(round));
         let mut medians: Vec<Nanos> = rounds
             .iter()
             .filter_map(|round| round.at(Share::P50))
             .collect();
-        assert_eq!(medians.len(), rounds.len(), "a round has a sample");
+        assert_eq!(medians.len(), rounds.len(), "a round has no samples");
         medians.sort_unstable();
         Self { medians, all }
     }
@@ -147,7 +147,7 @@ pub enum FloorError {
         error: IoError,
     },
     /// An operation timed out.
-    #[error("{doing} timed out after {PATIENCE:?}")]
+    #[error("{doing} timed out after {TIMEOUT:?}")]
     Silent {
         /// What was waited for.
         doing: &'static str,
@@ -185,15 +185,15 @@ fn round_trips(options: &FloorOptions) -> Result<Latencies, FloorError> {
         .local_address()
         .map_err(io("listening on loopback"))?;
     thread::scope(|scope| {
-        let far = scope.spawn(|| echo(options, &listener));
-        let near = call(options, address);
-        let far = far.join().expect("an echo does not panic");
-        near.and_then(|latencies| far.map(|()| latencies))
+        let server = scope.spawn(|| echo(options, &listener));
+        let client = ping(options, address);
+        let server = server.join().expect("the echo thread does not panic");
+        client.and_then(|latencies| server.map(|()| latencies))
     })
 }
 
 /// The client side: times each message until its echo has fully arrived.
-fn call(options: &FloorOptions, address: SocketAddr) -> Result<Latencies, FloorError> {
+fn ping(options: &FloorOptions, address: SocketAddr) -> Result<Latencies, FloorError> {
     let doing = "a round trip over loopback";
     let mut ring = ring(options.spin)?;
     let mut completions = Vec::new();
@@ -209,14 +209,14 @@ fn call(options: &FloorOptions, address: SocketAddr) -> Result<Latencies, FloorE
     for number in 0..WARM_UP_COUNT + options.sample_count {
         let started = clock::now();
         ring.send(Token(0), &socket, [message.clone()]);
-        let (mut sent, mut back) = (false, 0);
-        while !sent || back < MESSAGE_SIZE {
+        let (mut sent, mut received_size) = (false, 0);
+        while !sent || received_size < MESSAGE_SIZE {
             wait(&mut ring, &mut completions, doing)?;
             for completion in completions.drain(..) {
                 match completion.result.map_err(io(doing))? {
                     Outcome::Sent(_) => sent = true,
-                    Outcome::Received(lease) => back += lease.len(),
-                    outcome => unreachable!("{outcome:?} of an open connection"),
+                    Outcome::Received(lease) => received_size += lease.len(),
+                    outcome => unreachable!("unexpected {outcome:?} on an open connection"),
                 }
             }
         }
@@ -243,7 +243,7 @@ fn echo(options: &FloorOptions, listener: &Socket) -> Result<(), FloorError> {
                     peer = Some(socket);
                 }
                 Ok(Outcome::Received(lease)) => {
-                    let peer = peer.as_ref().expect("bytes come from somebody");
+                    let peer = peer.as_ref().expect("data arrives only after the accept");
                     ring.send(Token(0), peer, [Bytes::copy_from_slice(&lease)]);
                 }
                 Ok(Outcome::Ended) | Err(IoError::Reset) => return Ok(()),
@@ -261,17 +261,17 @@ fn durable_writes(
     mode: WriteMode,
 ) -> Result<Latencies, FloorError> {
     let start = Barrier::new(files.len());
-    let over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let write = |file| {
-            let (start, over) = (&start, &over);
+            let (start, is_done) = (&start, &is_done);
             scope.spawn(move || {
                 let writer = Writer::new(file, mode, options.spin);
                 // Reach the barrier even if setup failed, or the other writers would wait forever.
                 start.wait();
-                let written =
-                    writer.and_then(|writer| write_on(writer, options.sample_count, over));
-                over.store(true, Ordering::Relaxed);
+                let written = writer
+                    .and_then(|writer| write_until_done(writer, options.sample_count, is_done));
+                is_done.store(true, Ordering::Relaxed);
                 written
             })
         };
@@ -284,17 +284,17 @@ fn durable_writes(
     })
 }
 
-fn write_on(
+fn write_until_done(
     mut writer: Writer,
     sample_count: usize,
-    over: &AtomicBool,
+    is_done: &AtomicBool,
 ) -> Result<Latencies, FloorError> {
     let mut latencies = Latencies::default();
     for number in 0..WARM_UP_COUNT + sample_count {
         let span = writer.write()?;
         if number >= WARM_UP_COUNT {
             latencies.record(span);
-            if over.load(Ordering::Relaxed) {
+            if is_done.load(Ordering::Relaxed) {
                 break;
             }
         }
@@ -305,7 +305,7 @@ fn write_on(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::writer::{Home, unless_skipped};
+    use crate::writer::{ScratchDir, unless_skipped};
 
     fn spans(spans: &[u64]) -> Latencies {
         let mut latencies = Latencies::default();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_round_does_not_move_a_part() {
+    fn one_slow_round_does_not_change_the_median() {
         let part = Part::of(vec![
             spans(&[10, 11, 12]),
             spans(&[900, 901, 902]),
@@ -325,8 +325,8 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_is_two_round_trips_and_a_contended_write_and_leaves_nothing() {
-        let home = Home::of_test("floor");
+    fn floor_is_two_round_trips_and_a_write_and_leaves_no_files() {
+        let home = ScratchDir::of_test("floor");
         let dir = &home.0;
         let mut options = FloorOptions::new(dir);
         (options.round_count, options.sample_count) = (3, 20);
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_none_is_refused() {
+    fn missing_directory_is_refused() {
         let missing = FloorOptions::new("/nowhere/at/all");
         assert!(matches!(measure(&missing), Err(FloorError::NoDirectory(_))));
     }

@@ -10,9 +10,9 @@ use crate::environment::Environment;
 use crate::floor::{Floor, FloorOptions, Part};
 use crate::histogram::micros;
 
-/// The report of a floor.
+/// The result of `bench --floor`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct FloorReport {
     pub schema: String,
     /// The median floor: two round trips plus one write with two concurrent writers.
@@ -38,7 +38,7 @@ pub struct FloorReport {
 
 /// One part of the floor.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct PartReport {
     /// Median of the rounds' medians.
     pub p50_us: f64,
@@ -178,7 +178,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn figures_are_numbers_in_json_and_null_where_there_are_too_few_samples() {
+    fn json_has_numbers_or_null_for_too_few_samples() {
         let json = serde_json::to_value(report()).unwrap();
         assert_eq!(json["schema"], "ringwood.floor/v1");
         assert_eq!(json["floor_us"], 279.0);
@@ -193,7 +193,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn people_get_the_parts_and_their_sum() {
+    fn text_shows_the_parts_and_their_sum() {
         let text = report().to_string();
         let has = |words: &[&str]| {
             let fits = |line: &str| line.split_whitespace().collect::<Vec<_>>().ends_with(words);

@@ -46,9 +46,11 @@ impl Share {
 
     /// How many of `count` samples are at or below the percentile, at least one.
     fn rank(self, count: u64) -> u64 {
-        assert!(self.0 <= 100_000, "a share is at most the whole");
+        assert!(self.0 <= 100_000, "a share exceeds 100 %");
         let rank = (u128::from(count) * u128::from(self.0)).div_ceil(100_000);
-        u64::try_from(rank).expect("no more than the count").max(1)
+        u64::try_from(rank)
+            .expect("the rank is at most the count")
+            .max(1)
     }
 }
 
@@ -62,7 +64,7 @@ impl Default for Latencies {
     fn default() -> Self {
         let histogram = Histogram::new_with_bounds(1, SPAN_NS_MAX, DIGIT_COUNT);
         Self {
-            histogram: histogram.expect("the bounds are right"),
+            histogram: histogram.expect("the bounds are valid"),
         }
     }
 }
@@ -105,7 +107,7 @@ impl Latencies {
         let mut rest = self.clone();
         rest.histogram
             .subtract(&part.histogram)
-            .expect("a part of the whole, in the same bounds");
+            .expect("`part` is a subset of the samples");
         rest
     }
 
@@ -136,7 +138,7 @@ impl Latencies {
         }
         let rank = share.rank(self.count());
         let mut seen = 0;
-        // By rank and not by `value_at_quantile`, whose float product may be off by one sample.
+        // `value_at_quantile` computes the rank in floating point, and may be off by one sample.
         let step = self.histogram.iter_recorded().find(|step| {
             seen += step.count_since_last_iteration();
             seen >= rank
@@ -155,27 +157,27 @@ impl Latencies {
     /// The points of a percentile plot, up to the highest percentile that has enough samples.
     #[must_use]
     pub fn distribution(&self) -> Vec<Quantile> {
-        let told = |share| {
+        let point = |share| {
             let us = micros(self.percentile(share)?);
             Some(Quantile {
                 percent: f64::from(share.0) / 1_000.0,
                 us,
             })
         };
-        Share::curve().map_while(told).collect()
+        Share::curve().map_while(point).collect()
     }
 
     /// The sample count, standard percentiles and maximum.
     #[must_use]
     pub fn summary(&self) -> Summary {
-        let told = |share| self.percentile(share).map(micros);
+        let percentile_us = |share| self.percentile(share).map(micros);
         Summary {
             count: self.count(),
-            p50_us: told(Share::P50),
-            p90_us: told(Share::P90),
-            p99_us: told(Share::P99),
-            p999_us: told(Share::P999),
-            p9999_us: told(Share::P9999),
+            p50_us: percentile_us(Share::P50),
+            p90_us: percentile_us(Share::P90),
+            p99_us: percentile_us(Share::P99),
+            p999_us: percentile_us(Share::P999),
+            p9999_us: percentile_us(Share::P9999),
             max_us: micros(self.max()),
         }
     }
@@ -205,7 +207,7 @@ impl Summary {
 
 /// A point of a distribution: `percent` of all samples took at most `us`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Quantile {
     pub percent: f64,
     pub us: f64,
@@ -214,7 +216,7 @@ pub struct Quantile {
 /// The standard percentiles, in microseconds. A percentile is `None` if too few samples lie above
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Summary {
     pub count: u64,
     pub p50_us: Option<f64>,
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_is_told_from_a_hundred_samples_above_it_on() {
+    fn percentile_needs_100_samples_above_it() {
         for (share, enough) in [
             (Share::P50, 200),
             (Share::P90, 1_000),
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_keep_three_digits_up_to_an_hour_and_are_cut_there() {
+    fn values_keep_three_digits_and_are_clamped_at_an_hour() {
         let mut latencies = Latencies::default();
         for span in [1, 1_234, 123_456_789, 3_599_000_000_000] {
             latencies.record(Nanos(span));
@@ -284,12 +286,13 @@ mod tests {
     }
 
     #[test]
-    fn a_distribution_ends_where_samples_are_few() {
-        let told = up_to(10_000).distribution();
-        let ends = [told[0].percent, told[told.len() - 1].percent];
-        assert_eq!((told.len(), ends), (21, [0.0, 99.0]));
+    fn distribution_stops_where_samples_are_too_few() {
+        let points = up_to(10_000).distribution();
+        let ends = [points[0].percent, points[points.len() - 1].percent];
+        assert_eq!((points.len(), ends), (21, [0.0, 99.0]));
         assert!(
-            told.iter()
+            points
+                .iter()
                 .any(|point| (point.percent, point.us) == (50.0, 5.003))
         );
         assert_eq!(up_to(2_000_000).distribution().len(), 41);
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_named_as_people_write_it() {
+    fn shares_display_as_percentile_names() {
         let shares = [Share::P50, Share::P999, Share::P9999];
         assert_eq!(
             shares.map(|share| share.to_string()),
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn adding_counts_both() {
+    fn histograms_add_and_subtract() {
         let mut both = up_to(300);
         both.add(&up_to(100));
         assert_eq!(both.count(), 400);

@@ -19,7 +19,7 @@ use crate::schedule::Window;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The longest interval, unless that would give more than `INTERVAL_COUNT_MAX` intervals.
-const INTERVAL_USUAL: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The number of intervals that a short run aims for, to give a useful plot.
 const INTERVAL_COUNT_MIN: u32 = 40;
@@ -61,7 +61,7 @@ impl Closed {
 
 /// The response times of the appends that completed in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Interval {
     /// The interval's start, in seconds from the start of the measurement window.
     pub at_s: f64,
@@ -80,10 +80,11 @@ impl Intervals {
     pub fn new(window: Window) -> Self {
         let duration = window.duration();
         let length = (duration / INTERVAL_COUNT_MIN)
-            .clamp(INTERVAL_MIN, INTERVAL_USUAL)
+            .clamp(INTERVAL_MIN, INTERVAL_MAX)
             .max(duration / INTERVAL_COUNT_MAX);
         Self {
-            length_ns: u64::try_from(length.as_nanos()).expect("a part of a run"),
+            length_ns: u64::try_from(length.as_nanos())
+                .expect("an interval fits in u64 nanoseconds"),
             origin: window.measured_from,
             began: window.measured_from,
             open: Latencies::default(),
@@ -124,7 +125,7 @@ impl Intervals {
     /// samples.
     #[must_use]
     pub fn told(&self) -> Vec<Interval> {
-        let told = |interval: &Closed| {
+        let summarise = |interval: &Closed| {
             let response = interval.latencies().summary();
             Interval {
                 at_s: micros(interval.began.since(self.origin)) / 1e6,
@@ -135,8 +136,12 @@ impl Intervals {
                 max_us: (response.count > 0).then_some(response.max_us),
             }
         };
-        let whole = |interval: &&Closed| interval.span_ns == self.length_ns;
-        self.closed.iter().filter(whole).map(told).collect()
+        let is_complete = |interval: &&Closed| interval.span_ns == self.length_ns;
+        self.closed
+            .iter()
+            .filter(is_complete)
+            .map(summarise)
+            .collect()
     }
 
     /// Writes an HDR interval log (format 1.3, compressed V2 histograms). `started` is the
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_of_such_logs_finds_every_sample_in_its_second() {
+    fn hdr_log_has_every_sample_in_its_interval() {
         let mut intervals = Intervals::new(window(Duration::from_secs(40)));
         let mut all = Latencies::default();
         // 1,000 samples in the first interval, none in the second, three in the third.
@@ -242,24 +247,28 @@ mod tests {
             ]
         );
         assert_eq!(read.len(), all.count());
-        let told = intervals.told();
-        let maxima: Vec<_> = told.iter().map(|interval| interval.max_us).collect();
+        let summaries = intervals.told();
+        let maxima: Vec<_> = summaries.iter().map(|interval| interval.max_us).collect();
         assert_eq!(maxima, [Some(177.023), None, Some(3_000.319)]);
-        assert_eq!((told[2].at_s, told[2].p50_us), (2.0, None), "of three");
+        assert_eq!(
+            (summaries[2].at_s, summaries[2].p50_us),
+            (2.0, None),
+            "three samples give no p50"
+        );
         let median = all.at(Share::P50).unwrap().0;
         assert_eq!(read.value_at_quantile(0.5), median);
         assert_eq!(read.max(), all.max().0);
     }
 
     #[test]
-    fn a_short_run_has_forty_intervals_of_a_tenth_of_a_second_at_least() {
+    fn interval_length_adapts_to_the_run() {
         let length_ms = |duration| Intervals::new(window(duration)).length_ns / 1_000_000;
         let seconds = [1, 10, 40, 3_600].map(|seconds| length_ms(Duration::from_secs(seconds)));
         assert_eq!(seconds, [100, 250, 1_000, 1_000]);
     }
 
     #[test]
-    fn a_day_has_no_more_intervals_than_an_hour() {
+    fn interval_count_is_capped_for_long_runs() {
         let mut intervals = Intervals::new(window(Duration::from_secs(86_400)));
         intervals.record(Nanos(86_404 * SECOND), Nanos(1));
         intervals.finish(Nanos(86_405 * SECOND));

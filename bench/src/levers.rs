@@ -18,9 +18,9 @@ const GAIN_MIN: f64 = 1.03;
 /// That metric must also improve in at least this share of rounds, to rule out noise.
 const BETTER_SHARE_MIN: f64 = 0.8;
 
-/// What one cluster did under one load.
+/// One cluster's results under one load.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Side {
     pub acked_per_s: f64,
     /// `None` if there were too few appends.
@@ -31,7 +31,7 @@ pub struct Side {
 
 /// Both clusters under the same load, in turn.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Round {
     pub with: Side,
     pub without: Side,
@@ -39,7 +39,7 @@ pub struct Round {
 
 /// An optimisation's gain under one load, as ratios. A value above 1 is an improvement.
 #[derive(Clone, Debug, Serialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Gain {
     pub in_flight: usize,
     /// Whether any of the three metrics improves by 3 % in the median, and at all in 80 % of the
@@ -64,7 +64,7 @@ pub struct LeverReport {
 
 /// The results for all optimisations that were measured.
 #[derive(Clone, Debug, Serialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Levers {
     pub schema: &'static str,
     pub payload: String,
@@ -115,7 +115,7 @@ impl Gain {
         let cpus: Vec<f64> = rounds.iter().map(cpu).collect();
         let figures = [Some(&rates), p50s.as_ref(), Some(&cpus)];
         let pays = figures.into_iter().flatten().any(|ratios| pays(ratios));
-        let spread = |ratios| Spread::of(ratios).expect("there is a round at least");
+        let spread = |ratios| Spread::of(ratios).expect("at least one round");
         Self {
             in_flight,
             pays,
@@ -181,7 +181,7 @@ impl fmt::Display for Levers {
                 let name = if number == 0 { lever } else { "" };
                 write!(f, "{name:<18}{:>10}", gain.in_flight)?;
                 for spread in [Some(gain.acked_per_s), gain.p50, Some(gain.cpu)] {
-                    write!(f, "{:>20}", told(spread))?;
+                    write!(f, "{:>20}", format_spread(spread))?;
                 }
                 let verdict = if *pays { "helps" } else { "no clear gain" };
                 writeln!(
@@ -204,7 +204,7 @@ impl fmt::Display for Levers {
 }
 
 /// Formats as `median (min-max)`.
-fn told(spread: Option<Spread>) -> String {
+fn format_spread(spread: Option<Spread>) -> String {
     spread.map_or("n/a".to_string(), |Spread { min, median, max }| {
         format!("{median:.2} ({min:.2}-{max:.2})")
     })
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_better_with_it_is_above_one() {
+    fn improvements_give_ratios_above_one() {
         let medians = |without| {
             let gain = Gain::new(1, rounds(without));
             [Some(gain.acked_per_s), gain.p50, Some(gain.cpu)].map(|spread| spread.unwrap().median)
@@ -239,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_better_by_chance_does_not_pay() {
+    fn small_or_inconsistent_gains_do_not_count() {
         assert!(pays(&[1.1, 1.1, 0.9, 1.03, 1.01]));
-        assert!(!pays(&[1.02; 5]), "too little");
-        assert!(!pays(&[1.5, 1.5, 1.5, 0.9, 0.9]), "too seldom");
+        assert!(!pays(&[1.02; 5]), "the gain is too small");
+        assert!(!pays(&[1.5, 1.5, 1.5, 0.9, 0.9]), "too few rounds improved");
     }
 
     #[test]
-    fn a_mean_needs_both() {
+    fn mean_p50_needs_both_values() {
         let (one, mut other) = (side(1.0, 10.0, 3.0), side(3.0, 20.0, 4.0));
         assert_eq!(Side::mean([one, other]), side(2.0, 15.0, 3.5));
         other.p50_us = None;
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn one_figure_under_one_load_is_enough_to_pay() {
+    fn one_improved_metric_under_one_load_counts_as_a_gain() {
         let even = || Gain::new(1, rounds(side(1_000.0, 100.0, 10.0)));
         let cheaper = Gain::new(1_024, rounds(side(1_000.0, 100.0, 10.4)));
         let pays = |gains| LeverReport::new("Spinning".into(), gains).pays;
@@ -264,11 +264,11 @@ mod tests {
 
     #[test]
     fn a_lever_has_a_line_for_each_load() {
-        let mut untold = rounds(side(500.0, 100.0, 10.0));
-        untold[1].without.p50_us = None;
+        let mut without_p50 = rounds(side(500.0, 100.0, 10.0));
+        without_p50[1].without.p50_us = None;
         let gains = vec![
             Gain::new(1, rounds(side(500.0, 100.0, 10.0))),
-            Gain::new(64, untold),
+            Gain::new(64, without_p50),
         ];
         let lever = LeverReport::new("Spinning".into(), gains);
         let text =

@@ -3,14 +3,14 @@
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `schedule`, `payload` | when appends are due, and their sizes |
-//! | `workload`, `line`, `wait` | the load generator and its in-flight appends |
+//! | `workload`, `in_flight`, `wait` | the load generator and its in-flight appends |
 //! | `target`, `fake` | the system under load |
 //! | `readers`, `stamp` | concurrent readers and their delivery latency |
 //! | `histogram`, `tally`, `intervals` | recording results |
 //! | `hiccups`, `annotated` | host stalls, reported with a run |
 //! | `floor`, `witness`, `writer` | the latency floor, and a disk probe |
 //! | `breakdown` | append latency by stage |
-//! | `report`, `page`, `floor_report`, `environment` | text and JSON reports |
+//! | `report`, `text`, `floor_report`, `environment` | text and JSON reports |
 //! | `repeats`, `sweep`, `objective`, `runs` | repeated runs, rate sweeps and SLO searches |
 //! | `levers` | the gain from each optional optimisation |
 //! | `failover`, `relay` | leader loss, injected delay and partitions |
@@ -30,11 +30,10 @@ pub mod gossip;
 pub mod hiccups;
 pub mod histogram;
 pub mod html;
+mod in_flight;
 pub mod intervals;
 pub mod levers;
-mod line;
 pub mod objective;
-mod page;
 pub mod payload;
 pub mod readers;
 pub mod relay;
@@ -50,6 +49,7 @@ pub mod stamp;
 pub mod sweep;
 pub mod tally;
 pub mod target;
+mod text;
 mod wait;
 pub mod witness;
 pub mod workload;

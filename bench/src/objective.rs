@@ -34,11 +34,11 @@ impl Objective {
     /// % margin.
     #[must_use]
     pub fn duration_min(&self, rate_per_s: u64) -> Duration {
-        assert!(self.share.0 < 100_000, "nothing lies above all");
+        assert!(self.share.0 < 100_000, "the percentile must be below 100");
         let above = u128::from(100_000 - self.share.0);
         let count = (u128::from(BEYOND_COUNT_MIN) * 100_000).div_ceil(above) * 11 / 10;
         let span_ns = count * 1_000_000_000 / u128::from(rate_per_s);
-        Duration::from_nanos(u64::try_from(span_ns).expect("no percentile needs centuries"))
+        Duration::from_nanos(u64::try_from(span_ns).expect("the duration fits in u64 nanoseconds"))
     }
 
     /// The lowest rate that collects enough samples within `longest`.
@@ -58,9 +58,10 @@ impl Objective {
         }
         let (name, limit_us) = (self.share, micros(self.limit));
         match run.response.at(self.share) {
-            Some(told_us) if told_us <= limit_us => None,
-            Some(told_us) => Some(
-                invalid.unwrap_or_else(|| format!("{name} {told_us} us is above {limit_us} us")),
+            Some(measured_us) if measured_us <= limit_us => None,
+            Some(measured_us) => Some(
+                invalid
+                    .unwrap_or_else(|| format!("{name} {measured_us} us is above {limit_us} us")),
             ),
             None => Some(format!(
                 "{name} is n/a: fewer than {BEYOND_COUNT_MIN} samples above it"
@@ -92,7 +93,7 @@ impl Search {
     /// `start`.
     #[must_use]
     pub fn new(start: u64, lowest: u64) -> Self {
-        assert!((1..=RATE_MAX).contains(&start), "a rate has a bound");
+        assert!((1..=RATE_MAX).contains(&start), "the rate is out of range");
         Self {
             start,
             lowest: lowest.clamp(1, start),
@@ -122,7 +123,11 @@ impl Search {
 
     /// Records whether the rate from `next` met the objective.
     pub fn learn(&mut self, rate_per_s: u64, holds: bool) {
-        assert_eq!(self.next(), Some(rate_per_s), "the rate that was asked for");
+        assert_eq!(
+            self.next(),
+            Some(rate_per_s),
+            "not the rate that `next` returned"
+        );
         match holds {
             true => self.held = Some(rate_per_s),
             false => self.failed = Some(rate_per_s),
@@ -138,7 +143,7 @@ impl Search {
 
 /// The result of a search, with its runs in the order in which they were made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct ObjectiveReport {
     pub schema: String,
     pub percentile: String,
@@ -211,7 +216,7 @@ impl fmt::Display for ObjectiveReport {
         writeln!(f, "{}", self.verdict())?;
         self.runs
             .first()
-            .map_or(Ok(()), |first| first.write_origin(f))
+            .map_or(Ok(()), |first| first.write_environment(f))
     }
 }
 
@@ -233,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_brackets_and_then_halves() {
+    fn search_doubles_and_then_bisects() {
         assert_eq!(
             searched(1_000, 5_000),
             (
@@ -244,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_ends_close_below_what_holds_wherever_it_begins() {
+    fn search_converges_below_the_capacity_from_any_start() {
         for start in [1, 7, 1_000, 250_000, RATE_MAX] {
             for capacity in [1, 2, 3, 99, 1_000, 123_456, 77_777_777, RATE_MAX] {
                 let (held, tried) = searched(start, capacity);
@@ -264,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_does_not_go_where_a_step_would_take_hours() {
+    fn search_stops_at_the_lowest_rate() {
         let mut search = Search::new(1_000, 300);
         for rate in [1_000, 500, 300] {
             assert_eq!(search.next(), Some(rate));
@@ -280,7 +285,7 @@ mod tests {
     };
 
     #[test]
-    fn a_run_holds_only_if_it_is_valid_and_can_tell() {
+    fn objective_needs_a_valid_run_with_enough_samples() {
         // p99 is 500.223 us of 10,000 samples.
         assert_eq!(P99.missed_by(&report(OPEN, &measured(0))), None);
         let strict = Objective {
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_generator_makes_no_rate_fail_that_holds() {
+    fn late_generator_passes_or_is_inconclusive() {
         let mut run = measured(0);
         run.tally.slip = Latencies::default();
         (0..10_000).for_each(|_| run.tally.slip.record(Nanos(400_000)));
@@ -339,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_each_steps_verdict() {
+    fn text_shows_the_verdict_of_each_run() {
         let mut search = Search::new(10_000, 1);
         search.learn(10_000, true);
         search.learn(20_000, false);

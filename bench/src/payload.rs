@@ -26,8 +26,8 @@ pub struct Payload(Kind);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Fixed(usize),
-    Uniform { least: usize, most: usize },
-    LogNormal { least: usize, most: usize },
+    Uniform { min: usize, max: usize },
+    LogNormal { min: usize, max: usize },
     Choices(Vec<Choice>),
 }
 
@@ -66,13 +66,13 @@ impl Payload {
         bounded(size).map(|size| Self(Kind::Fixed(size)))
     }
 
-    /// A uniform distribution from `least` to `most`, inclusive.
+    /// A uniform distribution from `min` to `max`, inclusive.
     ///
     /// # Errors
     /// `PayloadError::Large`, `PayloadError::Descending`.
-    pub fn uniform(least: usize, most: usize) -> Result<Self, PayloadError> {
-        let (least, most) = ordered(least, bounded(most)?)?;
-        Ok(Self(Kind::Uniform { least, most }))
+    pub fn uniform(min: usize, max: usize) -> Result<Self, PayloadError> {
+        let (min, max) = ordered(min, bounded(max)?)?;
+        Ok(Self(Kind::Uniform { min, max }))
     }
 
     /// A truncated log-normal distribution. Its median is the geometric mean of the bounds, and
@@ -80,11 +80,11 @@ impl Payload {
     ///
     /// # Errors
     /// Any `PayloadError` except `Choices`.
-    pub fn log_normal(least: usize, most: usize) -> Result<Self, PayloadError> {
-        let (least, most) = ordered(least, bounded(most)?)?;
-        match least {
+    pub fn log_normal(min: usize, max: usize) -> Result<Self, PayloadError> {
+        let (min, max) = ordered(min, bounded(max)?)?;
+        match min {
             0 => Err(PayloadError::Nothing),
-            _ => Ok(Self(Kind::LogNormal { least, most })),
+            _ => Ok(Self(Kind::LogNormal { min, max })),
         }
     }
 
@@ -118,16 +118,16 @@ impl Kind {
     fn draw(&self, rng: &mut ChaCha8Rng) -> usize {
         match self {
             Self::Fixed(size) => *size,
-            Self::Uniform { least, most } => least + below(rng, (most - least) as u64 + 1) as usize,
-            Self::LogNormal { least, most } => {
-                let (low, high) = ((*least as f64).ln(), (*most as f64).ln());
+            Self::Uniform { min, max } => min + below(rng, (max - min) as u64 + 1) as usize,
+            Self::LogNormal { min, max } => {
+                let (low, high) = ((*min as f64).ln(), (*max as f64).ln());
                 let deviation = (high - low) / (2.0 * DEVIATION_COUNT);
                 loop {
                     let normal: f64 = StandardNormal.sample(rng);
                     let size = (f64::midpoint(low, high) + normal * deviation)
                         .exp()
                         .round();
-                    if (*least as f64..=*most as f64).contains(&size) {
+                    if (*min as f64..=*max as f64).contains(&size) {
                         break size as usize;
                     }
                 }
@@ -160,9 +160,9 @@ fn bounded(size: usize) -> Result<usize, PayloadError> {
         .ok_or(PayloadError::Large)
 }
 
-fn ordered(least: usize, most: usize) -> Result<(usize, usize), PayloadError> {
-    (least <= most)
-        .then_some((least, most))
+fn ordered(min: usize, max: usize) -> Result<(usize, usize), PayloadError> {
+    (min <= max)
+        .then_some((min, max))
         .ok_or(PayloadError::Descending)
 }
 
@@ -170,8 +170,8 @@ impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Kind::Fixed(size) => write!(f, "{size} B"),
-            Kind::Uniform { least, most } => write!(f, "{least} to {most} B (uniform)"),
-            Kind::LogNormal { least, most } => write!(f, "{least} to {most} B (log-normal)"),
+            Kind::Uniform { min, max } => write!(f, "{min} to {max} B (uniform)"),
+            Kind::LogNormal { min, max } => write!(f, "{min} to {max} B (log-normal)"),
             Kind::Choices(choices) => {
                 let words = choices
                     .iter()
@@ -203,15 +203,15 @@ mod tests {
     }
 
     #[test]
-    fn sizes_keep_to_their_bounds_and_their_shape() {
-        let (least, median, most) = drawn(Payload::uniform(10, 1_010));
-        assert_eq!((least, most), (10, 1_010));
+    fn sizes_follow_their_bounds_and_distribution() {
+        let (min, median, max) = drawn(Payload::uniform(10, 1_010));
+        assert_eq!((min, max), (10, 1_010));
         assert!(median.abs_diff(510) <= 10, "{median}");
         // The geometric mean of 64 and 4096 is 512.
-        let (least, median, most) = drawn(Payload::log_normal(64, 4_096));
+        let (min, median, max) = drawn(Payload::log_normal(64, 4_096));
         assert!(
-            least >= 64 && most <= 4_096 && least < 80 && most > 3_300,
-            "{least} {most}"
+            min >= 64 && max <= 4_096 && min < 80 && max > 3_300,
+            "{min} {max}"
         );
         assert!(median.abs_diff(512) <= 10, "{median}");
         assert_eq!(drawn(Payload::log_normal(9, 9)), (9, 9, 9));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_cannot_be_are_refused() {
+    fn invalid_distributions_are_refused() {
         let choice = |size, weight| Choice { size, weight };
         assert_eq!(
             Payload::fixed(RECORD_SIZE_MAX + 1),

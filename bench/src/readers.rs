@@ -38,7 +38,7 @@ pub enum ReadFrom {
 
 /// The readers' totals for the measurement window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Reading {
     pub readers: usize,
     /// "start" or "end".
@@ -127,7 +127,7 @@ impl Readers {
             })
         });
         let thread = thread.map_err(StartError::Thread)?;
-        let opened = is_open.await.expect("it is told, or the thread panicked");
+        let opened = is_open.await.expect("the reader thread does not panic");
         opened
             .map(|()| Self {
                 window,
@@ -142,7 +142,9 @@ impl Readers {
     /// # Panics
     /// If called twice.
     pub fn count_in(&self, window: Window) {
-        self.window.set(window).expect("a run has one window");
+        self.window
+            .set(window)
+            .expect("the window is set only once");
     }
 
     /// Stops the readers and returns their totals.
@@ -171,7 +173,7 @@ async fn read_all(
     window: Arc<OnceLock<Window>>,
     end: oneshot::Receiver<()>,
 ) -> (Reading, Latencies) {
-    let count = Rc::new(RefCell::new(Count {
+    let count = Rc::new(RefCell::new(Counters {
         window,
         delivery: Latencies::default(),
         reading: Reading {
@@ -190,14 +192,14 @@ async fn read_all(
     // Completes when `Readers` drops the sender.
     let _ = end.await;
     let count = count.borrow();
-    (count.told(), count.delivery.clone())
+    (count.totals(), count.delivery.clone())
 }
 
 /// One reader's loop, which retries after errors and never returns.
-async fn read(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Count>>) {
+async fn read(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Counters>>) {
     let mut next = None;
     loop {
-        let ended = match read_on(&client, &log, from, &mut next, &count).await {
+        let ended = match read_from_next(&client, &log, from, &mut next, &count).await {
             Ok(()) => continue,
             Err(FetchError::Trimmed { first_offset }) => {
                 next = Some(first_offset);
@@ -212,12 +214,12 @@ async fn read(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Cou
 
 /// Reads from `next`, or else from the position that `from` names. Returns `Ok` only after a full
 /// scan with `ReadFrom::Start`.
-async fn read_on(
+async fn read_from_next(
     client: &Client,
     log: &str,
     from: ReadFrom,
     next: &mut Option<u64>,
-    count: &RefCell<Count>,
+    count: &RefCell<Counters>,
 ) -> Result<(), FetchError> {
     let end = client.end_offset(log).await?;
     let begin = next.unwrap_or(match from {
@@ -236,14 +238,14 @@ async fn read_on(
     }
 }
 
-struct Count {
+struct Counters {
     window: Arc<OnceLock<Window>>,
     reading: Reading,
     /// From sending a stamped record until a reader had it.
     delivery: Latencies,
 }
 
-impl Count {
+impl Counters {
     fn on_records(&mut self, records: &[Record]) {
         let now = clock::now();
         let Some(window) = self.window.get() else {
@@ -267,7 +269,7 @@ impl Count {
         self.reading.first_error.get_or_insert(error.to_string());
     }
 
-    fn told(&self) -> Reading {
+    fn totals(&self) -> Reading {
         let span_s = self
             .window
             .get()

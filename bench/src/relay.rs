@@ -25,14 +25,14 @@ use crate::schedule::after;
 use crate::wait::Timer;
 
 /// Maximum bytes per socket read.
-const PIECE_SIZE_MAX: usize = 16 << 10;
+const CHUNK_SIZE_MAX: usize = 16 << 10;
 
 /// Maximum chunks queued per direction of a connection (up to 64 MiB). A full queue applies
 /// backpressure.
-const PIECE_COUNT_MAX: usize = 4_096;
+const CHUNK_COUNT_MAX: usize = 4_096;
 
 /// Delay between attempts to connect to a node that is not listening.
-const DIAL_PAUSE: Duration = Duration::from_millis(5);
+const CONNECT_PAUSE: Duration = Duration::from_millis(5);
 
 /// The nice value with the highest priority.
 const PRIORITY: i32 = -20;
@@ -73,8 +73,8 @@ impl Relays {
         for relay in &relays {
             runtime.spawn(relay.clone().run());
         }
-        let mut is_wanted = is_cut_off;
-        let until_dropped = async move { while is_wanted.changed().await.is_ok() {} };
+        let mut handle = is_cut_off;
+        let until_dropped = async move { while handle.changed().await.is_ok() {} };
         let builder = thread::Builder::new().name("relays".into());
         builder.spawn(move || {
             // A real network does not wait for a CPU, so take the highest priority if permitted.
@@ -92,7 +92,7 @@ impl Relays {
     pub fn address(&self, from: usize, to: usize) -> SocketAddr {
         let mut relays = self.relays.iter();
         let relay = relays.find(|relay| (relay.from, relay.to) == (from, to));
-        relay.expect("two nodes").address
+        relay.expect("two distinct, valid node indexes").address
     }
 
     /// Silently partitions `node` from the others, replacing any earlier partition.
@@ -130,7 +130,7 @@ impl Relay {
                 // After any error, `listen` checks the target again.
                 let _ = self.accept(listener).await;
             }
-            sleep(DIAL_PAUSE).await;
+            sleep(CONNECT_PAUSE).await;
         }
     }
 
@@ -143,9 +143,9 @@ impl Relay {
     async fn accept(&mut self, listener: TcpListener) -> io::Result<()> {
         loop {
             let (near, _) = listener.accept().await?;
-            self.until_whole().await;
+            self.wait_until_healed().await;
             match TcpStream::connect(&self.target).await {
-                Ok(far) => tokio::spawn(self.clone().carry(near, far)),
+                Ok(far) => tokio::spawn(self.clone().forward_both(near, far)),
                 Err(error) => {
                     sleep(2 * self.delay).await;
                     return Err(error);
@@ -155,7 +155,7 @@ impl Relay {
     }
 
     /// Forwards both directions until either one closes.
-    async fn carry(self, near: TcpStream, far: TcpStream) -> io::Result<()> {
+    async fn forward_both(self, near: TcpStream, far: TcpStream) -> io::Result<()> {
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
         // Simulate the round trip of the TCP handshake.
@@ -163,45 +163,45 @@ impl Relay {
         let (near_in, near_out) = near.into_split();
         let (far_in, far_out) = far.into_split();
         tokio::select! {
-            ended = self.clone().pass(near_in, far_out) => ended,
-            ended = self.clone().pass(far_in, near_out) => ended,
+            ended = self.clone().forward(near_in, far_out) => ended,
+            ended = self.clone().forward(far_in, near_out) => ended,
         }
     }
 
     /// Forwards one direction with the delay, until the delayed end of the stream.
-    async fn pass(mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
+    async fn forward(mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
         let timer = Timer::new()?;
-        let (sender, mut under_way) = mpsc::channel(PIECE_COUNT_MAX);
+        let (sender, mut queued) = mpsc::channel(CHUNK_COUNT_MAX);
         let delay = self.delay;
-        let take = async move {
+        let read = async move {
             loop {
-                let mut piece = BytesMut::with_capacity(PIECE_SIZE_MAX);
+                let mut chunk = BytesMut::with_capacity(CHUNK_SIZE_MAX);
                 // Treat a reset as the end of the stream, which is delayed like data.
-                let size = from.read_buf(&mut piece).await.unwrap_or(0);
+                let size = from.read_buf(&mut chunk).await.unwrap_or(0);
                 let due = after(clock::now(), delay);
-                if sender.send((due, piece)).await.is_err() || size == 0 {
+                if sender.send((due, chunk)).await.is_err() || size == 0 {
                     break;
                 }
             }
         };
-        let give = async move {
-            while let Some((due, piece)) = under_way.recv().await {
+        let write = async move {
+            while let Some((due, chunk)) = queued.recv().await {
                 timer.sleep_until(due).await?;
-                self.until_whole().await;
+                self.wait_until_healed().await;
                 // Ignore write errors: the other direction reports the close, after its delay.
-                let _ = to.write_all(&piece).await;
+                let _ = to.write_all(&chunk).await;
             }
             Ok(())
         };
-        tokio::join!(take, give).1
+        tokio::join!(read, write).1
     }
 
     /// Waits while one of the two nodes is cut off.
-    async fn until_whole(&mut self) {
+    async fn wait_until_healed(&mut self) {
         let ends = [self.from, self.to];
-        let is_whole = |node: &Option<usize>| node.is_none_or(|node| !ends.contains(&node));
+        let is_connected = |node: &Option<usize>| node.is_none_or(|node| !ends.contains(&node));
         // An error means that `Relays` was dropped, so this task is about to end.
-        let _ = self.cut_off.wait_for(is_whole).await;
+        let _ = self.cut_off.wait_for(is_connected).await;
     }
 }
 
@@ -214,13 +214,13 @@ mod tests {
     use super::*;
 
     /// A generous timeout, even for a loaded machine.
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// How long to wait when checking that nothing arrives.
     const SILENCE: Duration = Duration::from_millis(100);
 
     /// Three listeners that stand in for nodes, and their relays.
-    fn three(round_trip: Duration) -> (Vec<TcpListener>, Relays) {
+    fn three_nodes(round_trip: Duration) -> (Vec<TcpListener>, Relays) {
         let bind = |_| TcpListener::bind("127.0.0.1:0").unwrap();
         let nodes: Vec<TcpListener> = (0..3).map(bind).collect();
         let address = |node: &TcpListener| node.local_addr().unwrap().to_string();
@@ -231,27 +231,27 @@ mod tests {
 
     /// Connects with retries, because a relay starts listening shortly after its node.
     fn dial(address: SocketAddr) -> TcpStream {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match TcpStream::connect(address) {
                 Ok(stream) => {
-                    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                     return stream;
                 }
-                Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
             }
-            thread::sleep(DIAL_PAUSE);
+            thread::sleep(CONNECT_PAUSE);
         }
     }
 
-    /// Accepts until a connection sends `word`, which skips the relays' empty probe connections.
-    fn accept(node: &TcpListener, word: &[u8]) -> TcpStream {
+    /// Accepts until a connection sends `greeting`, which skips the relays' empty probe connections.
+    fn accept(node: &TcpListener, greeting: &[u8]) -> TcpStream {
         loop {
             let (mut stream, _) = node.accept().unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            let mut heard = vec![0; word.len()];
-            if stream.read_exact(&mut heard).is_ok() {
-                assert_eq!(heard, word);
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+            let mut received = vec![0; greeting.len()];
+            if stream.read_exact(&mut received).is_ok() {
+                assert_eq!(received, greeting);
                 return stream;
             }
         }
@@ -265,48 +265,48 @@ mod tests {
         [near, far]
     }
 
-    fn hear(stream: &mut TcpStream, size: usize) -> Vec<u8> {
-        let mut heard = vec![0; size];
-        stream.read_exact(&mut heard).unwrap();
-        heard
+    fn receive(stream: &mut TcpStream, size: usize) -> Vec<u8> {
+        let mut received = vec![0; size];
+        stream.read_exact(&mut received).unwrap();
+        received
     }
 
     fn assert_silent(stream: &mut TcpStream) {
         stream.set_read_timeout(Some(SILENCE)).unwrap();
-        let heard = stream.read(&mut [0]);
-        assert_eq!(heard.unwrap_err().kind(), ErrorKind::WouldBlock);
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let received = stream.read(&mut [0]);
+        assert_eq!(received.unwrap_err().kind(), ErrorKind::WouldBlock);
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
 
     #[test]
-    fn all_arrives_in_order_and_half_a_round_trip_later_each_way() {
+    fn data_arrives_in_order_after_half_a_round_trip() {
         let delay = Duration::from_millis(20);
-        let (nodes, relays) = three(2 * delay);
+        let (nodes, relays) = three_nodes(2 * delay);
         let [mut near, mut far] = connect(&nodes, &relays, 0, 1);
         let sent: Vec<u8> = (0..1_000_000_u32)
             .map(|number| (number % 251) as u8)
             .collect();
-        let begun = Instant::now();
+        let started = Instant::now();
         let (mut sender, expected) = (near.try_clone().unwrap(), sent.clone());
         let sending = thread::spawn(move || sender.write_all(&sent).unwrap());
         assert!(
-            hear(&mut far, expected.len()) == expected,
-            "not what was sent"
+            receive(&mut far, expected.len()) == expected,
+            "the received data differs"
         );
-        assert!(begun.elapsed() >= delay);
+        assert!(started.elapsed() >= delay);
         sending.join().unwrap();
 
-        let begun = Instant::now();
+        let started = Instant::now();
         far.write_all(b"answer").unwrap();
         drop(far);
-        assert_eq!(hear(&mut near, 6), b"answer");
+        assert_eq!(receive(&mut near, 6), b"answer");
         assert_eq!(near.read(&mut [0]).unwrap(), 0);
-        assert!(begun.elapsed() >= delay);
+        assert!(started.elapsed() >= delay);
     }
 
     #[test]
-    fn a_node_that_is_cut_off_is_silent_both_ways_until_it_is_not() {
-        let (nodes, relays) = three(Duration::ZERO);
+    fn partition_holds_back_both_directions_until_healed() {
+        let (nodes, relays) = three_nodes(Duration::ZERO);
         let [mut near, mut far] = connect(&nodes, &relays, 0, 1);
         let [mut back, mut ahead] = connect(&nodes, &relays, 2, 0);
         let [mut other, mut another] = connect(&nodes, &relays, 1, 2);
@@ -322,27 +322,30 @@ mod tests {
             assert_silent(stream);
         }
         other.write_all(b"five").unwrap();
-        assert_eq!(hear(&mut another, 4), b"five");
+        assert_eq!(receive(&mut another, 4), b"five");
 
         relays.heal();
-        assert_eq!(hear(&mut far, 3), b"one");
-        assert_eq!(hear(&mut near, 3), b"two");
-        assert_eq!(hear(&mut ahead, 5), b"three");
+        assert_eq!(receive(&mut far, 3), b"one");
+        assert_eq!(receive(&mut near, 3), b"two");
+        assert_eq!(receive(&mut ahead, 5), b"three");
         assert_eq!(ahead.read(&mut [0]).unwrap(), 0);
         accept(&nodes[2], b"four");
     }
 
     #[test]
-    fn who_dials_a_node_that_is_gone_is_refused_until_it_is_back() {
-        let (mut nodes, relays) = three(Duration::ZERO);
+    fn connections_are_refused_while_the_target_is_down() {
+        let (mut nodes, relays) = three_nodes(Duration::ZERO);
         let [mut near, far] = connect(&nodes, &relays, 0, 2);
         let gone = nodes.pop().unwrap();
         let address = gone.local_addr().unwrap();
         drop((gone, far));
         assert_eq!(near.read(&mut [0]).unwrap(), 0);
-        let begun = Instant::now();
+        let started = Instant::now();
         while TcpStream::connect(relays.address(0, 2)).is_ok() {
-            assert!(begun.elapsed() < PATIENCE, "it is not refused");
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "the relay still accepts connections"
+            );
         }
         nodes.push(TcpListener::bind(address).unwrap());
         connect(&nodes, &relays, 0, 2);

@@ -12,7 +12,7 @@ use crate::runs::RunLine;
 
 /// The reports of identical runs, and the spread of their main figures.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Repeats {
     pub schema: String,
     /// Which runs are invalid; `None` if all are valid.
@@ -30,7 +30,7 @@ pub struct Repeats {
 
 /// The minimum, median and maximum of one figure over all runs.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Spread {
     pub min: f64,
     /// For an even count, the lower of the two middle values, so that it is always a measured
@@ -63,7 +63,7 @@ impl Repeats {
         let all = |figure: fn(&Report) -> f64| {
             Spread::of(runs.iter().map(figure)).expect("a run is repeated at least once")
         };
-        let told = |figure: fn(&Report) -> Option<f64>| {
+        let if_all_known = |figure: fn(&Report) -> Option<f64>| {
             let figures: Option<Vec<f64>> = runs.iter().map(figure).collect();
             figures.and_then(Spread::of)
         };
@@ -71,11 +71,11 @@ impl Repeats {
             schema: "ringwood.bench.repeats/v1".into(),
             invalid: invalidity(&runs),
             acked_per_s: all(|run| run.acked_per_s),
-            p50_us: told(|run| run.response.p50_us),
-            p90_us: told(|run| run.response.p90_us),
-            p99_us: told(|run| run.response.p99_us),
-            p999_us: told(|run| run.response.p999_us),
-            max_us: told(|run| run.max_us),
+            p50_us: if_all_known(|run| run.response.p50_us),
+            p90_us: if_all_known(|run| run.response.p90_us),
+            p99_us: if_all_known(|run| run.response.p99_us),
+            p999_us: if_all_known(|run| run.response.p999_us),
+            max_us: if_all_known(|run| run.max_us),
             longest_gap_ms: all(|run| run.longest_gap_ms),
             runs,
         }
@@ -90,7 +90,7 @@ fn invalidity(runs: &[Report]) -> Option<String> {
 
 impl fmt::Display for Repeats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = self.runs.first().expect("judged when it was made");
+        let first = self.runs.first().expect("`new` requires a run");
         writeln!(f, "{}", first.load())?;
         writeln!(f, "{}", RunLine::head("run"))?;
         for (at, run) in self.runs.iter().enumerate() {
@@ -113,7 +113,7 @@ impl fmt::Display for Repeats {
         if let Some(invalid) = &self.invalid {
             writeln!(f, "INVALID: {invalid}")?;
         }
-        first.write_origin(f)
+        first.write_environment(f)
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
     use crate::report::tests::{OPEN, measured, report};
 
     #[test]
-    fn the_median_is_a_figure_that_was_measured() {
+    fn median_is_always_a_measured_value() {
         let spread =
             |figures: &[f64]| Spread::of(figures.iter().copied()).map(|s| (s.min, s.median, s.max));
         assert_eq!(spread(&[]), None);
@@ -133,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_run_is_named_and_moves_no_median() {
+    fn one_invalid_run_is_listed_and_does_not_change_the_median() {
         let runs = [0, 10, 0].map(|late_count| report(OPEN, &measured(late_count)));
         let repeats = Repeats::new(runs.to_vec());
         assert_eq!(repeats.invalid.as_deref(), Some("of 3 runs: 2"));
         assert_eq!(repeats.acked_per_s.median, 10_000.0);
         assert!(repeats.acked_per_s.min < 10_000.0);
-        assert_eq!(repeats.p999_us, None, "no run can tell");
+        assert_eq!(repeats.p999_us, None, "no run has enough samples");
         assert_eq!(repeats.p99_us.map(|spread| spread.median), Some(500.223));
         let text = repeats.to_string();
         let words = |name: &str| {

@@ -1,4 +1,4 @@
-//! `Report`: a run's results, environment and validity. The `page` module formats it as text.
+//! `Report`: a run's results, environment and validity. The `text` module formats it as text.
 //!
 //! In JSON, the top-level percentiles are numbers whenever any append was acknowledged, and
 //! `few_samples` names those with too few samples. In the nested histograms, such percentiles are
@@ -40,9 +40,9 @@ const HALVES_ACKED_FACTOR_MAX: f64 = 1.1;
 /// The report warns if steal time exceeds this share.
 const STOLEN_SHARE_MAX: f64 = 0.01;
 
-/// The report of a run.
+/// The results of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Report {
     pub schema: String,
     /// Why the run is invalid; `None` if it is valid.
@@ -119,7 +119,7 @@ pub struct Report {
 
 /// Results for one half of a run. If the halves differ, the run did not reach a steady state.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Half {
     pub acked: u64,
     /// Response time percentiles; `None` if too few samples lie above them.
@@ -150,7 +150,7 @@ impl Report {
         command: String,
         environment: Environment,
     ) -> Self {
-        assert_eq!(logs.len(), plan.log_count, "a name for each log");
+        assert_eq!(logs.len(), plan.log_count, "each log needs a name");
         let tally = &measured.tally;
         let response = &tally.response;
         let at = |share| response.at(share).map(micros);
@@ -234,11 +234,11 @@ impl Report {
             distribution: response.distribution(),
             intervals: tally.intervals.told(),
         };
-        report.judge();
+        report.validate();
         report
     }
 
-    fn judge(&mut self) {
+    fn validate(&mut self) {
         self.invalid = self.invalidity();
         if self.mode == "closed" {
             self.cautions.push(
@@ -484,7 +484,7 @@ pub(crate) mod tests {
     };
 
     #[test]
-    fn json_has_these_fields_and_numbers_are_numbers() {
+    fn json_matches_the_golden_file() {
         let mut measured = measured(0);
         let at = Instants {
             planned: Nanos(7),
@@ -531,8 +531,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_makes_a_figure_doubtful_is_said() {
-        let says = |report: &Report, words: &str| {
+    fn cautions_name_unreliable_conditions() {
+        let assert_shows = |report: &Report, words: &str| {
             let text = report.to_string();
             assert!(text.contains(words), "{text}");
         };
@@ -542,20 +542,20 @@ pub(crate) mod tests {
             stolen_share: 0.25,
             ..measured(0)
         };
-        says(&report(OPEN, &stolen), "the hypervisor stole 25 % of");
-        says(&report(Mode::closed(7), &run), "closed loop, 7 in flight:");
-        says(&report(Mode::closed(7), &run), "caution: closed loop");
+        assert_shows(&report(OPEN, &stolen), "the hypervisor stole 25 % of");
+        assert_shows(&report(Mode::closed(7), &run), "closed loop, 7 in flight:");
+        assert_shows(&report(Mode::closed(7), &run), "caution: closed loop");
         let bursts = Mode::Closed {
             concurrency: 6,
             burst_size: 3,
         };
-        says(&report(bursts, &run), "6 in flight, bursts of 3:");
+        assert_shows(&report(bursts, &run), "6 in flight, bursts of 3:");
         // The halves differ in latency and in count, so there is no steady state.
         run.tally.first_half = Latencies::default();
         (0..5_000).for_each(|_| run.tally.response.record(Nanos(900_000)));
         (0..5_000).for_each(|_| run.tally.first_half.record(Nanos(900_000)));
-        says(&report(OPEN, &run), "p50 us 900.095, then 500.223");
-        says(&report(OPEN, &run), "appends 5000, then 10000");
+        assert_shows(&report(OPEN, &run), "p50 us 900.095, then 500.223");
+        assert_shows(&report(OPEN, &run), "appends 5000, then 10000");
     }
 
     #[test]
@@ -570,7 +570,7 @@ pub(crate) mod tests {
         assert!(causes(&late).starts_with("the load generator was late: slip p99 60.0"));
         let mut busy = measured(0);
         busy.cpu = Duration::from_millis(2_760);
-        assert_eq!(causes(&busy), "", "what it looked is not counted");
+        assert_eq!(causes(&busy), "", "spinning does not count as busy");
         busy.cpu = Duration::from_millis(2_790);
         assert!(causes(&busy).contains("busy 91 % of the time, more than 90 %"));
         let both = Measured {
@@ -581,7 +581,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn people_see_na_where_samples_are_few() {
+    fn text_shows_na_for_too_few_samples() {
         let text = report(OPEN, &measured(0)).to_string();
         let line = text
             .lines()

@@ -65,7 +65,7 @@ enum Pattern {
     Paced { burst_size: u64 },
     /// Poisson arrivals. `after_ns` is the next append's offset from the start; an `f64` keeps
     /// nanosecond precision for 100 days.
-    Chance { rng: Box<ChaCha8Rng>, after_ns: f64 },
+    Poisson { rng: Box<ChaCha8Rng>, after_ns: f64 },
 }
 
 impl Schedule {
@@ -76,16 +76,16 @@ impl Schedule {
     /// If the rate is 0 or above `RATE_MAX`, or the size of a burst is out of its range.
     #[must_use]
     pub fn new(start: Nanos, rate_per_s: u64, arrivals: Arrivals) -> Self {
-        assert!(rate_per_s > 0, "a schedule has a rate");
-        assert!(rate_per_s <= RATE_MAX, "a rate has a bound");
+        assert!(rate_per_s > 0, "the rate must be positive");
+        assert!(rate_per_s <= RATE_MAX, "the rate is out of range");
         let pattern = match arrivals {
             Arrivals::Even => Pattern::Paced { burst_size: 1 },
             Arrivals::Bursts { size } => {
-                assert!(size > 0, "a burst has an append");
-                assert!(size <= BURST_SIZE_MAX, "a burst has a bound");
+                assert!(size > 0, "the burst size must be positive");
+                assert!(size <= BURST_SIZE_MAX, "the burst size exceeds the limit");
                 Pattern::Paced { burst_size: size }
             }
-            Arrivals::Poisson { seed } => Pattern::Chance {
+            Arrivals::Poisson { seed } => Pattern::Poisson {
                 rng: Box::new(ChaCha8Rng::seed_from_u64(seed)),
                 after_ns: 0.0,
             },
@@ -126,7 +126,7 @@ impl Schedule {
                 self.rate_per_s,
                 self.number - self.number % *burst_size,
             ),
-            Pattern::Chance { rng, after_ns } => {
+            Pattern::Poisson { rng, after_ns } => {
                 let gap: f64 = Exp1.sample(rng);
                 *after_ns += gap * 1e9 / self.rate_per_s as f64;
                 Nanos(self.start.0 + *after_ns as u64)
@@ -143,7 +143,7 @@ impl Schedule {
                 self.count_before(window.until).saturating_sub(first)
             }
             // Random arrivals must be counted one by one.
-            Pattern::Chance { .. } => {
+            Pattern::Poisson { .. } => {
                 let mut count = 0;
                 while self.planned < window.until {
                     count += u64::from(window.measures(self.planned));
@@ -157,7 +157,7 @@ impl Schedule {
     /// The number of appends scheduled before `until`. Only for `Pattern::Paced`.
     fn count_before(&self, until: Nanos) -> u64 {
         let Pattern::Paced { burst_size } = self.pattern else {
-            unreachable!("chance keeps no distances");
+            unreachable!("Poisson arrivals are not evenly spaced");
         };
         let span = u128::from(until.0.saturating_sub(self.start.0));
         // planned(n) < until exactly if floor(n * 10^9 / rate) < span.
@@ -168,8 +168,8 @@ impl Schedule {
     }
 }
 
-/// When append `number` of an even schedule is due. Multiplied before divided: the error stays
-/// below a nanosecond however long the run.
+/// When append `number` of an even schedule is due. Multiplying before dividing keeps the error
+/// below a nanosecond for a run of any length.
 fn paced(start: Nanos, rate_per_s: u64, number: u64) -> Nanos {
     let after = u128::from(number) * NANOS_PER_SECOND / u128::from(rate_per_s);
     Nanos(start.0 + u64::try_from(after).expect("a run shorter than five centuries"))
@@ -188,7 +188,7 @@ impl Window {
     /// The window of a run that begins its warm-up at `start`.
     #[must_use]
     pub fn new(start: Nanos, warmup: Duration, duration: Duration) -> Self {
-        assert!(!duration.is_zero(), "a run measures something");
+        assert!(!duration.is_zero(), "the duration must be positive");
         let measured_from = after(start, warmup);
         Self {
             measured_from,
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_is_the_same_for_the_same_seed() {
+    fn poisson_arrivals_are_determined_by_the_seed() {
         let poisson = |seed| instants(1_000, Arrivals::Poisson { seed }, 5_000_000);
         assert_eq!(
             poisson(7),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_keeps_the_rate_and_has_no_memory() {
+    fn poisson_arrivals_keep_the_rate_with_exponential_gaps() {
         let at = instants(100_000, Arrivals::Poisson { seed: 1 }, 10_000_000_000);
         let expected = 1_000_000.0_f64;
         assert!((at.len() as f64 - expected).abs() < 4.0 * expected.sqrt());
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_what_would_be_planned_one_by_one() {
+    fn rest_count_matches_counting_one_by_one() {
         let patterns = [
             Arrivals::Even,
             Arrivals::Poisson { seed: 3 },
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn warm_up_and_what_comes_after_the_end_do_not_count() {
+    fn window_excludes_warm_up_and_its_end() {
         let window = Window::new(
             Nanos(100),
             Duration::from_nanos(50),

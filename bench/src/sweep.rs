@@ -96,7 +96,7 @@ impl Ladder {
 
 /// The reports of all rates that were tried.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names say it, units included")]
+#[expect(missing_docs, reason = "the field names include their units")]
 pub struct Sweep {
     pub schema: String,
     /// The rate of the valid run with the greatest power; `None` if no run is valid.
@@ -113,12 +113,12 @@ impl Sweep {
     #[must_use]
     pub fn new(runs: Vec<Report>) -> Self {
         let power: Vec<Option<f64>> = runs.iter().map(power_of).collect();
-        let told = power
+        let valid_runs = power
             .iter()
             .enumerate()
             .filter_map(|(at, power)| Some((at, (*power)?)));
         // On a tie, prefer the lower rate.
-        let knee = told.fold(None, |best: Option<(usize, f64)>, (at, power)| match best {
+        let knee = valid_runs.fold(None, |best: Option<(usize, f64)>, (at, power)| match best {
             Some((_, most)) if most >= power => best,
             _ => Some((at, power)),
         });
@@ -171,7 +171,7 @@ impl fmt::Display for Sweep {
         writeln!(f, "knee: {}", self.knee())?;
         self.runs
             .first()
-            .map_or(Ok(()), |first| first.write_origin(f))
+            .map_or(Ok(()), |first| first.write_environment(f))
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     use crate::report::tests::{OPEN, measured, report};
 
     #[test]
-    fn a_ladder_climbs_by_factors_or_by_sums_and_ends() {
+    fn ladder_steps_by_factor_or_increment_and_rejects_invalid_ranges() {
         let rates = |first, last, rung| Ladder::new(first, last, rung).map(|l| l.rates_per_s);
         assert_eq!(
             rates(10_000, 60_000, Rung::Times(1_500)),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_knee_is_where_more_load_begins_to_cost_more_than_it_brings() {
+    fn knee_is_the_valid_run_with_the_greatest_power() {
         let curve = [
             run(10, 100.0, true),
             run(20, 110.0, true),

@@ -51,7 +51,7 @@ pub struct Tally {
     pub slip: Latencies,
     /// Measured appends that were acknowledged.
     pub acked_count: u64,
-    /// Bytes of their records.
+    /// Total size of their records.
     pub acked_bytes: u64,
     /// The time of the last measured acknowledgement, if any.
     pub last_acked: Option<Nanos>,
@@ -73,7 +73,7 @@ impl Tally {
     /// Creates an empty tally for a run over `log_count` logs.
     #[must_use]
     pub fn new(window: Window, log_count: usize) -> Self {
-        assert!(log_count > 0, "a run loads a log");
+        assert!(log_count > 0, "a run needs at least one log");
         Self {
             window,
             response: Latencies::default(),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_planned_in_the_window_is_counted() {
+    fn only_appends_scheduled_in_the_window_count() {
         let mut tally = tally();
         let outcomes = [
             committed(1),
@@ -248,9 +248,13 @@ mod tests {
         };
         assert_eq!(ack(0, 10, 3), 0);
         assert_eq!(ack(0, 20, 4), 0, "a change during warm-up");
-        assert_eq!(ack(1, 200, 9), 0, "another log's first");
+        assert_eq!(ack(1, 200, 9), 0, "another log's first term");
         assert_eq!(ack(0, 300, 5), 1);
-        assert_eq!(ack(0, 310, 4), 1, "a late word of the term before");
+        assert_eq!(
+            ack(0, 310, 4),
+            1,
+            "a late acknowledgement from the previous term"
+        );
         assert_eq!(ack(0, 320, 5), 1);
         assert_eq!(ack(1, 330, 11), 2);
     }
@@ -284,7 +288,11 @@ mod tests {
             (1_100, 700),
             "beyond the end"
         );
-        assert_eq!(acks_at(&[200, 800], true), (2_200, 700), "without an end");
-        assert_eq!(acks_at(&[], false), (1_000, 0), "all of it");
+        assert_eq!(
+            acks_at(&[200, 800], true),
+            (2_200, 700),
+            "an unanswered append extends the gap"
+        );
+        assert_eq!(acks_at(&[], false), (1_000, 0), "no acknowledgement at all");
     }
 }

@@ -25,7 +25,7 @@ pub struct ClusterTarget {
 }
 
 impl ClusterTarget {
-    /// Log `n` of a plan is the one named by `logs[n]`, producer `n` is `clients[n]`.
+    /// Log `n` of a plan is `logs[n]`, and producer `n` is `clients[n]`.
     #[must_use]
     pub fn new(clients: Vec<Client>, logs: Vec<String>) -> Self {
         Self { clients, logs }

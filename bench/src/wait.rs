@@ -24,7 +24,7 @@ use tokio::io::unix::AsyncFd;
 const YIELD_NS: u64 = 2_000;
 
 /// A yield that takes longer than this let another thread run.
-const HANDED_NS: u64 = 1_500;
+const HANDOVER_NS: u64 = 1_500;
 
 /// A yield that takes longer than this and brings no progress means that the core is contended.
 const CONTENDED_NS: u64 = 5_000;
@@ -51,7 +51,7 @@ impl Timer {
     /// Sleeps until `at`. Returns at once if that time has passed.
     pub(crate) async fn sleep_until(&self, at: Nanos) -> io::Result<()> {
         let instant = Timespec {
-            tv_sec: i64::try_from(at.0 / 1_000_000_000).expect("an instant within the era"),
+            tv_sec: i64::try_from(at.0 / 1_000_000_000).expect("the seconds fit in i64"),
             tv_nsec: i64::try_from(at.0 % 1_000_000_000).expect("less than a second"),
         };
         let once = Itimerspec {
@@ -76,126 +76,126 @@ impl Timer {
 
 /// Adaptive spinning for a tokio task: keeps it polled for a while before it sleeps.
 #[derive(Debug)]
-pub(crate) struct Look {
+pub(crate) struct Spinner {
     spin: Spin,
     state: State,
     /// Total time spent spinning, without the time yielded to other threads.
-    looked_ns: u64,
+    spin_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
     /// The last poll made progress.
     Busy,
-    Looking(Looking),
+    Spinning(Spinning),
     /// Not spinning; the task waits for a wake-up.
     Asleep,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Looking {
+struct Spinning {
     since: Nanos,
     span_ns: u64,
-    offered_at: Nanos,
+    yielded_at: Nanos,
     /// Duration of the yield in the previous poll, or 0 if there was none.
-    taken_ns: u64,
+    last_yield_ns: u64,
     /// Total duration of this spin's yields.
-    away_ns: u64,
+    yielded_ns: u64,
 }
 
-impl Look {
+impl Spinner {
     pub(crate) fn new(mode: SpinMode) -> Self {
         Self {
             spin: Spin::new(mode),
             state: State::Busy,
-            looked_ns: 0,
+            spin_ns: 0,
         }
     }
 
     /// Total CPU time spent spinning.
-    pub(crate) fn looked(&self) -> Duration {
-        Duration::from_nanos(self.looked_ns)
+    pub(crate) fn spin_time(&self) -> Duration {
+        Duration::from_nanos(self.spin_ns)
     }
 
     /// Records progress, which ends any current spin.
-    pub(crate) fn on_news(&mut self) {
-        if let State::Looking(look) = self.state {
-            let end = match look.taken_ns > HANDED_NS {
+    pub(crate) fn on_progress(&mut self) {
+        if let State::Spinning(spinning) = self.state {
+            let end = match spinning.last_yield_ns > HANDOVER_NS {
                 true => SpinEnd::Handed,
                 false => SpinEnd::Hit,
             };
-            self.learn(end, look);
+            self.learn(end, spinning);
         }
         self.state = State::Busy;
     }
 
     /// Records a poll without progress. While the spin lasts, schedules the task to be polled again
     /// after the thread's other tasks.
-    pub(crate) fn on_nothing(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn on_idle(&mut self, context: &mut Context<'_>) {
         let now = clock::now();
         self.state = match self.state {
             State::Busy => match self.spin.next_span(now) {
                 0 => State::Asleep,
                 span_ns => {
-                    let look = Looking {
+                    let spinning = Spinning {
                         since: now,
                         span_ns,
-                        offered_at: now,
-                        taken_ns: 0,
-                        away_ns: 0,
+                        yielded_at: now,
+                        last_yield_ns: 0,
+                        yielded_ns: 0,
                     };
                     // If the last reply came from a thread on this core, yield first so that it can
                     // run again.
-                    State::Looking(match self.spin.offers_first() {
-                        true => look.offer(now),
-                        false => look,
+                    State::Spinning(match self.spin.offers_first() {
+                        true => spinning.yield_core(now),
+                        false => spinning,
                     })
                 }
             },
-            State::Looking(look) => self.look_on(now, look),
+            State::Spinning(spinning) => self.continue_spin(now, spinning),
             State::Asleep => State::Asleep,
         };
-        if let State::Looking(_) = self.state {
-            come_back(context);
+        if let State::Spinning(_) = self.state {
+            poll_again(context);
         }
     }
 
-    fn look_on(&mut self, now: Nanos, look: Looking) -> State {
-        if look.taken_ns > CONTENDED_NS && look.span_ns != u64::MAX {
-            self.learn(SpinEnd::Contended, look);
+    fn continue_spin(&mut self, now: Nanos, spinning: Spinning) -> State {
+        if spinning.last_yield_ns > CONTENDED_NS && spinning.span_ns != u64::MAX {
+            self.learn(SpinEnd::Contended, spinning);
             return State::Asleep;
         }
-        if now.since(look.since).0 >= look.span_ns {
-            self.learn(SpinEnd::Miss, look);
+        if now.since(spinning.since).0 >= spinning.span_ns {
+            self.learn(SpinEnd::Miss, spinning);
             return State::Asleep;
         }
-        State::Looking(match now.since(look.offered_at).0 >= YIELD_NS {
-            true => look.offer(now),
-            false => Looking {
-                taken_ns: 0,
-                ..look
+        State::Spinning(match now.since(spinning.yielded_at).0 >= YIELD_NS {
+            true => spinning.yield_core(now),
+            false => Spinning {
+                last_yield_ns: 0,
+                ..spinning
             },
         })
     }
 
-    fn learn(&mut self, end: SpinEnd, look: Looking) {
+    fn learn(&mut self, end: SpinEnd, spinning: Spinning) {
         let now = clock::now();
-        let span_ns = now.since(look.since).0;
-        self.looked_ns += span_ns.saturating_sub(look.away_ns);
+        let span_ns = now.since(spinning.since).0;
+        self.spin_ns += span_ns.saturating_sub(spinning.yielded_ns);
         self.spin.learn(end, span_ns, now);
     }
 }
 
-impl Looking {
+impl Spinning {
     /// Yields the core, and records how long that took.
-    fn offer(self, now: Nanos) -> Self {
+    fn yield_core(self, now: Nanos) -> Self {
         rustix::thread::sched_yield();
-        let offered_at = clock::now();
-        let taken_ns = offered_at.since(now).0;
+        let yielded_at = clock::now();
+        let last_yield_ns = yielded_at.since(now).0;
         Self {
-            offered_at,
-            taken_ns,
-            away_ns: self.away_ns + taken_ns,
+            yielded_at,
+            last_yield_ns,
+            yielded_ns: self.yielded_ns + last_yield_ns,
             ..self
         }
     }
@@ -203,10 +203,10 @@ impl Looking {
 
 /// Schedules the task to run after the runtime has polled its sockets without blocking. A plain
 /// wake-up would run the task again before that poll.
-fn come_back(context: &mut Context<'_>) {
+fn poll_again(context: &mut Context<'_>) {
     let mut yielded = std::pin::pin!(tokio::task::yield_now());
     let first = yielded.as_mut().poll(context);
-    assert!(first.is_pending(), "a yield is not over at once");
+    assert!(first.is_pending(), "the first poll of a yield is pending");
 }
 
 #[cfg(test)]
@@ -233,25 +233,25 @@ mod tests {
     }
 
     #[test]
-    fn looking_comes_back_until_it_is_given_up() {
-        for (mode, comes_back) in [
+    fn spinner_polls_again_until_its_budget_ends() {
+        for (mode, spins) in [
             (SpinMode::Never, false),
             (SpinMode::Adaptive(Duration::from_micros(100)), true),
         ] {
             block_on(async move {
-                let mut look = Look::new(mode);
+                let mut spinner = Spinner::new(mode);
                 let mut polls = 0;
-                let nap = tokio::time::sleep(Duration::from_millis(20));
-                let mut nap = std::pin::pin!(nap);
+                let sleep = tokio::time::sleep(Duration::from_millis(20));
+                let mut sleep = std::pin::pin!(sleep);
                 std::future::poll_fn(|context| {
                     polls += 1;
-                    look.on_nothing(context);
-                    nap.as_mut().poll(context)
+                    spinner.on_idle(context);
+                    sleep.as_mut().poll(context)
                 })
                 .await;
-                assert!(matches!(look.state, State::Asleep));
-                assert_eq!(polls > 2, comes_back);
-                assert_eq!(look.looked() > Duration::ZERO, comes_back);
+                assert!(matches!(spinner.state, State::Asleep));
+                assert_eq!(polls > 2, spins);
+                assert_eq!(spinner.spin_time() > Duration::ZERO, spins);
             });
         }
     }

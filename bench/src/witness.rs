@@ -77,11 +77,11 @@ fn longest(file: &File, mode: WriteMode, stopped: &Receiver<()>) -> Result<Nanos
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::writer::{Home, unless_skipped};
+    use crate::writer::{ScratchDir, unless_skipped};
 
     #[test]
-    fn a_disk_is_watched_until_it_is_enough() {
-        let home = Home::of_test("witness");
+    fn probe_reports_its_slowest_write_and_can_be_restarted() {
+        let home = ScratchDir::of_test("witness");
         let Some(witness) = unless_skipped(Witness::new(&home.0)) else {
             return;
         };

@@ -31,12 +31,12 @@ use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use crate::environment::MachineTime;
-use crate::line::{Line, Offered};
+use crate::in_flight::{InFlight, Offered};
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
 use crate::tally::Tally;
 use crate::target::Target;
-use crate::wait::{Look, Timer};
+use crate::wait::{Spinner, Timer};
 
 /// Minimum sleep between sends, so that high rates do not need a timer per append. Appends that
 /// become due meanwhile are sent together, and their wait counts as latency.
@@ -49,7 +49,7 @@ const BURST_COUNT: u64 = 64;
 const PASS_COUNT: usize = 16;
 
 /// How long after the window ends a late generator keeps sending its backlog.
-const LATE: Duration = Duration::from_secs(5);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The default for `Plan::drain`. It exceeds the client's own append timeout.
 pub const DRAIN: Duration = Duration::from_secs(35);
@@ -86,7 +86,7 @@ impl Plan {
     }
 }
 
-/// What decides when the next append goes.
+/// How appends are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Open loop: appends follow a fixed schedule, regardless of acknowledgements.
@@ -106,7 +106,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A closed loop whose appends go one by one.
+    /// A closed loop without bursts.
     #[must_use]
     pub fn closed(concurrency: usize) -> Self {
         Self::Closed {
@@ -142,10 +142,10 @@ pub struct Measured {
 /// # Errors
 /// If the schedule's timer cannot be created or read.
 pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
-    let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::look());
+    let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::now());
     let window = Window::new(started, plan.warmup, plan.duration);
-    let line = RefCell::new(Line::new(window, plan.log_count, plan.lane_count()));
-    let mut look = Look::new(plan.spin);
+    let in_flight = RefCell::new(InFlight::new(window, plan.log_count, plan.lane_count()));
+    let mut spinner = Spinner::new(plan.spin);
     let schedule = match plan.mode {
         Mode::Open {
             rate_per_s,
@@ -157,37 +157,41 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
     let producer = Producer {
         target,
         schedule: &schedule,
-        line: &line,
+        in_flight: &in_flight,
         source: Source::new(plan.payload.sizes(plan.seed)),
         lane_count: plan.lane_count(),
         window,
-        full: Cell::new((started, started)),
+        backpressure: Cell::new((started, started)),
     };
     // A target that stops accepting or answering must not block the run forever.
-    let patience = match plan.mode {
-        Mode::Open { .. } => plan.warmup + plan.duration + LATE + plan.drain,
+    let time_limit = match plan.mode {
+        Mode::Open { .. } => plan.warmup + plan.duration + BACKLOG_TIMEOUT + plan.drain,
         Mode::Closed { .. } => plan.warmup + plan.duration,
     };
     let mut produced = pin!(producer.produce(plan.mode));
-    let all = poll_fn(|context| turn(&line, &mut look, context, |at| produced.as_mut().poll(at)));
-    if let Ok(over) = timeout(patience, unconstrained(all)).await {
-        over?;
+    let all = poll_fn(|context| {
+        turn(&in_flight, &mut spinner, context, |at| {
+            produced.as_mut().poll(at)
+        })
+    });
+    if let Ok(result) = timeout(time_limit, unconstrained(all)).await {
+        result?;
     }
-    let landed = |_: &mut Context<'_>| match line.borrow().in_flight_count() {
+    let drained = |_: &mut Context<'_>| match in_flight.borrow().in_flight_count() {
         0 => Poll::Ready(()),
         _ => Poll::Pending,
     };
-    let rest = poll_fn(|context| turn(&line, &mut look, context, landed));
+    let rest = poll_fn(|context| turn(&in_flight, &mut spinner, context, drained));
     // After the timeout, appends still in flight count as unknown.
     let _ = timeout(plan.drain, unconstrained(rest)).await;
     let ended = clock::now();
-    let sent_count = line.borrow().sent_count();
+    let sent_count = in_flight.borrow().sent_count();
     // Count appends that were scheduled but never sent, so that the report shows the shortfall.
     let unsent_count = schedule
         .take()
         .map_or(0, |schedule| schedule.rest_count(window));
-    let tally = line
-        .replace(Line::new(window, plan.log_count, plan.lane_count()))
+    let tally = in_flight
+        .replace(InFlight::new(window, plan.log_count, plan.lane_count()))
         .give_up(ended);
     Ok(Measured {
         window,
@@ -195,33 +199,33 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
         planned_count: sent_count + unsent_count,
         sent_count,
         cpu: thread_cpu().saturating_sub(cpu),
-        looked: look.looked(),
+        looked: spinner.spin_time(),
         elapsed: Duration::from_nanos(ended.since(started).0),
-        stolen_share: MachineTime::look().stolen_share_since(machine),
+        stolen_share: MachineTime::now().stolen_share_since(machine),
     })
 }
 
 /// Alternates between `produce` and collecting completions, until neither makes progress. Ready
 /// when `produce` is.
 fn turn<P: Future<Output = Outcome> + Unpin, R>(
-    line: &RefCell<Line<P>>,
-    look: &mut Look,
+    in_flight: &RefCell<InFlight<P>>,
+    spinner: &mut Spinner,
     context: &mut Context<'_>,
     mut produce: impl FnMut(&mut Context<'_>) -> Poll<R>,
 ) -> Poll<R> {
     for _ in 0..PASS_COUNT {
-        let moved_count = line.borrow().moved_count();
-        let over = produce(context);
+        let progress_count = in_flight.borrow().progress_count();
+        let result = produce(context);
         // Collect after producing, so that newly sent appends get their wakers registered.
-        line.borrow_mut().collect(context);
-        if over.is_ready() {
-            return over;
+        in_flight.borrow_mut().collect(context);
+        if result.is_ready() {
+            return result;
         }
-        if line.borrow().moved_count() == moved_count {
-            look.on_nothing(context);
+        if in_flight.borrow().progress_count() == progress_count {
+            spinner.on_idle(context);
             return Poll::Pending;
         }
-        look.on_news();
+        spinner.on_progress();
     }
     context.waker().wake_by_ref();
     Poll::Pending
@@ -231,13 +235,13 @@ struct Producer<'a, T: Target> {
     target: &'a T,
     /// The open loop's schedule, positioned at the first unsent append.
     schedule: &'a RefCell<Option<Schedule>>,
-    line: &'a RefCell<Line<T::Pending>>,
+    in_flight: &'a RefCell<InFlight<T::Pending>>,
     source: Source,
     lane_count: usize,
     window: Window,
     /// Start and end of the latest period of backpressure, which does not count as slip. The period
     /// is extended if an append that was due during it also has to wait.
-    full: Cell<(Nanos, Nanos)>,
+    backpressure: Cell<(Nanos, Nanos)>,
 }
 
 impl<T: Target> Producer<'_, T> {
@@ -255,11 +259,11 @@ impl<T: Target> Producer<'_, T> {
     }
 
     async fn produce_open(&self, timer: &Timer) -> io::Result<()> {
-        let given_up = after(self.window.until, LATE);
+        let deadline = after(self.window.until, BACKLOG_TIMEOUT);
         loop {
             let now = clock::now();
             let (_, planned) = self.next();
-            if planned >= self.window.until || now >= given_up {
+            if planned >= self.window.until || now >= deadline {
                 return Ok(());
             }
             if planned > now {
@@ -275,7 +279,7 @@ impl<T: Target> Producer<'_, T> {
                 self.offer(number, Some(planned)).await;
                 self.with_schedule(Schedule::advance);
             }
-            step_aside().await;
+            yield_once().await;
         }
     }
 
@@ -284,29 +288,33 @@ impl<T: Target> Producer<'_, T> {
         self.with_schedule(|schedule| (schedule.number(), schedule.planned()))
     }
 
-    fn with_schedule<R>(&self, look: impl FnOnce(&mut Schedule) -> R) -> R {
+    fn with_schedule<R>(&self, action: impl FnOnce(&mut Schedule) -> R) -> R {
         let mut schedule = self.schedule.borrow_mut();
-        look(schedule.as_mut().expect("an open loop has a schedule"))
+        action(schedule.as_mut().expect("an open loop has a schedule"))
     }
 
     async fn produce_closed(&self, concurrency: usize, burst_size: usize) {
         let sizes = 1..=concurrency;
-        assert!(sizes.contains(&burst_size), "a burst may be in flight");
+        assert!(
+            sizes.contains(&burst_size),
+            "the burst size exceeds the concurrency"
+        );
         let mut number = 0;
         while clock::now() < self.window.until {
-            let room = concurrency.saturating_sub(self.line.borrow().in_flight_count());
+            let room = concurrency.saturating_sub(self.in_flight.borrow().in_flight_count());
             let room = room.min(burst_size.max(BURST_COUNT as usize));
             for _ in 0..room - room % burst_size {
                 self.offer(number, None).await;
                 number += 1;
             }
-            step_aside().await;
+            yield_once().await;
         }
     }
 
     /// Offers append `number`, due at `planned` or, in a closed loop, now.
     async fn offer(&self, number: u64, planned: Option<Nanos>) {
-        let lane = usize::try_from(number % self.lane_count as u64).expect("a lane's number");
+        let lane =
+            usize::try_from(number % self.lane_count as u64).expect("a lane index fits in usize");
         let record = self.source.record(number);
         let size = record.len();
         let sent = clock::now();
@@ -320,13 +328,13 @@ impl<T: Target> Producer<'_, T> {
             taken
         });
         let pending = pending.await;
-        let (full_since, full_until) = self.full.get();
-        let held_up = full_until.since(planned.max(full_since));
-        let slip = Nanos(sent.since(planned).0 - held_up.0);
+        let (blocked_since, blocked_until) = self.backpressure.get();
+        let blocked = blocked_until.since(planned.max(blocked_since));
+        let slip = Nanos(sent.since(planned).0 - blocked.0);
         if !has_room {
-            let is_same = held_up > Nanos(0);
-            let since = if is_same { full_since } else { sent };
-            self.full.set((since, clock::now()));
+            let is_same = blocked > Nanos(0);
+            let since = if is_same { blocked_since } else { sent };
+            self.backpressure.set((since, clock::now()));
         }
         let offered = Offered {
             lane,
@@ -335,15 +343,15 @@ impl<T: Target> Producer<'_, T> {
             sent,
             slip,
         };
-        self.line.borrow_mut().push(offered, pending);
+        self.in_flight.borrow_mut().push(offered, pending);
     }
 }
 
 /// Returns `Pending` once, without registering a waker. That is safe because `turn` polls again
 /// after any send or completion.
-async fn step_aside() {
-    let mut stepped = false;
-    poll_fn(|_| match std::mem::replace(&mut stepped, true) {
+async fn yield_once() {
+    let mut has_yielded = false;
+    poll_fn(|_| match std::mem::replace(&mut has_yielded, true) {
         true => Poll::Ready(()),
         false => Poll::Pending,
     })
@@ -360,8 +368,11 @@ struct Source {
 impl Source {
     fn new(sizes: Vec<usize>) -> Self {
         let size_max = sizes.iter().max().copied();
-        let size_max = size_max.expect("records have a size");
-        assert!(size_max <= RECORD_SIZE_MAX, "a record has a bound");
+        let size_max = size_max.expect("at least one record size");
+        assert!(
+            size_max <= RECORD_SIZE_MAX,
+            "a record exceeds the size limit"
+        );
         let mut bytes = vec![0; SOURCE_SIZE + size_max];
         clock::fill_random(&mut bytes);
         Self {
@@ -382,7 +393,7 @@ impl Source {
 fn thread_cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(
-        u64::try_from(time.tv_sec).expect("time that was spent"),
+        u64::try_from(time.tv_sec).expect("CPU time is not negative"),
         u32::try_from(time.tv_nsec).expect("less than a second"),
     )
 }
@@ -436,7 +447,7 @@ mod tests {
     };
 
     #[test]
-    fn a_stall_of_the_target_is_charged_to_all_who_would_have_met_it() {
+    fn open_loop_charges_a_stall_to_every_append_due_during_it() {
         let measured = run_on(&plan(OPEN), |fake| fake, stall_after(3_000));
         let tally = &measured.tally;
         assert_eq!(
@@ -482,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_generator_is_charged_too() {
+    fn generator_delay_counts_as_response_time_and_slip() {
         let measured = run_on(&plan(OPEN), |fake| Late(fake, 0.into()), None);
         let tally = &measured.tally;
         assert_eq!(tally.acked_count, 11_000);
@@ -491,9 +502,9 @@ mod tests {
     }
 
     /// A target that applies backpressure once.
-    struct Full(FakeTarget, Cell<u32>);
+    struct Backpressured(FakeTarget, Cell<u32>);
 
-    impl Target for Full {
+    impl Target for Backpressured {
         type Pending = <FakeTarget as Target>::Pending;
 
         async fn offer(&self, lane: usize, record: Bytes) -> Self::Pending {
@@ -506,22 +517,25 @@ mod tests {
     }
 
     #[test]
-    fn a_target_without_room_is_not_the_generators_fault() {
+    fn backpressure_does_not_count_as_slip() {
         // A busy host adds slip to some runs; charging the wait as slip would add it to all.
         let has_punctual_run = (0..10).any(|_| {
-            let measured = run_on(&plan(OPEN), |fake| Full(fake, 0.into()), None);
+            let measured = run_on(&plan(OPEN), |fake| Backpressured(fake, 0.into()), None);
             let tally = &measured.tally;
             let response = tally.response.percentile(Share::P99).unwrap();
-            assert!(response.0 >= 150_000_000, "but users wait: {response}");
+            assert!(
+                response.0 >= 150_000_000,
+                "the response time must include the wait: {response}"
+            );
             tally.slip.percentile(Share::P99).unwrap().0 < 100_000_000
         });
         assert!(has_punctual_run);
     }
 
     /// A target that blocks the generator's thread, and applies backpressure right afterwards.
-    struct LateAndFull(FakeTarget, Cell<u32>);
+    struct LateAndBackpressured(FakeTarget, Cell<u32>);
 
-    impl Target for LateAndFull {
+    impl Target for LateAndBackpressured {
         type Pending = <FakeTarget as Target>::Pending;
 
         async fn offer(&self, lane: usize, record: Bytes) -> Self::Pending {
@@ -536,16 +550,20 @@ mod tests {
     }
 
     #[test]
-    fn a_target_without_room_excuses_no_lateness_before() {
-        let measured = run_on(&plan(OPEN), |fake| LateAndFull(fake, 0.into()), None);
+    fn generator_delay_before_backpressure_counts_as_slip() {
+        let measured = run_on(
+            &plan(OPEN),
+            |fake| LateAndBackpressured(fake, 0.into()),
+            None,
+        );
         let slip = measured.tally.slip.percentile(Share::P99).unwrap();
         assert!(slip.0 >= 150_000_000, "{slip}");
     }
 
     /// A target that never acknowledges.
-    struct Deaf;
+    struct Unresponsive;
 
-    impl Target for Deaf {
+    impl Target for Unresponsive {
         type Pending = std::future::Pending<Outcome>;
 
         async fn offer(&self, _: usize, _: Bytes) -> Self::Pending {
@@ -554,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_given_up_and_unknown() {
+    fn unanswered_appends_count_as_unknown() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -567,7 +585,7 @@ mod tests {
             });
             plan.duration = Duration::from_millis(20);
             plan.drain = Duration::from_millis(20);
-            let measured = runtime.block_on(run(&Deaf, &plan)).unwrap();
+            let measured = runtime.block_on(run(&Unresponsive, &plan)).unwrap();
             assert_eq!(measured.tally.unknown_count, sent_count);
             let counts = (measured.tally.acked_count, measured.sent_count);
             assert_eq!(counts, (0, sent_count));
@@ -575,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_of_many_logs_is_kept_up() {
+    fn closed_loop_completes_over_several_logs_and_producers() {
         let mut plan = plan(Mode::closed(1_024));
         plan.duration = Duration::from_millis(50);
         plan.warmup = Duration::from_millis(10);
@@ -586,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn records_have_the_size_asked_for() {
+    fn records_have_the_planned_sizes() {
         for size in [0, 1, 256, RECORD_SIZE_MAX] {
             let source = Source::new(vec![size]);
             assert!((0..1_000).all(|number| source.record(number).len() == size));
@@ -597,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_have_all_that_was_acknowledged() {
+    fn interval_log_covers_the_whole_run() {
         let measured = run_on(&plan(OPEN), |fake| fake, None);
         let mut log = Vec::new();
         let intervals = measured.tally.intervals;

@@ -14,7 +14,7 @@ use ringwood_net::ring::{
     Token, WriteMode,
 };
 
-use crate::floor::{FloorError, PATIENCE};
+use crate::floor::{FloorError, TIMEOUT};
 
 /// Size of each scratch file, which is overwritten cyclically.
 const SCRATCH_SIZE: u64 = 16 << 20;
@@ -28,19 +28,19 @@ pub(crate) fn scratch_files(
     if !dir.is_dir() {
         return Err(FloorError::NoDirectory(dir.to_owned()));
     }
-    let home = Home(dir.join(format!("ringwood-floor-{}", std::process::id())));
+    let home = ScratchDir(dir.join(format!("ringwood-floor-{}", std::process::id())));
     let directory = Directory::create(&home.0, Access::Direct)?;
-    let count = u32::try_from(count).expect("a few");
+    let count = u32::try_from(count).expect("the count fits in u32");
     directory.create_journal(count, SCRATCH_SIZE)?;
     let files = directory.open_journal(count, SCRATCH_SIZE)?;
     Ok((files, directory.calibrate()?))
 }
 
 /// A directory that is removed recursively on drop.
-pub(crate) struct Home(pub(crate) PathBuf);
+pub(crate) struct ScratchDir(pub(crate) PathBuf);
 
 #[cfg(test)]
-impl Home {
+impl ScratchDir {
     /// Creates a directory under `target`, because the system's temporary directory may be a tmpfs.
     pub(crate) fn of_test(name: &str) -> Self {
         let name = format!("../target/{name}-test-{}", std::process::id());
@@ -50,7 +50,7 @@ impl Home {
     }
 }
 
-impl Drop for Home {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Ignore errors: the directory may never have been created, and there is no remedy anyway.
         let _ = std::fs::remove_dir_all(&self.0);
@@ -74,7 +74,7 @@ pub(crate) fn wait(
     completions: &mut Vec<Completion>,
     doing: &'static str,
 ) -> Result<(), FloorError> {
-    match ring.submit_and_wait(Some(PATIENCE), completions)? {
+    match ring.submit_and_wait(Some(TIMEOUT), completions)? {
         0 => Err(FloorError::Silent { doing }),
         _ => Ok(()),
     }

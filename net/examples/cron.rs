@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Waits for its turn, runs the job twice, and then shuts down.
+/// Waits to win the election, runs the job twice, and then shuts down.
 async fn host(client: Client, name: &str) -> Result<()> {
     let lease = client
         .campaign("cron", name, Duration::from_secs(30))

@@ -13,7 +13,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const LOG: &str = "owned-partition";
 
-/// Has its own thread, in place of a process. Returns the error of its last write.
+/// Runs on its own thread, which stands in for a process. Returns the error of its last write.
 #[tokio::main(flavor = "current_thread")]
 async fn old_owner(endpoint: String, thawed: Receiver<()>) -> Result<Option<AppendError>> {
     let client = Client::builder().endpoints([endpoint]).connect().await?;

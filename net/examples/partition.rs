@@ -43,7 +43,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(Vec<u64>, Vec<String>), Box<dyn E
     // leader and retries with the same sequence number, so nothing is duplicated.
     let leader = leader_of(&client, &cluster)
         .await
-        .ok_or("the partition has a leader")?;
+        .ok_or("the partition has no leader")?;
     cluster.stop_node(leader)?;
     for number in 3..6 {
         offsets.push(publish(&client, format!("message {number}")).await?);

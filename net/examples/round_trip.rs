@@ -32,16 +32,16 @@ fn main() {
     drop(ring);
     println!("round trip of {MESSAGE_SIZE} bytes on loopback, {ROUND_COUNT} rounds:");
     // Thread placement matters more than any option, so measure both on one core and on two.
-    let places = [("two cores", [0, 1]), ("one core", [0, 0])];
+    let placements = [("two cores", [0, 1]), ("one core", [0, 0])];
     let spins = [
-        ("asleep", SpinMode::Never),
+        ("blocking", SpinMode::Never),
         ("adaptive", SpinMode::Adaptive(SPIN_LIMIT)),
         ("busy-poll", SpinMode::Always),
     ];
-    for (place, cores) in places {
+    for (placement, cores) in placements {
         for (name, spin) in spins {
             measure(
-                &format!("{place}, {name}"),
+                &format!("{placement}, {name}"),
                 spin,
                 &[],
                 Duration::ZERO,
@@ -49,11 +49,11 @@ fn main() {
             );
         }
     }
-    println!("the same, with 1 ms between rounds (spinning should not pay, nor waste):");
-    for (place, cores) in places {
+    println!("with 1 ms between rounds, where spinning should neither help nor waste CPU:");
+    for (placement, cores) in placements {
         for (name, spin) in &spins[..2] {
             measure(
-                &format!("{place}, {name}"),
+                &format!("{placement}, {name}"),
                 *spin,
                 &[],
                 Duration::from_millis(1),
@@ -61,7 +61,7 @@ fn main() {
             );
         }
     }
-    println!("two cores, adaptive, without single levers:");
+    println!("two cores, adaptive, with one optimisation disabled:");
     let adaptive = SpinMode::Adaptive(SPIN_LIMIT);
     for lever in Lever::ALL {
         measure(
@@ -72,7 +72,13 @@ fn main() {
             [0, 1],
         );
     }
-    measure("no lever", adaptive, &Lever::ALL, Duration::ZERO, [0, 1]);
+    measure(
+        "no optimisation",
+        adaptive,
+        &Lever::ALL,
+        Duration::ZERO,
+        [0, 1],
+    );
     if let Some(path) = std::env::args_os().nth(1).map(PathBuf::from) {
         let directory = Directory::create(&path, Access::Direct);
         match directory.and_then(|directory| directory.calibrate()) {
@@ -116,7 +122,7 @@ fn measure(name: &str, spin: SpinMode, without: &[Lever], pause: Duration, cores
     } else {
         ROUND_COUNT / 10
     };
-    let mut spans = Vec::new();
+    let mut round_trips = Vec::new();
     let cpu_before = cpu_ns();
     let started = clock::now();
     for round in 0..round_count + WARM_UP_COUNT {
@@ -136,17 +142,17 @@ fn measure(name: &str, spin: SpinMode, without: &[Lever], pause: Duration, cores
             received += take_received(&mut completions, |_| {});
         }
         if round >= WARM_UP_COUNT {
-            spans.push(clock::now().since(sent_at).0);
+            round_trips.push(clock::now().since(sent_at).0);
         }
     }
     let wall = clock::now().since(started).0;
     ring.close(&socket);
     drop((ring, socket));
     echo.join().unwrap();
-    spans.sort_unstable();
-    let at = |part: usize| spans[spans.len() * part / 1000] as f64 / 1e3;
+    round_trips.sort_unstable();
+    let at = |part: usize| round_trips[round_trips.len() * part / 1000] as f64 / 1e3;
     println!(
-        "  {name:<22} p50 {:6.1} us  p90 {:6.1} us  p99 {:6.1} us  cpu of both {:4.1} us a round, \
+        "  {name:<22} p50 {:6.1} us  p90 {:6.1} us  p99 {:6.1} us  total CPU {:4.1} us per round, \
          {:3.0} % of a core",
         at(500),
         at(900),
@@ -162,22 +168,22 @@ fn echo(options: &RingOptions, listener: &Socket) {
     ring.accept(Token(0), listener);
     ring.submit_and_wait(None, &mut completions).unwrap();
     let Ok(Outcome::Accepted(socket)) = completions.remove(0).result else {
-        panic!("no peer")
+        panic!("the accept failed")
     };
     ring.receive(RECEIVE, &socket);
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     loop {
         ring.submit_and_wait(None, &mut completions).unwrap();
-        let over = completions
+        let is_closed = completions
             .iter()
             .any(|completion| completion.token == RECEIVE && !completion.more);
         take_received(&mut completions, |bytes| {
-            answers.push(Bytes::copy_from_slice(bytes))
+            replies.push(Bytes::copy_from_slice(bytes))
         });
-        for answer in answers.drain(..) {
-            ring.send(SEND, &socket, [answer]);
+        for reply in replies.drain(..) {
+            ring.send(SEND, &socket, [reply]);
         }
-        if over {
+        if is_closed {
             return;
         }
     }
@@ -198,11 +204,11 @@ fn pin(core: usize) {
     let mut cores = rustix::thread::CpuSet::new();
     cores.set(core);
     if rustix::thread::sched_setaffinity(None, &cores).is_err() {
-        println!("  (no core {core} here: not pinned)");
+        println!("  (core {core} is unavailable; the thread is not pinned)");
     }
 }
 
-/// Processor time of all threads.
+/// CPU time of all threads.
 fn cpu_ns() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64

@@ -35,13 +35,13 @@ pub(crate) fn block_start(index: u64, first_offset: u64, previous_sum: u32) -> B
     }
 }
 
-fn build(run: &mut BytesMut, header: &AppendHeader, payload: &[u8], append_count: usize) {
-    let mut block = BlockBuilder::begin(run, block_start(1, 0, 0));
+fn build(buffer: &mut BytesMut, header: &AppendHeader, payload: &[u8], append_count: usize) {
+    let mut block = BlockBuilder::begin(buffer, block_start(1, 0, 0));
     for _ in 0..append_count {
-        let pushed = block.push(run, header, std::iter::once(payload));
-        pushed.expect("a sound append");
+        let pushed = block.push(buffer, header, std::iter::once(payload));
+        pushed.expect("a valid append");
     }
-    block.finish(run).expect("a block with appends");
+    block.finish(buffer).expect("the block is not empty");
 }
 
 pub(crate) fn blocks(criterion: &mut Criterion) {
@@ -50,18 +50,18 @@ pub(crate) fn blocks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("block");
     for append_count in [1, 64, 1_024] {
         group.throughput(Throughput::Elements(append_count as u64));
-        let mut run = BytesMut::with_capacity(BLOCK_SIZE_MAX);
+        let mut buffer = BytesMut::with_capacity(BLOCK_SIZE_MAX);
         let id = BenchmarkId::new("build, appends of 256 B", append_count);
         group.bench_function(id, |bencher| {
             bencher.iter(|| {
-                run.clear();
-                build(&mut run, &header, black_box(&payload), append_count);
+                buffer.clear();
+                build(&mut buffer, &header, black_box(&payload), append_count);
             });
         });
         let id = BenchmarkId::new("check, appends of 256 B", append_count);
         group.bench_function(id, |bencher| {
             bencher.iter(|| {
-                let block = Block::check(black_box(&run)).expect("a sound block");
+                let block = Block::check(black_box(&buffer)).expect("a valid block");
                 black_box(block.header().sum)
             });
         });

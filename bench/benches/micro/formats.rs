@@ -66,7 +66,7 @@ impl Format for Protobuf {
         self.out.clear();
         self.append.payload_sum = crc32c(&self.append.payload);
         let encoded = self.append.encode_length_delimited(&mut self.out);
-        encoded.expect("a vector has room");
+        encoded.expect("writing to a Vec succeeds");
         &self.out
     }
 
@@ -75,7 +75,7 @@ impl Format for Protobuf {
         let mut count = 0;
         while !left.is_empty() {
             let append = ProtobufAppend::decode_length_delimited(&mut left);
-            let append = black_box(append.expect("a sound message"));
+            let append = black_box(append.expect("a valid message"));
             assert_eq!(crc32c(&append.payload), append.payload_sum);
             count += 1;
         }
@@ -125,7 +125,7 @@ impl Format for Bincode {
             payload_sum: crc32c(&self.payload),
             payload: &self.payload,
         };
-        wincode::serialize_into(&mut self.out, &append).expect("a vector has room");
+        wincode::serialize_into(&mut self.out, &append).expect("writing to a Vec succeeds");
         &self.out
     }
 
@@ -134,7 +134,7 @@ impl Format for Bincode {
         let mut count = 0;
         while !left.is_empty() {
             let append = <BincodeAppend<'_> as SchemaRead<'_, DefaultConfig>>::get(&mut left);
-            let append = black_box(append.expect("a sound message"));
+            let append = black_box(append.expect("a valid message"));
             assert_eq!(crc32c(append.payload), append.payload_sum);
             count += 1;
         }

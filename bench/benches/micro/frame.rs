@@ -71,8 +71,8 @@ impl Format for Frames {
         let mut count = 0;
         for chunk in chunks(stream) {
             self.assembler.push(chunk);
-            while let Some(frame) = self.assembler.next().expect("sound frames") {
-                black_box(frame.message().expect("a sound body"));
+            while let Some(frame) = self.assembler.next().expect("valid frames") {
+                black_box(frame.message().expect("a valid body"));
                 assert_eq!(frame.payload().sum(), frame.header.payload_sum);
                 count += 1;
             }

@@ -31,7 +31,7 @@ pub(crate) fn generators(criterion: &mut Criterion) {
 fn generate(mode: Mode) -> Duration {
     let plan = Plan {
         mode,
-        payload: Payload::fixed(RECORD_SIZE).expect("a record has a bound"),
+        payload: Payload::fixed(RECORD_SIZE).expect("a valid record size"),
         seed: 1,
         warmup: Duration::ZERO,
         duration: Duration::from_millis(50),

@@ -12,7 +12,7 @@ use crate::payload;
 
 /// A journal whose writes complete instantly and whose files are reclaimed at once, so it never
 /// fills up.
-struct Wheel {
+struct InstantJournal {
     journal: Journal,
     index: u64,
     offset: u64,
@@ -20,17 +20,17 @@ struct Wheel {
     payload: Vec<u8>,
 }
 
-impl Wheel {
+impl InstantJournal {
     fn new() -> Self {
-        let mut wheel = Self {
+        let mut fixture = Self {
             journal: Journal::open(JournalRecovered::fresh(Ring::STANDARD, 1)),
             index: 0,
             offset: 0,
             previous_sum: 0,
             payload: payload(),
         };
-        wheel.store();
-        wheel
+        fixture.store();
+        fixture
     }
 
     /// Adds a block of `append_count` appends to the open write batch, as a leader would.
@@ -39,15 +39,15 @@ impl Wheel {
         let size = self.payload.len();
         self.journal
             .begin_block(start, size)
-            .expect("a journal with room");
+            .expect("the journal has space");
         for number in 0..append_count {
             let header = append_header(&self.payload, self.offset + number);
             let pushed = self
                 .journal
                 .push_append(&header, std::iter::once(&self.payload[..]));
-            pushed.expect("a sound append");
+            pushed.expect("a valid append");
         }
-        let entry = self.journal.finish_block().expect("a block with appends");
+        let entry = self.journal.finish_block().expect("the block is not empty");
         self.index += 1;
         self.offset += append_count;
         self.previous_sum = entry.sum;
@@ -66,17 +66,17 @@ impl Wheel {
 pub(crate) fn journals(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("journal");
     for append_count in [1, 64, 1_024] {
-        let mut wheel = Wheel::new();
-        let id = BenchmarkId::new("seal a run, appends of 256 B", append_count);
+        let mut fixture = InstantJournal::new();
+        let id = BenchmarkId::new("seal a batch, appends of 256 B", append_count);
         group.bench_function(id, |bencher| {
             bencher.iter_custom(|round_count| {
                 let mut spent = Duration::ZERO;
                 for _ in 0..round_count {
-                    wheel.block(append_count);
+                    fixture.block(append_count);
                     let started = Instant::now();
-                    assert!(wheel.journal.seal(), "there was something to seal");
+                    assert!(fixture.journal.seal(), "the write batch was empty");
                     spent += started.elapsed();
-                    wheel.store();
+                    fixture.store();
                 }
                 spent
             });
@@ -85,9 +85,9 @@ pub(crate) fn journals(criterion: &mut Criterion) {
         let id = BenchmarkId::new("block, seal, store, appends of 256 B", append_count);
         group.bench_function(id, |bencher| {
             bencher.iter(|| {
-                wheel.block(append_count);
-                wheel.journal.seal();
-                wheel.store();
+                fixture.block(append_count);
+                fixture.journal.seal();
+                fixture.store();
             });
         });
     }

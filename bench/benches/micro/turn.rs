@@ -30,7 +30,7 @@ const CLUSTER: ClusterId = ClusterId(1);
 const NODE_COUNT: usize = 3;
 const CLIENT: ConnectionId = ConnectionId(0);
 
-/// The lanes of a connection between nodes.
+/// The lanes between two nodes; each has its own connection.
 const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 
 /// Three nodes and a client.
@@ -44,14 +44,14 @@ struct Cluster {
     payload: Vec<u8>,
     next_sequence: u64,
     /// The stream of replies to the client.
-    answers: Assembler<Bytes>,
+    replies: Assembler<Bytes>,
 }
 
 struct Node {
     shard: Shard,
     effects: Effects,
     /// Pending inputs other than frames, mainly completed disk writes.
-    done: Vec<Input<'static>>,
+    completions: Vec<Input<'static>>,
     /// Received bytes that are not yet processed.
     received: Vec<(ConnectionId, Bytes)>,
     streams: BTreeMap<ConnectionId, Assembler<Bytes>>,
@@ -99,9 +99,9 @@ impl Node {
         let mut zeros = |_, _, size| Ok(Bytes::from(vec![0; size]));
         let shard = Shard::open(Nanos(0), config(node), Shape::STANDARD, &mut zeros);
         Self {
-            shard: shard.expect("an empty disk is a new node's"),
+            shard: shard.expect("a new node opens on an empty disk"),
             effects: Effects::default(),
-            done: Vec::new(),
+            completions: Vec::new(),
             received: Vec::new(),
             streams: BTreeMap::new(),
             spent: Duration::ZERO,
@@ -115,20 +115,20 @@ impl Node {
         self.received.push((connection, hello));
     }
 
-    fn has_news(&self) -> bool {
-        !self.done.is_empty() || !self.received.is_empty()
+    fn has_input(&self) -> bool {
+        !self.completions.is_empty() || !self.received.is_empty()
     }
 
     /// Steps all pending inputs, and ends the turn.
     fn turn(&mut self, now: Nanos) {
         let started = Instant::now();
-        for input in self.done.drain(..) {
+        for input in self.completions.drain(..) {
             self.shard.step(now, input, &mut self.effects);
         }
         for (connection, chunk) in self.received.drain(..) {
             let stream = self.streams.get_mut(&connection).expect("accepted");
             stream.push(chunk);
-            while let Some(frame) = &stream.next().expect("sound frames") {
+            while let Some(frame) = &stream.next().expect("valid frames") {
                 let input = Input::Frame { connection, frame };
                 self.shard.step(now, input, &mut self.effects);
             }
@@ -150,14 +150,14 @@ impl Cluster {
             writer: FrameWriter::new(tag),
             payload: payload(),
             next_sequence: 0,
-            answers: Assembler::new(TagPolicy::Exact(tag)),
+            replies: Assembler::new(TagPolicy::Exact(tag)),
         };
-        cluster.pass_time();
+        cluster.advance_time();
         for node in 0..NODE_COUNT {
             cluster.connect(node);
         }
         while cluster.leader.is_none() {
-            cluster.pass_time();
+            cluster.advance_time();
         }
         cluster
     }
@@ -170,7 +170,7 @@ impl Cluster {
                 self.nodes[peer].accept(connection(node, lane), hello);
             }
             let connected = Input::PeerConnected(node_id(peer));
-            self.nodes[node].done.push(connected);
+            self.nodes[node].completions.push(connected);
         }
         let hello = Hello {
             cluster: CLUSTER.0.to_le_bytes(),
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// Advances the clock to the next deadline, and runs all nodes.
-    fn pass_time(&mut self) {
+    fn advance_time(&mut self) {
         let deadlines = self.nodes.iter().map(|node| node.shard.deadline());
         self.now = deadlines.min().expect("there are nodes").max(self.now);
         for node in 0..NODE_COUNT {
@@ -196,9 +196,9 @@ impl Cluster {
 
     /// Runs turns until no node has pending input.
     fn settle(&mut self) {
-        while self.nodes.iter().any(Node::has_news) {
+        while self.nodes.iter().any(Node::has_input) {
             for node in 0..NODE_COUNT {
-                if self.nodes[node].has_news() {
+                if self.nodes[node].has_input() {
                     self.turn(node);
                 }
             }
@@ -216,16 +216,16 @@ impl Cluster {
     }
 
     fn perform(&mut self, node: usize, effect: Effect) {
-        let done = match effect {
+        let completion = match effect {
             Effect::Send { to, lane, frame } => return self.send(node, to, lane, frame),
-            Effect::Reply { frame, .. } => return self.answers.push(frame.head),
+            Effect::Reply { frame, .. } => return self.replies.push(frame.head),
             Effect::Store(store) => Input::Stored(store.write),
             Effect::StorePins { .. } => Input::PinsStored,
             Effect::StorePersist { .. } => Input::PersistStored,
             Effect::SegmentWrite { write, .. } => Input::SegmentStored(write),
-            other => panic!("nobody needs {other:?} where all is well"),
+            other => panic!("unexpected effect without faults: {other:?}"),
         };
-        self.nodes[node].done.push(done);
+        self.nodes[node].completions.push(completion);
     }
 
     /// Delivers a frame, or drops it if the connection does not exist yet.
@@ -255,7 +255,7 @@ impl Cluster {
             write_append(&mut self.writer, &append, &self.payload, &mut stream);
             self.next_sequence += 1;
         }
-        let leader = self.leader.expect("waited for at the start");
+        let leader = self.leader.expect("`start` waits for a leader");
         let stream = stream.freeze();
         let chunks = chunks(&stream).map(|chunk| (CLIENT, chunk));
         self.nodes[leader].received.extend(chunks);
@@ -266,19 +266,19 @@ impl Cluster {
     /// Consumes the pending replies, and counts those that report a commit.
     fn take_committed_count(&mut self) -> usize {
         let mut count = 0;
-        while let Some(frame) = self.answers.next().expect("sound frames") {
+        while let Some(frame) = self.replies.next().expect("valid frames") {
             if let Ok(Message::AppendReply(reply)) = frame.message() {
                 count += usize::from(reply.outcome == Outcome::Committed.code());
             }
         }
-        self.answers.take_released().for_each(drop);
+        self.replies.take_released().for_each(drop);
         count
     }
 }
 
 pub(crate) fn turns(criterion: &mut Criterion) {
     let mut cluster = Cluster::start();
-    let leader = cluster.leader.expect("waited for at the start");
+    let leader = cluster.leader.expect("`start` waits for a leader");
     let follower = (leader + 1) % NODE_COUNT;
     let mut group = criterion.benchmark_group("turn");
     for append_count in [1, 64, 1_024] {

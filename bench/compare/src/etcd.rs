@@ -16,7 +16,7 @@ use tonic_prost::ProstCodec;
 
 use crate::failure::Failure;
 use crate::requests::{Requests, Shape, Store};
-use crate::rival::{Durability, Facts, Ports, Rival, nodes};
+use crate::rival::{Durability, Ports, Rival, SystemInfo, nodes};
 use crate::servers::{Servers, command, find};
 
 const INSTALL: &str = "apt-get install etcd-server";
@@ -51,10 +51,10 @@ pub(crate) async fn start(
         ]);
         servers.start(&name, command)?;
     }
-    let (leader, version) = servers.answer(async || find_leader(client).await).await?;
+    let (leader, version) = servers.wait_for(async || find_leader(client).await).await?;
     Ok(Rival {
         target: Requests::new(&Etcd { channel: leader }, shape),
-        facts: Facts {
+        info: SystemInfo {
             version,
             durability: Durability::Synced,
             settings: format!(
@@ -77,7 +77,7 @@ async fn find_leader(
     let mut leader = None;
     for (number, _) in nodes() {
         let channel = Endpoint::from_shared(client(number))?.connect().await?;
-        let status: StatusAnswer =
+        let status: StatusResponse =
             call(&channel, "/etcdserverpb.Maintenance/Status", Empty {}).await?;
         match status.header {
             Some(header) if status.leader == header.member_id => {
@@ -112,7 +112,7 @@ impl Store for Etcd {
     }
 }
 
-async fn call<Q, A>(channel: &Channel, path: &'static str, question: Q) -> Result<A, Status>
+async fn call<Q, A>(channel: &Channel, path: &'static str, request: Q) -> Result<A, Status>
 where
     Q: Message + 'static,
     A: Message + Default + 'static,
@@ -122,7 +122,7 @@ where
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
     let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
-    grpc.unary(Request::new(question), path, codec)
+    grpc.unary(Request::new(request), path, codec)
         .await
         .map(tonic::Response::into_inner)
 }
@@ -164,7 +164,7 @@ struct Operation {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct StatusAnswer {
+struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<Header>,
     #[prost(string, tag = "2")]

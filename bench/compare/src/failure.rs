@@ -13,8 +13,7 @@ use ringwood_net::config::ConfigError;
 pub(crate) enum Failure {
     /// A system is not installed, so it is left out.
     #[error("{program} is not installed")]
-    Absent {
-        /// The missing program.
+    NotInstalled {
         program: &'static str,
         /// The command that installs it.
         install: &'static str,
@@ -30,33 +29,25 @@ pub(crate) enum Failure {
     Interrupted,
     /// A port that the servers need is in use.
     #[error("port {0} is in use\n  fix: set --port to the start of a free range")]
-    Taken(u16),
+    PortInUse(u16),
     /// A server exited during start-up.
-    #[error("{name} exited before it was ready; its last output was:\n{words}")]
-    Ended {
-        /// The server's name.
+    #[error("{name} exited before it was ready; its last output was:\n{log_tail}")]
+    Exited {
         name: String,
         /// The end of its log.
-        words: String,
+        log_tail: String,
     },
     /// The servers are running, but did not become ready in time.
-    #[error("no answer from {name} within {patience:?}; the last try: {error}")]
-    Silent {
-        /// The first server's name.
+    #[error("no answer from {name} within {timeout:?}; the last try: {error}")]
+    NotReady {
         name: String,
-        /// The timeout.
-        patience: Duration,
+        timeout: Duration,
         /// The error of the last attempt.
         error: String,
     },
     /// A system call failed.
     #[error("{doing}: {error}")]
-    Io {
-        /// What was being done.
-        doing: String,
-        /// The cause.
-        error: io::Error,
-    },
+    Io { doing: String, error: io::Error },
     /// A Ringwood node's directory could not be initialised.
     #[error(transparent)]
     Config(#[from] ConfigError),

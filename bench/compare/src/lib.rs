@@ -8,13 +8,13 @@ use ringwood_core::log::block::{AppendHeader, write_record};
 use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::journal::Journal;
 
-/// Bytes of every record.
+/// Size of every record, in bytes.
 pub const RECORD_SIZE: usize = 256;
 
 /// A fixed-size record.
 pub type Record = [u8; RECORD_SIZE];
 
-/// Bytes of a record as an append's payload.
+/// Size of a record as an append's payload, with its length prefix.
 const PAYLOAD_SIZE: usize = size_of::<u32>() + RECORD_SIZE;
 
 /// Adds a block with one append per record to the open write batch, and computes the checksums that
@@ -24,7 +24,7 @@ const PAYLOAD_SIZE: usize = size_of::<u32>() + RECORD_SIZE;
 /// If the journal is full, or the records do not fit in one block.
 pub fn put_records(journal: &mut Journal, start: BlockStart, records: &[Record]) -> Entry {
     let place = journal.begin_block(start, PAYLOAD_SIZE);
-    place.expect("a journal with room");
+    place.expect("the journal has space");
     let mut payload = [0; PAYLOAD_SIZE];
     for (record, offset) in records.iter().zip(start.first_offset.0..) {
         write_record(&mut &mut payload[..], record);
@@ -37,7 +37,7 @@ pub fn put_records(journal: &mut Journal, start: BlockStart, records: &[Record])
             record_count: 1,
         };
         let pushed = journal.push_append(&header, std::iter::once(&payload[..]));
-        pushed.expect("a sound append");
+        pushed.expect("a valid append");
     }
-    journal.finish_block().expect("a block with appends")
+    journal.finish_block().expect("the block is not empty")
 }

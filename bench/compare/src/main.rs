@@ -40,10 +40,10 @@ use crate::rounds::Loads;
 use crate::servers::NODE_COUNT;
 
 /// Maximum records per request for the systems that are batched.
-const GATHERED_COUNT_MAX: usize = 128;
+const BATCH_SIZE_MAX: usize = 128;
 
 /// Batched requests in flight, so that sending overlaps with the server's writes and syncs.
-const GATHERED_REQUEST_COUNT: usize = 8;
+const BATCH_REQUEST_COUNT: usize = 8;
 
 /// Exit codes, the same as those of `ringwood`.
 const FAILED: u8 = 1;
@@ -202,7 +202,7 @@ async fn compare_or_stop(args: &Args) -> Result<u8, Failure> {
         _ = terminate.recv() => Err(Failure::Interrupted),
     };
     if ended.is_ok() || !report.is_empty() {
-        tell(args, &report)?;
+        print_report(args, &report)?;
     }
     ended?;
     Ok(if report.has_failed() {
@@ -214,7 +214,7 @@ async fn compare_or_stop(args: &Args) -> Result<u8, Failure> {
     })
 }
 
-fn tell(args: &Args, report: &Report) -> Result<(), Failure> {
+fn print_report(args: &Args, report: &Report) -> Result<(), Failure> {
     let json = serde_json::to_string_pretty(report).expect("plain data");
     let text = match args.output {
         Output::Table => report.to_string(),
@@ -252,7 +252,7 @@ async fn compare(args: &Args, loads: &Loads, report: &mut Report) -> Result<(), 
 impl System {
     /// The name used on the command line.
     fn name(self) -> String {
-        let value = self.to_possible_value().expect("none is hidden");
+        let value = self.to_possible_value().expect("no variant is skipped");
         value.get_name().to_owned()
     }
 }
@@ -272,38 +272,44 @@ impl Comparing<'_> {
             request_count_max: self.args.window,
             record_count_max: 1,
         };
-        let gathered = Shape {
-            request_count_max: GATHERED_REQUEST_COUNT,
-            record_count_max: GATHERED_COUNT_MAX,
+        let batched = Shape {
+            request_count_max: BATCH_REQUEST_COUNT,
+            record_count_max: BATCH_SIZE_MAX,
         };
         match self.system {
-            System::Etcd => self.beside(etcd::start(dir, ports, single).await?).await,
-            System::EtcdTxn => self.beside(etcd::start(dir, ports, gathered).await?).await,
+            System::Etcd => {
+                self.compare_with(etcd::start(dir, ports, single).await?)
+                    .await
+            }
+            System::EtcdTxn => {
+                self.compare_with(etcd::start(dir, ports, batched).await?)
+                    .await
+            }
             System::Nats => {
                 let nats = nats::start(dir, ports, Durability::Synced, self.args.logs).await?;
-                self.beside(nats).await
+                self.compare_with(nats).await
             }
             System::NatsBatch => {
-                let nats = nats::start_batched(dir, ports, gathered).await?;
-                self.beside(nats).await
+                let nats = nats::start_batched(dir, ports, batched).await?;
+                self.compare_with(nats).await
             }
             System::NatsLazy => {
                 let nats = nats::start(dir, ports, Durability::Written, self.args.logs).await?;
-                self.beside(nats).await
+                self.compare_with(nats).await
             }
-            System::Rabbitmq => self.beside(rabbitmq::start(dir, ports).await?).await,
+            System::Rabbitmq => self.compare_with(rabbitmq::start(dir, ports).await?).await,
             System::Zookeeper => {
-                self.beside(zookeeper::start(dir, ports, single).await?)
+                self.compare_with(zookeeper::start(dir, ports, single).await?)
                     .await
             }
             System::ZookeeperMulti => {
-                self.beside(zookeeper::start(dir, ports, gathered).await?)
+                self.compare_with(zookeeper::start(dir, ports, batched).await?)
                     .await
             }
         }
     }
 
-    async fn beside<T: Target>(self, rival: Rival<T>) -> Result<(), Failure> {
+    async fn compare_with<T: Target>(self, rival: Rival<T>) -> Result<(), Failure> {
         let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/release/ringwood");
         let program = self.args.ringwood.clone().unwrap_or(built);
         let ringwood = Ringwood::start(
@@ -314,8 +320,11 @@ impl Comparing<'_> {
         )
         .await
         .map_err(|failure| Failure::Ringwood(failure.into()))?;
-        let rounds = self.loads.play(&ringwood.target, &rival.target).await?;
-        self.report.add(self.system.name(), rival.facts, rounds);
+        let rounds = self
+            .loads
+            .run_rounds(&ringwood.target, &rival.target)
+            .await?;
+        self.report.add(self.system.name(), rival.info, rounds);
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 
 use crate::failure::Failure;
 use crate::requests::outcome;
-use crate::rival::{Durability, Facts, Ports, Rival, nodes};
+use crate::rival::{Durability, Ports, Rival, SystemInfo, nodes};
 use crate::servers::{Servers, command, find};
 
 const INSTALL: &str = "apt-get install rabbitmq-server";
@@ -31,10 +31,10 @@ const SCRIPTS: &str = "/usr/lib/rabbitmq/bin";
 /// Name of the queue.
 const LOG: &str = "log";
 
-/// Erlang's password between nodes.
+/// The shared secret of the Erlang nodes.
 const COOKIE: &str = "compare";
 
-/// Delivery mode of a message that is kept on disk.
+/// The AMQP delivery mode of a message that is stored on disk.
 const PERSISTENT: u8 = 2;
 
 /// Starts a cluster and declares the queue.
@@ -54,7 +54,7 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
     // Wait for epmd, or a node would start its own, which would outlive this process.
     let names = ("127.0.0.1", ports.other(0));
     servers
-        .answer(async || TcpStream::connect(names).await)
+        .wait_for(async || TcpStream::connect(names).await)
         .await?;
 
     let mut config = "cluster_formation.peer_discovery_backend = classic_config\n".to_owned();
@@ -87,22 +87,22 @@ pub(crate) async fn start(dir: &Path, ports: Ports) -> Result<Rival<Queue>, Fail
             .env("RUNNING_UNDER_SYSTEMD", "true");
         servers.start(&name, command)?;
     }
-    servers.answer(async || listen(ports).await).await?;
+    servers.wait_for(async || listen(ports).await).await?;
 
     let home = servers.home().to_owned();
     // Wait for all nodes: a queue declared earlier would permanently lack a replica.
     let all = nodes().count().to_string();
     let complete = ["await_online_nodes", &all, "--timeout", "5"];
     servers
-        .answer(async || ask(&control, &complete, &home, ports).await)
+        .wait_for(async || rabbitmqctl(&control, &complete, &home, ports).await)
         .await?;
     let version = servers
-        .answer(async || ask(&control, &["version"], &home, ports).await)
+        .wait_for(async || rabbitmqctl(&control, &["version"], &home, ports).await)
         .await?;
-    let queue = servers.answer(async || open(ports).await).await?;
+    let queue = servers.wait_for(async || open(ports).await).await?;
     Ok(Rival {
         target: queue,
-        facts: Facts {
+        info: SystemInfo {
             version,
             durability: Durability::Synced,
             settings: "quorum queue, persistent messages, publisher confirms; +sbwt none; \
@@ -123,9 +123,9 @@ fn in_cluster(command: &mut Command, home: &Path, ports: Ports) {
 }
 
 /// Runs `rabbitmqctl` against the first node, and returns its output.
-async fn ask(
+async fn rabbitmqctl(
     control: &Path,
-    words: &[&str],
+    arguments: &[&str],
     home: &Path,
     ports: Ports,
 ) -> Result<String, Box<dyn Error + Send + Sync>> {
@@ -134,7 +134,7 @@ async fn ask(
     command
         .args(["--quiet", "--erlang-cookie", COOKIE])
         .args(["--node", "node-1@localhost"])
-        .args(words);
+        .args(arguments);
     let mut command = tokio::process::Command::from(command);
     let output = command.kill_on_drop(true).output().await?;
     match output.status.success() {

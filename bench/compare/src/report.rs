@@ -12,8 +12,8 @@ use ringwood_compare::RECORD_SIZE;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::rival::{Durability, Facts};
-use crate::rounds::{Loads, Round, Visit};
+use crate::rival::{Durability, SystemInfo};
+use crate::rounds::{Loads, Measurement, Round};
 
 /// A client that uses more than this share of its thread may be the bottleneck.
 const BUSY_SHARE_MAX: f64 = 0.9;
@@ -36,7 +36,7 @@ pub(crate) struct Report {
 pub(crate) struct Comparison {
     system: String,
     #[serde(flatten)]
-    facts: Facts,
+    info: SystemInfo,
     rows: Vec<Row>,
     rounds: Vec<Round>,
 }
@@ -78,7 +78,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn add(&mut self, system: String, facts: Facts, rounds: Vec<Round>) {
+    pub(crate) fn add(&mut self, system: String, info: SystemInfo, rounds: Vec<Round>) {
         let mut rows = rows(&rounds, self.window);
         if self.logs > 1 {
             let suffix = format!(", {} logs", self.logs);
@@ -86,7 +86,7 @@ impl Report {
         }
         self.comparisons.push(Comparison {
             system,
-            facts,
+            info,
             rows,
             rounds,
         });
@@ -95,8 +95,8 @@ impl Report {
     /// Records `system` as skipped if the failure is specific to it. Otherwise returns the failure.
     pub(crate) fn skip(&mut self, system: String, failure: Failure) -> Result<(), Failure> {
         let install = match failure {
-            Failure::Absent { install, .. } => Some(install),
-            Failure::Ended { .. } | Failure::Silent { .. } => None,
+            Failure::NotInstalled { install, .. } => Some(install),
+            Failure::Exited { .. } | Failure::NotReady { .. } => None,
             failure => return Err(failure),
         };
         self.skipped.push(Skipped {
@@ -121,7 +121,7 @@ impl Report {
 impl Comparison {
     /// The CPU share of the other system's client, as the median of the valid rounds.
     fn client_busy(&self) -> Option<f64> {
-        let counted = self.rounds.iter().filter(|round| round.doubt.is_none());
+        let counted = self.rounds.iter().filter(|round| round.exclusion.is_none());
         median(&sorted(counted.map(|round| round.rival.client_busy)))
     }
 }
@@ -130,30 +130,31 @@ impl Comparison {
 fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
     let counted: Vec<_> = rounds
         .iter()
-        .filter(|round| round.doubt.is_none())
+        .filter(|round| round.exclusion.is_none())
         .collect();
-    let by_round = |load: &str, unit, figure: fn(&Visit) -> f64, ratio: fn(f64, f64) -> f64| {
-        let rival = |round: &&Round| figure(&round.rival);
-        let ringwood = |round: &&Round| round.ringwood(figure);
-        let ratios = sorted(
-            counted
-                .iter()
-                .map(|round| ratio(ringwood(round), rival(round))),
-        );
-        Row {
-            load: load.to_owned(),
-            unit,
-            figure: median(&sorted(counted.iter().map(rival))),
-            ringwood: median(&sorted(counted.iter().map(ringwood))),
-            ratio: median(&ratios),
-            ratio_min: ratios.first().copied(),
-            ratio_max: ratios.last().copied(),
-        }
-    };
+    let by_round =
+        |load: &str, unit, figure: fn(&Measurement) -> f64, ratio: fn(f64, f64) -> f64| {
+            let rival = |round: &&Round| figure(&round.rival);
+            let ringwood = |round: &&Round| round.ringwood(figure);
+            let ratios = sorted(
+                counted
+                    .iter()
+                    .map(|round| ratio(ringwood(round), rival(round))),
+            );
+            Row {
+                load: load.to_owned(),
+                unit,
+                figure: median(&sorted(counted.iter().map(rival))),
+                ringwood: median(&sorted(counted.iter().map(ringwood))),
+                ratio: median(&ratios),
+                ratio_min: ratios.first().copied(),
+                ratio_max: ratios.last().copied(),
+            }
+        };
     // Pool the rounds, because a single one has too few samples for a p99.
-    let p99 = |visits: &mut dyn Iterator<Item = &Visit>| {
+    let p99 = |measurements: &mut dyn Iterator<Item = &Measurement>| {
         let mut all = Latencies::default();
-        visits.for_each(|visit| all.add(&visit.latencies));
+        measurements.for_each(|measurement| all.add(&measurement.latencies));
         all.percentile(Share::P99).map(micros)
     };
     let figure = p99(&mut counted.iter().map(|round| &round.rival));
@@ -162,13 +163,13 @@ fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
         by_round(
             &format!("{window} in flight"),
             "appends/s",
-            |visit| visit.appends_per_s,
+            |measurement| measurement.appends_per_s,
             |ringwood, rival| ringwood / rival,
         ),
         by_round(
             "1 in flight, p50",
             "us",
-            |visit| visit.p50_us,
+            |measurement| measurement.p50_us,
             |ringwood, rival| rival / ringwood,
         ),
         Row {
@@ -250,20 +251,20 @@ impl Report {
 
 impl Comparison {
     fn cells(&self, row: &Row) -> [String; 10] {
-        let tell = |value: Option<f64>, digits| {
+        let format_value = |value: Option<f64>, digits| {
             value.map_or("n/a".to_owned(), |value| format!("{value:.digits$}"))
         };
         let range = row.ratio_min.zip(row.ratio_max);
-        let counted = self.rounds.iter().filter(|round| round.doubt.is_none());
+        let counted = self.rounds.iter().filter(|round| round.exclusion.is_none());
         [
             self.system.clone(),
-            self.facts.version.clone(),
-            self.facts.durability.to_string(),
+            self.info.version.clone(),
+            self.info.durability.to_string(),
             row.load.clone(),
             row.unit.to_owned(),
-            tell(row.figure, 0),
-            tell(row.ringwood, 0),
-            tell(row.ratio, 2),
+            format_value(row.figure, 0),
+            format_value(row.ringwood, 0),
+            format_value(row.ratio, 2),
             range.map_or(String::new(), |(min, max)| format!("{min:.2} to {max:.2}")),
             format!("{} of {}", counted.count(), self.rounds.len()),
         ]
@@ -273,7 +274,7 @@ impl Comparison {
 /// Prints the settings, warnings and excluded rounds.
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: {}", self.system, self.facts.settings)?;
+        writeln!(f, "{}: {}", self.system, self.info.settings)?;
         if let Some(busy) = self.client_busy().filter(|busy| *busy > BUSY_SHARE_MAX) {
             let percent = 100.0 * busy;
             writeln!(
@@ -282,8 +283,8 @@ impl fmt::Display for Comparison {
             )?;
         }
         for (number, round) in self.rounds.iter().enumerate() {
-            if let Some(doubt) = &round.doubt {
-                writeln!(f, "  round {} does not count: {doubt}", number + 1)?;
+            if let Some(exclusion) = &round.exclusion {
+                writeln!(f, "  round {} does not count: {exclusion}", number + 1)?;
             }
         }
         Ok(())
@@ -304,20 +305,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::rounds::tests::visit;
+    use crate::rounds::tests::measurement;
 
     /// A round in which the other system has 100 appends/s at 400 us.
-    fn round(ringwood: [(u64, f64); 2], doubt: Option<&str>) -> Round {
+    fn round(ringwood: [(u64, f64); 2], exclusion: Option<&str>) -> Round {
         Round {
             floor_us: [300.0; 2],
-            ringwood: ringwood.map(|(p50, rate)| visit(p50, rate)),
-            rival: visit(400, 100.0),
-            doubt: doubt.map(str::to_owned),
+            ringwood: ringwood.map(|(p50, rate)| measurement(p50, rate)),
+            rival: measurement(400, 100.0),
+            exclusion: exclusion.map(str::to_owned),
         }
     }
 
     #[test]
-    fn a_row_is_the_median_of_the_ratios_that_count() {
+    fn rows_use_the_median_ratio_of_valid_rounds() {
         let rounds = [
             round([(100, 900.0), (300, 1_100.0)], None),
             round([(100, 200.0), (100, 200.0)], None),
@@ -325,12 +326,12 @@ mod tests {
             round([(1, 1.0), (1, 1.0)], Some("the floor moved")),
         ];
         let rows = rows(&rounds, 64);
-        let told: Vec<_> = rows
+        let text: Vec<_> = rows
             .iter()
             .map(|row| (row.load.as_str(), row.figure, row.ringwood, row.ratio))
             .collect();
         assert_eq!(
-            told[..2],
+            text[..2],
             [
                 ("64 in flight", Some(100.0), Some(400.0), Some(4.0)),
                 ("1 in flight, p50", Some(400.0), Some(200.0), Some(2.0)),
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_round_that_counts_there_is_no_figure() {
+    fn rows_are_empty_without_a_valid_round() {
         let rows = rows(&[round([(1, 1.0), (1, 1.0)], Some("the floor moved"))], 64);
         assert!(
             rows.iter()
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_one_system_leaves_it_out_and_what_concerns_all_does_not() {
+    fn only_failures_of_one_system_skip_that_system() {
         let loads = Loads {
             dir: "/var/tmp".into(),
             round_count: 1,
@@ -366,33 +367,37 @@ mod tests {
             duration: Duration::from_secs(1),
         };
         let mut report = Report::new(&loads, Environment::look(), "a command".into());
-        let absent = Failure::Absent {
+        let absent = Failure::NotInstalled {
             program: "one",
             install: "apt-get install one",
         };
-        report.skip("one".into(), absent).expect("it is left out");
-        assert!(!report.has_failed(), "it was never there");
-        let ended = Failure::Ended {
+        report
+            .skip("one".into(), absent)
+            .expect("the system is skipped");
+        assert!(!report.has_failed(), "a missing system is not a failure");
+        let ended = Failure::Exited {
             name: "node-2".into(),
-            words: "no more".into(),
+            log_tail: "no more".into(),
         };
-        report.skip("two".into(), ended).expect("it is left out");
+        report
+            .skip("two".into(), ended)
+            .expect("the system is skipped");
         assert!(report.has_failed());
-        let told = report.to_string();
+        let text = report.to_string();
         for line in [
             "one was left out: one is not installed",
             "  fix: apt-get install one",
             "two was left out: node-2 exited before it was ready; its last output was:",
             "no more",
         ] {
-            assert!(told.lines().any(|other| other == line), "{line}: {told}");
+            assert!(text.lines().any(|other| other == line), "{line}: {text}");
         }
-        let taken = report.skip("three".into(), Failure::Taken(7800));
-        assert!(matches!(taken, Err(Failure::Taken(7800))));
+        let taken = report.skip("three".into(), Failure::PortInUse(7800));
+        assert!(matches!(taken, Err(Failure::PortInUse(7800))));
     }
 
     #[test]
-    fn a_median_of_two_lies_between_them() {
+    fn median_of_two_values_is_their_midpoint() {
         assert_eq!(median(&[1.0, 2.0]), Some(1.5));
         assert_eq!(median(&[]), None);
     }

@@ -42,7 +42,7 @@ pub(crate) struct Requests {
 #[derive(Debug)]
 struct Waiting {
     record: Bytes,
-    answer: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<Outcome>,
 }
 
 impl Requests {
@@ -72,12 +72,12 @@ async fn send<S: Store>(
         .await
         > 0
     {
-        let (records, answers): (_, Vec<_>) =
-            taken.drain(..).map(|one| (one.record, one.answer)).unzip();
+        let (records, replies): (_, Vec<_>) =
+            taken.drain(..).map(|one| (one.record, one.reply)).unzip();
         let outcome = outcome(store.store(records).await);
-        for answer in answers {
+        for reply in replies {
             // The receiver is gone if the generator has given up and counted the append as unknown.
-            let _ = answer.send(outcome);
+            let _ = reply.send(outcome);
         }
     }
 }
@@ -87,26 +87,26 @@ impl Target for Requests {
         Map<oneshot::Receiver<Outcome>, fn(Result<Outcome, oneshot::error::RecvError>) -> Outcome>;
 
     async fn offer(&self, _lane: usize, record: Bytes) -> Self::Pending {
-        let (answer, pending) = oneshot::channel();
+        let (reply, pending) = oneshot::channel();
         self.queue
-            .send(Waiting { record, answer })
-            .expect("the tasks run as long as this does");
-        pending.map(|answer| answer.unwrap_or(Outcome::Unknown))
+            .send(Waiting { record, reply })
+            .expect("the sending tasks outlive the queue");
+        pending.map(|reply| reply.unwrap_or(Outcome::Unknown))
     }
 }
 
 /// Converts a client's result to an `Outcome`. Only the first error is printed, because later ones
 /// are usually the same.
-pub(crate) fn outcome<T, E: Display>(answer: Result<T, E>) -> Outcome {
-    static TOLD: Once = Once::new();
-    match answer {
+pub(crate) fn outcome<T, E: Display>(reply: Result<T, E>) -> Outcome {
+    static PRINTED: Once = Once::new();
+    match reply {
         Ok(_) => Outcome::Committed {
             offset: 0,
             term: 1,
             durability: Durability::Quorum,
         },
         Err(error) => {
-            TOLD.call_once(|| eprintln!("an append failed: {error}"));
+            PRINTED.call_once(|| eprintln!("an append failed: {error}"));
             Outcome::Unknown
         }
     }

@@ -12,14 +12,14 @@ use crate::failure::{Failure, io};
 use crate::rival::{Ports, nodes};
 use crate::servers::{Servers, command};
 
-/// Bytes kept of all logs together.
+/// The retention limit, divided among all logs.
 const RETAINED_SIZE: usize = 1 << 30;
 
 /// A running Ringwood cluster.
 #[derive(Debug)]
 pub(crate) struct Ringwood {
     pub(crate) target: ClusterTarget,
-    #[expect(dead_code, reason = "kept for its end, which is the servers'")]
+    #[expect(dead_code, reason = "dropping it stops the servers")]
     servers: Servers,
 }
 
@@ -66,7 +66,7 @@ impl Ringwood {
             servers.start(&name, command)?;
         }
         let client = servers
-            .answer(async || {
+            .wait_for(async || {
                 let endpoints = nodes().map(|(number, _)| address(number));
                 let client = Client::builder().endpoints(endpoints).connect().await;
                 let client = client.map_err(|error| error.to_string())?;

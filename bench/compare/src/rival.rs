@@ -1,9 +1,9 @@
 //! `Rival`: a running cluster of another system, its configuration, and its port layout.
 //!
 //! ```text
-//!   ports   first      clients, one node after the other
-//!           first + 10 nodes among themselves
-//!           first + 20 whatever else they need
+//!   ports   first      clients, one port per node
+//!           first + 10 traffic between nodes
+//!           first + 20 elections or epmd
 //! ```
 
 use serde::Serialize;
@@ -15,14 +15,14 @@ use crate::servers::{NODE_COUNT, Servers};
 pub(crate) struct Rival<T> {
     /// Declared before `servers`, so that the clients are dropped first.
     pub(crate) target: T,
-    pub(crate) facts: Facts,
-    #[expect(dead_code, reason = "kept for its end, which is the servers'")]
+    pub(crate) info: SystemInfo,
+    #[expect(dead_code, reason = "dropping it stops the servers")]
     pub(crate) servers: Servers,
 }
 
 /// The version and configuration that are reported with a system's results.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Facts {
+pub(crate) struct SystemInfo {
     /// The version that the system reports.
     pub(crate) version: String,
     pub(crate) durability: Durability,
@@ -74,7 +74,7 @@ impl Ports {
     }
 
     fn at(self, offset: u16, number: u16) -> u16 {
-        assert!(number < NODE_COUNT, "a node's number");
+        assert!(number < NODE_COUNT, "invalid node number");
         self.first + offset + number
     }
 }

@@ -24,21 +24,21 @@ use tokio::time::sleep;
 use crate::failure::{Failure, io};
 
 /// A round is excluded if the floor changes by more than this factor during it.
-const FLOOR_MOVE_MAX: f64 = 1.25;
+const FLOOR_DRIFT_MAX: f64 = 1.25;
 
 /// The same limit for Ringwood's results before and after the other system. It catches a
 /// disturbance between the two floor measurements. Undisturbed rounds differ by a factor of up to
 /// 1.25.
-const RINGWOOD_MOVE_MAX: f64 = 1.5;
+const RINGWOOD_DRIFT_MAX: f64 = 1.5;
 
 /// Warm-up of the other system before the first round, for JIT compilation.
-const PRACTICE: Duration = Duration::from_secs(5);
+const JIT_WARMUP: Duration = Duration::from_secs(5);
 
 /// The unmeasured start of each load.
 const WARMUP: Duration = Duration::from_secs(1);
 
 /// Idle time after a load, for the system to finish its deferred work.
-const REST: Duration = Duration::from_secs(1);
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// How long the last appends are waited for.
 const DRAIN: Duration = Duration::from_secs(10);
@@ -64,15 +64,16 @@ pub(crate) struct Round {
     /// The floor before and after the round.
     pub(crate) floor_us: [f64; 2],
     /// Ringwood's results before and after the other system.
-    pub(crate) ringwood: [Visit; 2],
-    pub(crate) rival: Visit,
+    pub(crate) ringwood: [Measurement; 2],
+    pub(crate) rival: Measurement,
     /// Why the round is excluded, if it is.
-    pub(crate) doubt: Option<String>,
+    #[serde(rename = "doubt")]
+    pub(crate) exclusion: Option<String>,
 }
 
 /// One system's results for the latency load and the throughput load.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Visit {
+pub(crate) struct Measurement {
     /// The median latency with one append in flight.
     pub(crate) p50_us: f64,
     /// The throughput with the full window in flight.
@@ -88,24 +89,28 @@ pub(crate) struct Visit {
 
 impl Loads {
     /// Runs rounds until `round_count` are valid, or twice that many have run.
-    pub(crate) async fn play(
+    pub(crate) async fn run_rounds(
         &self,
         ringwood: &impl Target,
         rival: &impl Target,
     ) -> Result<Vec<Round>, Failure> {
-        let practice = Self {
-            duration: PRACTICE,
+        let warmup = Self {
+            duration: JIT_WARMUP,
             ..self.clone()
         };
-        practice.load(rival, self.window).await?;
+        warmup.load(rival, self.window).await?;
         let mut rounds: Vec<Round> = Vec::new();
         let mut before = self.floor().await?;
-        let counted =
-            |rounds: &[Round]| rounds.iter().filter(|round| round.doubt.is_none()).count();
+        let counted = |rounds: &[Round]| {
+            rounds
+                .iter()
+                .filter(|round| round.exclusion.is_none())
+                .count()
+        };
         while counted(&rounds) < self.round_count && rounds.len() < 2 * self.round_count {
-            let first = self.visit(ringwood).await?;
-            let between = self.visit(rival).await?;
-            let second = self.visit(ringwood).await?;
+            let first = self.measurement(ringwood).await?;
+            let between = self.measurement(rival).await?;
+            let second = self.measurement(ringwood).await?;
             let after = self.floor().await?;
             let round = Round::new([before, after], [first, second], between);
             eprintln!("  round {}: {}", rounds.len() + 1, round.line());
@@ -123,14 +128,16 @@ impl Loads {
             ..FloorOptions::new(&self.dir)
         };
         let measured = spawn_blocking(move || floor::measure(&options)).await;
-        Ok(micros(measured.expect("it does not panic")?.floor))
+        Ok(micros(
+            measured.expect("the blocking task does not panic")?.floor,
+        ))
     }
 
-    async fn visit(&self, target: &impl Target) -> Result<Visit, Failure> {
+    async fn measurement(&self, target: &impl Target) -> Result<Measurement, Failure> {
         let (alone, latencies) = self.load(target, 1).await?;
         let (many, _) = self.load(target, self.window).await?;
         self.settle().await?;
-        Ok(Visit {
+        Ok(Measurement {
             p50_us: latencies.at(Share::P50).map_or(f64::NAN, micros),
             appends_per_s: many.acked_per_s,
             failed: alone.errors + many.errors,
@@ -142,10 +149,10 @@ impl Loads {
     /// Pauses and flushes the page cache, so that deferred writes do not fall into the next
     /// measurement.
     async fn settle(&self) -> Result<(), Failure> {
-        sleep(REST).await;
+        sleep(SETTLE_TIME).await;
         let dir = File::open(&self.dir).map_err(io(self.dir.display().to_string()))?;
         let synced = spawn_blocking(move || syncfs(dir)).await;
-        let synced = synced.expect("it does not panic");
+        let synced = synced.expect("the blocking task does not panic");
         synced.map_err(|errno| io("syncing the file system")(errno.into()))
     }
 
@@ -173,20 +180,26 @@ impl Loads {
 }
 
 impl Round {
-    fn new(floor_us: [f64; 2], ringwood: [Visit; 2], rival: Visit) -> Self {
+    fn new(floor_us: [f64; 2], ringwood: [Measurement; 2], rival: Measurement) -> Self {
         let [before, after] = floor_us;
-        let failed = rival.failed + ringwood.iter().map(|visit| visit.failed).sum::<u64>();
-        let [p50_before, p50_after] = ringwood.each_ref().map(|visit| visit.p50_us);
-        let [rate_before, rate_after] = ringwood.each_ref().map(|visit| visit.appends_per_s);
-        let doubt = if moved(before, after) > FLOOR_MOVE_MAX {
+        let failed = rival.failed
+            + ringwood
+                .iter()
+                .map(|measurement| measurement.failed)
+                .sum::<u64>();
+        let [p50_before, p50_after] = ringwood.each_ref().map(|measurement| measurement.p50_us);
+        let [rate_before, rate_after] = ringwood
+            .each_ref()
+            .map(|measurement| measurement.appends_per_s);
+        let exclusion = if drift(before, after) > FLOOR_DRIFT_MAX {
             Some(format!("the floor moved from {before:.0} to {after:.0} us"))
         } else if failed > 0 {
             Some(format!("{failed} appends were not acknowledged"))
-        } else if moved(p50_before, p50_after) > RINGWOOD_MOVE_MAX {
+        } else if drift(p50_before, p50_after) > RINGWOOD_DRIFT_MAX {
             Some(format!(
                 "ringwood's p50 moved from {p50_before:.0} to {p50_after:.0} us"
             ))
-        } else if moved(rate_before, rate_after) > RINGWOOD_MOVE_MAX {
+        } else if drift(rate_before, rate_after) > RINGWOOD_DRIFT_MAX {
             Some(format!(
                 "ringwood's rate moved from {rate_before:.0} to {rate_after:.0} a second"
             ))
@@ -197,19 +210,19 @@ impl Round {
             floor_us,
             ringwood,
             rival,
-            doubt,
+            exclusion,
         }
     }
 
-    /// The mean of a metric over Ringwood's two visits.
-    pub(crate) fn ringwood(&self, figure: impl Fn(&Visit) -> f64) -> f64 {
+    /// The mean of a metric over Ringwood's two measurements.
+    pub(crate) fn ringwood(&self, figure: impl Fn(&Measurement) -> f64) -> f64 {
         self.ringwood.iter().map(figure).sum::<f64>() / self.ringwood.len() as f64
     }
 
     fn line(&self) -> String {
         let [p50, rate] = [
-            |visit: &Visit| visit.p50_us,
-            |visit: &Visit| visit.appends_per_s,
+            |measurement: &Measurement| measurement.p50_us,
+            |measurement: &Measurement| measurement.appends_per_s,
         ];
         format!(
             "ringwood {:.0} us, {:.0}/s; rival {:.0} us, {:.0}/s{}",
@@ -217,15 +230,17 @@ impl Round {
             self.ringwood(rate),
             p50(&self.rival),
             rate(&self.rival),
-            self.doubt
+            self.exclusion
                 .as_ref()
-                .map_or(String::new(), |doubt| format!("; not counted: {doubt}"))
+                .map_or(String::new(), |exclusion| format!(
+                    "; not counted: {exclusion}"
+                ))
         )
     }
 }
 
 /// The ratio of the larger value to the smaller.
-fn moved(before: f64, after: f64) -> f64 {
+fn drift(before: f64, after: f64) -> f64 {
     before.max(after) / before.min(after)
 }
 
@@ -235,11 +250,11 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A visit with `appends_per_s` samples of `p50_us` each.
-    pub(crate) fn visit(p50_us: u64, appends_per_s: f64) -> Visit {
+    /// A measurement with `appends_per_s` samples of `p50_us` each.
+    pub(crate) fn measurement(p50_us: u64, appends_per_s: f64) -> Measurement {
         let mut latencies = Latencies::default();
         (0..appends_per_s as u64).for_each(|_| latencies.record(Nanos(p50_us * 1_000)));
-        Visit {
+        Measurement {
             p50_us: p50_us as f64,
             appends_per_s,
             failed: 0,
@@ -249,34 +264,34 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_round_counts_if_the_machine_stayed_the_same_and_nothing_was_lost() {
-        let ringwood = || [visit(100, 60.0), visit(150, 40.0)];
+    fn rounds_with_drift_or_failed_appends_are_excluded() {
+        let ringwood = || [measurement(100, 60.0), measurement(150, 40.0)];
         let round = |floor_us, failed| {
-            let rival = Visit {
+            let rival = Measurement {
                 failed,
-                ..visit(2, 1.0)
+                ..measurement(2, 1.0)
             };
-            Round::new(floor_us, ringwood(), rival).doubt
+            Round::new(floor_us, ringwood(), rival).exclusion
         };
         assert_eq!(round([400.0, 500.0], 0), None);
         assert_eq!(round([500.0, 400.0], 0), None);
-        let moved = round([400.0, 501.0], 0).expect("it moved");
-        assert_eq!(moved, "the floor moved from 400 to 501 us");
+        let drift = round([400.0, 501.0], 0).expect("the floor drifted");
+        assert_eq!(drift, "the floor moved from 400 to 501 us");
         assert!(round([501.0, 400.0], 0).is_some());
-        let lost = round([400.0, 400.0], 3).expect("some were lost");
+        let lost = round([400.0, 400.0], 3).expect("appends failed");
         assert_eq!(lost, "3 appends were not acknowledged");
 
         let disturbed = |second| {
-            let ringwood = [visit(100, 60.0), second];
-            let round = Round::new([400.0; 2], ringwood, visit(2, 1.0));
-            round.doubt.expect("it was disturbed")
+            let ringwood = [measurement(100, 60.0), second];
+            let round = Round::new([400.0; 2], ringwood, measurement(2, 1.0));
+            round.exclusion.expect("Ringwood's results drifted")
         };
         assert_eq!(
-            disturbed(visit(151, 60.0)),
+            disturbed(measurement(151, 60.0)),
             "ringwood's p50 moved from 100 to 151 us"
         );
         assert_eq!(
-            disturbed(visit(100, 91.0)),
+            disturbed(measurement(100, 91.0)),
             "ringwood's rate moved from 60 to 91 a second"
         );
     }

@@ -20,21 +20,21 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failure::{Failure, io};
 use crate::rival::Ports;
 
-/// Nodes of every cluster.
+/// Number of nodes in each cluster.
 pub(crate) const NODE_COUNT: u16 = 3;
 
 /// The first argument that makes this program exec a server; see `become_server`.
-const BOUND: &str = "--bound-to";
+const PARENT_FLAG: &str = "--bound-to";
 
 /// Start-up timeout. Three JVMs or Erlang VMs start slowly on few cores.
-const PATIENCE: Duration = Duration::from_secs(90);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The timeout of one readiness check, and the pause between two.
-const TRY_TIMEOUT: Duration = Duration::from_secs(10);
-const TRY_INTERVAL: Duration = Duration::from_millis(200);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Number of log lines to show when a server exits early.
-const WORDS_LINE_COUNT: usize = 8;
+const LOG_LINE_COUNT: usize = 8;
 
 /// The running servers, in start order.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Servers {
     pub(crate) fn new(dir: &Path, ports: Ports) -> Result<Self, Failure> {
         let is_taken = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_err();
         if let Some(port) = ports.all().find(is_taken) {
-            return Err(Failure::Taken(port));
+            return Err(Failure::PortInUse(port));
         }
         // The path must be absolute, because the servers run with it as their working directory.
         let home = dir.canonicalize().and_then(|dir| {
@@ -76,7 +76,7 @@ impl Servers {
         self.home.path()
     }
 
-    /// Writes a file that a server is to read.
+    /// Writes a file, such as a configuration, into the servers' directory.
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<PathBuf, Failure> {
         let path = self.home().join(name);
         let parent = path.parent().expect("a file in a directory");
@@ -108,34 +108,34 @@ impl Servers {
         Ok(())
     }
 
-    /// Retries `ask` until it succeeds. Fails if a server exits, or after `PATIENCE`.
-    pub(crate) async fn answer<T, E: Display>(
+    /// Retries `attempt` until it succeeds. Fails if a server exits, or after `STARTUP_TIMEOUT`.
+    pub(crate) async fn wait_for<T, E: Display>(
         &mut self,
-        mut ask: impl AsyncFnMut() -> Result<T, E>,
+        mut attempt: impl AsyncFnMut() -> Result<T, E>,
     ) -> Result<T, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
-            let error = match timeout(TRY_TIMEOUT, ask()).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            let error = match timeout(ATTEMPT_TIMEOUT, attempt()).await {
+                Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("nothing within {TRY_TIMEOUT:?}"),
+                Err(_) => format!("no reply within {ATTEMPT_TIMEOUT:?}"),
             };
             for server in &mut self.running {
                 if let Ok(Some(_)) = server.child.try_wait() {
-                    return Err(Failure::Ended {
+                    return Err(Failure::Exited {
                         name: server.name.clone(),
-                        words: last_lines(&server.log),
+                        log_tail: last_lines(&server.log),
                     });
                 }
             }
             if Instant::now() >= deadline {
-                return Err(Failure::Silent {
+                return Err(Failure::NotReady {
                     name: self.running[0].name.clone(),
-                    patience: PATIENCE,
+                    timeout: STARTUP_TIMEOUT,
                     error,
                 });
             }
-            sleep(TRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -156,7 +156,7 @@ impl Drop for Running {
 pub(crate) fn command(program: &Path) -> Result<Command, Failure> {
     let mut command = Command::new(std::env::current_exe().map_err(io("finding this program"))?);
     command
-        .args([BOUND, &std::process::id().to_string()])
+        .args([PARENT_FLAG, &std::process::id().to_string()])
         .arg(program);
     Ok(command)
 }
@@ -164,12 +164,12 @@ pub(crate) fn command(program: &Path) -> Result<Command, Failure> {
 /// If this process was started by `command`, sets the parent-death signal and execs the server.
 /// Returns `None` for a normal start, or the error if that fails.
 pub(crate) fn become_server() -> Option<io::Error> {
-    let mut words = std::env::args_os().skip(1);
-    if words.next()? != BOUND {
+    let mut args = std::env::args_os().skip(1);
+    if args.next()? != PARENT_FLAG {
         return None;
     }
-    let words: Vec<OsString> = words.collect();
-    let [parent, program, rest @ ..] = &words[..] else {
+    let args: Vec<OsString> = args.collect();
+    let [parent, program, rest @ ..] = &args[..] else {
         return Some(io::ErrorKind::InvalidInput.into());
     };
     if let Err(errno) = set_parent_process_death_signal(Some(Signal::KILL)) {
@@ -183,7 +183,7 @@ pub(crate) fn become_server() -> Option<io::Error> {
     }
 }
 
-/// Where `program` is: in one of `dirs`, or else on the PATH.
+/// Finds `program` in one of `dirs`, or else on the PATH.
 pub(crate) fn find(
     program: &'static str,
     dirs: &[&str],
@@ -195,13 +195,13 @@ pub(crate) fn find(
         .chain(std::env::split_paths(&path))
         .map(|dir| dir.join(program))
         .find(|path| path.is_file())
-        .ok_or(Failure::Absent { program, install })
+        .ok_or(Failure::NotInstalled { program, install })
 }
 
 fn last_lines(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
-    let from = lines.len().saturating_sub(WORDS_LINE_COUNT);
+    let from = lines.len().saturating_sub(LOG_LINE_COUNT);
     lines[from..].join("\n")
 }

@@ -14,7 +14,7 @@ use zookeeper_client::{Acls, Client, CreateMode};
 
 use crate::failure::Failure;
 use crate::requests::{Requests, Shape, Store};
-use crate::rival::{Durability, Facts, Ports, Rival, nodes};
+use crate::rival::{Durability, Ports, Rival, SystemInfo, nodes};
 use crate::servers::{Servers, command, find};
 
 const INSTALL: &str = "apt-get install zookeeper";
@@ -66,9 +66,9 @@ pub(crate) async fn start(
             .arg(config);
         servers.start(&name, command)?;
     }
-    let (port, version) = servers.answer(async || find_leader(ports).await).await?;
+    let (port, version) = servers.wait_for(async || find_leader(ports).await).await?;
     let client = servers
-        .answer(async || {
+        .wait_for(async || {
             let client = Client::connect(&format!("127.0.0.1:{port}")).await?;
             let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
             client.mkdir(PATH, &options).await?;
@@ -77,7 +77,7 @@ pub(crate) async fn start(
         .await?;
     Ok(Rival {
         target: Requests::new(&ZooKeeper { client }, shape),
-        facts: Facts {
+        info: SystemInfo {
             version,
             durability: Durability::Synced,
             settings: format!(
@@ -101,10 +101,10 @@ async fn find_leader(ports: Ports) -> Result<(u16, String), Box<dyn Error + Send
         let port = ports.client(number);
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.write_all(b"srvr").await?;
-        let mut told = String::new();
-        stream.read_to_string(&mut told).await?;
-        let value = |key: &str| told.lines().find_map(|line| line.strip_prefix(key));
-        let mode = value("Mode: ").ok_or_else(|| format!("{name} says: {told}"))?;
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await?;
+        let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
+        let mode = value("Mode: ").ok_or_else(|| format!("{name} says: {text}"))?;
         if mode == "leader" {
             let version = value("Zookeeper version: ").unwrap_or("unknown");
             let version = version.split(['-', ',']).next().unwrap_or_default();

@@ -27,7 +27,7 @@ const TIMEOUT: Nanos = Nanos::from_millis(60_000);
 /// their cost grows with its square.
 const UNSHARED_COUNT_MAX: usize = 1_000;
 
-/// What to run.
+/// The parameters of the gossip benchmark.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Plan {
     /// The cluster's size; at least 10.
@@ -177,7 +177,7 @@ impl<N: Network> Members for Cluster<N> {
     }
 }
 
-/// Members that run the shipped protocol.
+/// Starts a fully joined cluster of Ringwood's gossip.
 #[doc(hidden)]
 pub fn joined(network: impl Network, plan: Plan) -> impl Members {
     let mut cluster = Cluster::new(network, plan.members, plan.seed);

@@ -9,7 +9,7 @@ use crate::floor_report::FloorReport;
 use crate::rounding::latency;
 
 /// Minimum width of a segment that gets a label, in percent of the chart's width.
-const NAMED_PERCENT_MIN: f64 = 11.0;
+const LABEL_PERCENT_MIN: f64 = 11.0;
 
 /// A chart of horizontal bars.
 pub(super) struct Bars {
@@ -21,9 +21,9 @@ pub(super) struct Bars {
 #[derive(Clone, Copy)]
 pub(super) enum Scale {
     /// By duration: the longest bar fills the width.
-    Spans,
+    Absolute,
     /// By share of the bar: every bar fills the width.
-    Shares,
+    Relative,
 }
 
 /// One stacked bar.
@@ -114,8 +114,8 @@ impl Display for Bars {
         writeln!(f, "</figcaption>")?;
         for bar in &self.bars {
             let whole_us = match self.scale {
-                Scale::Spans => longest_us,
-                Scale::Shares => bar.us(),
+                Scale::Absolute => longest_us,
+                Scale::Relative => bar.us(),
             };
             writeln!(f, "<p>{}</p>\n<svg role=\"img\">", Text(&bar.name))?;
             let mut from = 0.0;
@@ -127,7 +127,7 @@ impl Display for Bars {
                     "<rect class=\"{class}\" x=\"{from:.2}%\" width=\"{width:.2}%\" height=\"100%\">\
                      <title>{name} {us:.1} us</title></rect>"
                 )?;
-                if width >= NAMED_PERCENT_MIN {
+                if width >= LABEL_PERCENT_MIN {
                     let middle = from + width / 2.0;
                     write!(f, "<text x=\"{middle:.2}%\" y=\"50%\">{name}</text>")?;
                 }

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_gets_out_of_its_element() {
+    fn escaped_text_cannot_close_its_element() {
         let name = r#"</script><b a="1">&"#;
         let text = Text(name).to_string();
         assert_eq!(text, "&lt;/script&gt;&lt;b a=&quot;1&quot;&gt;&amp;");

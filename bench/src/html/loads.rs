@@ -5,19 +5,22 @@ use std::iter::once;
 
 use super::bars::{Bar, Bars, Scale};
 use super::escape::Text;
-use super::plot::{Curve, Look, Over, Plot};
+use super::plot::{Curve, LineStyle, Plot, XAxis};
 use super::table::{Cell, Row, Table};
 use crate::breakdown::{Breakdown, Part};
-use crate::findings::{Beside, Load};
+use crate::findings::{Load, RunWithFloor};
 use crate::histogram::{BEYOND_COUNT_MIN, Quantile, Summary};
 use crate::intervals::Interval;
 use crate::report::Report;
 use crate::rounding;
 
 /// Compares each load that has one append in flight with the floor.
-pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
+pub(super) fn write_floor_comparison(
+    f: &mut fmt::Formatter<'_>,
+    loads: &[Load<'_>],
+) -> fmt::Result {
     for load in loads {
-        let Beside { run, floor, .. } = load.middle();
+        let RunWithFloor { run, floor, .. } = load.median_run();
         let Some(floor) = floor else { continue };
         writeln!(
             f,
@@ -30,7 +33,7 @@ pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fm
         let append = append.map(|breakdown| Bar::of_append(&load.label(), breakdown));
         let bars = append.into_iter().chain([Bar::of_floor(floor)]);
         let bars = Bars {
-            scale: Scale::Spans,
+            scale: Scale::Absolute,
             bars: bars.collect(),
         };
         write!(f, "{bars}")?;
@@ -44,16 +47,16 @@ pub(super) fn write_beside(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fm
             "ratio",
             "verdict",
         ];
-        let row = |(at, beside): (usize, &Beside<'_>)| Row {
+        let row = |(at, paired): (usize, &RunWithFloor<'_>)| Row {
             name: (at + 1).to_string(),
             cells: vec![
-                Cell::Figure(beside.floor.map(|floor| floor.floor_us)),
-                Cell::Figure(beside.run.response.p50_us),
-                Cell::Ratio(beside.p50_ratio()),
-                Cell::Figure(beside.floor.and_then(|floor| floor.floor_p99_us)),
-                Cell::Figure(beside.run.response.p99_us),
-                Cell::Ratio(beside.p99_ratio()),
-                Cell::Verdict(beside.run.verdict()),
+                Cell::Figure(paired.floor.map(|floor| floor.floor_us)),
+                Cell::Figure(paired.run.response.p50_us),
+                Cell::Ratio(paired.p50_ratio()),
+                Cell::Figure(paired.floor.and_then(|floor| floor.floor_p99_us)),
+                Cell::Figure(paired.run.response.p99_us),
+                Cell::Ratio(paired.p99_ratio()),
+                Cell::Verdict(paired.run.verdict()),
             ],
         };
         let caption = "Each run and the floor measured just before it, us";
@@ -79,16 +82,16 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
          {plot}{}",
         plot.table()
     )?;
-    let columns = first.middle().run.response.columns();
+    let columns = first.median_run().run.response.columns();
     let columns = columns.iter().map(|(head, _)| *head);
     let head = ["load", "acked/s"].into_iter().chain(columns);
     let rows = loads.iter().flat_map(|load| {
-        let Beside {
+        let RunWithFloor {
             run,
             hiccups,
             append_to_reader,
             ..
-        } = load.middle();
+        } = load.median_run();
         let row = |name: &str, rate, summary: &Summary, verdict| Row {
             name: name.into(),
             cells: once(rate)
@@ -96,7 +99,7 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
                 .chain([Cell::Verdict(verdict)])
                 .collect(),
         };
-        let below = |name, summary| row(name, Cell::Words(String::new()), summary, String::new());
+        let below = |name, summary| row(name, Cell::Text(String::new()), summary, String::new());
         let rate = Cell::Figure(Some(run.acked_per_s));
         once(row(&load.name, rate, &run.response, run.verdict()))
             .chain(append_to_reader.map(|summary| below("\u{2003}append to reader", summary)))
@@ -113,15 +116,15 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
     writeln!(f, "</ul>")
 }
 
-/// Lists each distinct text from `said` once, with the names of the loads that it applies to.
+/// Lists each distinct text from `texts_of` once, with the names of the loads that it applies to.
 fn write_grouped(
     f: &mut fmt::Formatter<'_>,
     loads: &[Load<'_>],
-    said: impl Fn(&Report) -> Vec<String>,
+    texts_of: impl Fn(&Report) -> Vec<String>,
 ) -> fmt::Result {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for load in loads {
-        for text in said(load.middle().run) {
+        for text in texts_of(load.median_run().run) {
             match groups.iter_mut().find(|(earlier, _)| *earlier == text) {
                 Some((_, names)) => names.push(&load.name),
                 None => groups.push((text, vec![&load.name])),
@@ -140,8 +143,8 @@ fn write_grouped(
 
 /// Plots latency by percentile for each load, and the floor's p50 and p99.
 fn distributions(loads: &[Load<'_>]) -> Plot {
-    let runs = || loads.iter().map(Load::middle);
-    let longest = runs().map(|beside| &beside.run.distribution);
+    let runs = || loads.iter().map(Load::median_run);
+    let longest = runs().map(|paired| &paired.run.distribution);
     let longest = longest.max_by_key(|points| points.len());
     let points = longest.into_iter().flatten().map(|point| point.percent);
     let points: Vec<f64> = points.collect();
@@ -150,18 +153,18 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
         points.iter().map(|it| Some(at(it)?.us)).collect()
     };
     let of_loads = loads.iter().enumerate().flat_map(|(colour, load)| {
-        let Beside { run, hiccups, .. } = load.middle();
-        let curve = |name, known, look| Curve {
+        let RunWithFloor { run, hiccups, .. } = load.median_run();
+        let curve = |name, known, style| Curve {
             name,
             us: at_points(known),
-            look,
+            style,
             colour,
         };
         let name = format!("hiccups during {}", load.name);
-        once(curve(load.label(), &run.distribution, Look::Line))
-            .chain(hiccups.map(|it| curve(name, &it.distribution, Look::Dotted)))
+        once(curve(load.label(), &run.distribution, LineStyle::Line))
+            .chain(hiccups.map(|it| curve(name, &it.distribution, LineStyle::Dotted)))
     });
-    let of_floor = runs().find_map(|beside| beside.floor).map(|floor| Curve {
+    let of_floor = runs().find_map(|paired| paired.floor).map(|floor| Curve {
         name: "floor".into(),
         us: (points.iter())
             .map(|percent| match percent {
@@ -170,12 +173,12 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
                 _ => None,
             })
             .collect(),
-        look: Look::Dashes,
+        style: LineStyle::Dashes,
         colour: 0,
     });
     Plot {
         caption: "Latency by percentile".into(),
-        over: Over::Percent,
+        x_axis: XAxis::Percent,
         curves: of_loads.chain(of_floor).collect(),
         points,
         mark: None,
@@ -200,7 +203,7 @@ pub(super) fn write_time(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt:
 }
 
 fn over_time(load: &Load<'_>) -> Plot {
-    let intervals = &load.middle().run.intervals;
+    let intervals = &load.median_run().run.intervals;
     let percentiles: [(_, fn(&Interval) -> _); 4] = [
         ("p50", |interval| interval.p50_us),
         ("p90", |interval| interval.p90_us),
@@ -211,24 +214,24 @@ fn over_time(load: &Load<'_>) -> Plot {
     let curves = curves.map(|(colour, (name, us))| Curve {
         name: name.into(),
         us: intervals.iter().map(us).collect(),
-        look: Look::Line,
+        style: LineStyle::Line,
         colour,
     });
-    let hiccups = load.middle().hiccups.map(|hiccups| Curve {
+    let hiccups = load.median_run().hiccups.map(|hiccups| Curve {
         name: "longest hiccup".into(),
         us: (0..intervals.len())
             .map(|at| *hiccups.interval_max_us.get(at)?)
             .collect(),
-        look: Look::Dotted,
+        style: LineStyle::Dotted,
         colour: 3,
     });
     // Omit empty curves: short intervals may all have too few samples for a p99.
-    let is_told = |curve: &Curve| curve.us.iter().any(Option::is_some);
+    let has_values = |curve: &Curve| curve.us.iter().any(Option::is_some);
     Plot {
         caption: load.label(),
-        over: Over::Seconds,
+        x_axis: XAxis::Seconds,
         points: intervals.iter().map(|interval| interval.at_s).collect(),
-        curves: curves.chain(hiccups).filter(is_told).collect(),
+        curves: curves.chain(hiccups).filter(has_values).collect(),
         mark: None,
         range_us: None,
     }
@@ -236,12 +239,15 @@ fn over_time(load: &Load<'_>) -> Plot {
 
 /// Writes the latency breakdown of each load, as bars and as a table.
 pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
-    let told = loads.iter().filter_map(|load| {
-        let breakdown = load.middle().run.breakdown.as_ref()?;
+    let labelled = loads.iter().filter_map(|load| {
+        let breakdown = load.median_run().run.breakdown.as_ref()?;
         Some((load.label(), breakdown))
     });
-    let (names, breakdowns): (Vec<String>, Vec<&Breakdown>) = told.unzip();
-    let parts: Vec<Vec<Part>> = breakdowns.iter().map(|told| told.parts()).collect();
+    let (names, breakdowns): (Vec<String>, Vec<&Breakdown>) = labelled.unzip();
+    let parts: Vec<Vec<Part>> = breakdowns
+        .iter()
+        .map(|breakdown| breakdown.parts())
+        .collect();
     let Some(first) = parts.first() else {
         return Ok(());
     };
@@ -250,7 +256,7 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
         name: format!("{}{}", "\u{2003}".repeat(part.depth), part.name),
         cells: (parts.iter())
             .map(|parts| {
-                Cell::Words(format!(
+                Cell::Text(format!(
                     "{} ({:.0} %)",
                     rounding::figure(parts[at].us),
                     parts[at].percent
@@ -260,9 +266,9 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
     };
     let bars = names.iter().zip(&breakdowns);
     let bars = Bars {
-        scale: Scale::Shares,
+        scale: Scale::Relative,
         bars: bars
-            .map(|(name, told)| Bar::of_append(name, told))
+            .map(|(name, breakdown)| Bar::of_append(name, breakdown))
             .collect(),
     };
     let caption = "Mean time per stage of sampled appends (us), and share of the total";

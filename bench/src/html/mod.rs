@@ -17,7 +17,7 @@ mod tests;
 use std::fmt::{self, Display};
 
 use self::escape::Text;
-use self::plot::{Curve, Look, Over, Plot};
+use self::plot::{Curve, LineStyle, Plot, XAxis};
 use self::table::{Cell, Row, Table};
 use crate::findings::Findings;
 use crate::hiccups::Hiccups;
@@ -62,7 +62,7 @@ impl Display for Html<'_> {
             writeln!(f, "<p class=\"note\">{}</p>", Text(first))?;
         }
         self.write_headlines(f)?;
-        loads::write_beside(f, &loads)?;
+        loads::write_floor_comparison(f, &loads)?;
         loads::write_latencies(f, &loads)?;
         self.0
             .sweeps()
@@ -72,7 +72,7 @@ impl Display for Html<'_> {
         self.0
             .comparisons()
             .try_for_each(|comparison| rivals::write_rivals(f, comparison))?;
-        origin::write_origin(f, self.0, &environments)?;
+        origin::write_environment(f, self.0, &environments)?;
         writeln!(
             f,
             "<script>/*\n{PLOT_LICENCE}\n*/\n{PLOT_SCRIPT}</script>\n<script>\n{script}</script>\n\
@@ -102,24 +102,24 @@ impl Html<'_> {
 
 fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -> fmt::Result {
     let runs = &sweep.runs;
-    let curve = |name: &str, look, colour, us: fn(&Report) -> Option<f64>| Curve {
+    let curve = |name: &str, style, colour, us: fn(&Report) -> Option<f64>| Curve {
         name: name.into(),
         us: runs.iter().map(us).collect(),
-        look,
+        style,
         colour,
     };
     let rate = |run: &Report| run.rate_per_s.unwrap_or(0) as f64;
     let plot = Plot {
         caption: "Latency by rate".into(),
-        over: Over::Rate,
+        x_axis: XAxis::Rate,
         points: runs.iter().map(rate).collect(),
         curves: vec![
-            curve("p50", Look::Line, 0, |run| run.response.p50_us),
-            curve("p99", Look::Line, 2, |run| run.response.p99_us),
-            curve("invalid p50", Look::Dots, 0, |run| {
+            curve("p50", LineStyle::Line, 0, |run| run.response.p50_us),
+            curve("p99", LineStyle::Line, 2, |run| run.response.p99_us),
+            curve("invalid p50", LineStyle::Dots, 0, |run| {
                 run.invalid.as_ref().and(run.p50_us)
             }),
-            curve("invalid p99", Look::Dots, 0, |run| {
+            curve("invalid p99", LineStyle::Dots, 0, |run| {
                 run.invalid.as_ref().and(run.response.p99_us)
             }),
             Curve {
@@ -127,7 +127,7 @@ fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -
                 us: (0..runs.len())
                     .map(|at| Some(hiccups.get(at)?.summary.max_us))
                     .collect(),
-                look: Look::Dotted,
+                style: LineStyle::Dotted,
                 colour: 2,
             },
         ],

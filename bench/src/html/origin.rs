@@ -20,7 +20,7 @@ pub(super) fn environments(findings: &Findings) -> Vec<&Environment> {
 }
 
 /// Writes the machines, the floor's parts, and the commands that reproduce the measurements.
-pub(super) fn write_origin(
+pub(super) fn write_environment(
     f: &mut fmt::Formatter<'_>,
     findings: &Findings,
     environments: &[&Environment],
@@ -65,7 +65,7 @@ fn row_of(environment: &Environment) -> Row {
             format!("{one} {five} {fifteen}"),
             format!("{} {}", environment.version, environment.profile),
         ]
-        .map(Cell::Words)
+        .map(Cell::Text)
         .into(),
     }
 }
@@ -76,7 +76,7 @@ fn parts_of(floor: &FloorReport) -> Table {
         cells: vec![
             Cell::Figure(Some(part.p50_us)),
             Cell::Figure(part.p99_us),
-            Cell::Words(format!("{:.1} to {:.1}", part.p50_us_min, part.p50_us_max)),
+            Cell::Text(format!("{:.1} to {:.1}", part.p50_us_min, part.p50_us_max)),
         ],
     };
     let head = ["part", "p50", "p99", "p50 by round"];

@@ -14,7 +14,7 @@ use super::table::{Cell, Row, Table};
 pub(super) struct Plot {
     #[serde(skip)]
     pub(super) caption: String,
-    pub(super) over: Over,
+    pub(super) x_axis: XAxis,
     pub(super) points: Vec<f64>,
     pub(super) curves: Vec<Curve>,
     /// An x value to highlight, and its label.
@@ -26,7 +26,7 @@ pub(super) struct Plot {
 /// The quantity on the x axis.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Over {
+pub(super) enum XAxis {
     /// Percentiles, with p90, p99, p99.9 and so on equally spaced.
     Percent,
     Seconds,
@@ -39,7 +39,7 @@ pub(super) enum Over {
 pub(super) struct Curve {
     pub(super) name: String,
     pub(super) us: Vec<Option<f64>>,
-    pub(super) look: Look,
+    pub(super) style: LineStyle,
     /// Index into the page's colour palette.
     pub(super) colour: usize,
 }
@@ -47,7 +47,7 @@ pub(super) struct Curve {
 /// How a curve is drawn.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Look {
+pub(super) enum LineStyle {
     Line,
     /// A dashed reference line, drawn across missing values.
     Dashes,
@@ -57,7 +57,7 @@ pub(super) enum Look {
     Dots,
 }
 
-impl Over {
+impl XAxis {
     fn head(self) -> &'static str {
         match self {
             Self::Percent => "percentile",
@@ -69,7 +69,7 @@ impl Over {
 
 impl Plot {
     /// The plot's data as a collapsible table.
-    pub(super) fn table(&self) -> Folded {
+    pub(super) fn table(&self) -> Collapsible {
         let row = |(at, point): (usize, &f64)| Row {
             name: point.to_string(),
             cells: (self.curves.iter())
@@ -77,9 +77,9 @@ impl Plot {
                 .collect(),
         };
         let names = self.curves.iter().map(|curve| &*curve.name);
-        let head = [self.over.head()].into_iter().chain(names);
+        let head = [self.x_axis.head()].into_iter().chain(names);
         let rows = self.points.iter().enumerate().map(row);
-        Folded {
+        Collapsible {
             summary: format!("{} as a table", self.caption),
             table: Table::new("us", head, rows),
         }
@@ -89,7 +89,7 @@ impl Plot {
     pub(super) fn extremes_us(&self) -> Option<[f64; 2]> {
         let all = self.curves.iter().flat_map(|curve| &curve.us).flatten();
         let all = all.map(|us| [*us, *us]);
-        all.reduce(|[least, most], [us, _]| [least.min(us), most.max(us)])
+        all.reduce(|[min, max], [us, _]| [min.min(us), max.max(us)])
     }
 }
 
@@ -108,12 +108,12 @@ impl Display for Plot {
 }
 
 /// A table that starts expanded. The script collapses it after drawing the plot.
-pub(super) struct Folded {
+pub(super) struct Collapsible {
     summary: String,
     table: Table,
 }
 
-impl Display for Folded {
+impl Display for Collapsible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,

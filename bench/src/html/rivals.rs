@@ -41,13 +41,13 @@ fn row_of(rival: &Rival, row: &RivalRow, scale: Scale) -> Row {
     Row {
         name: rival.system.clone(),
         cells: vec![
-            Cell::Words(row.load.clone()),
-            Cell::Words(row.unit.clone()),
+            Cell::Text(row.load.clone()),
+            Cell::Text(row.unit.clone()),
             Cell::Figure(row.figure),
             Cell::Figure(row.ringwood),
             Cell::Ratio(row.ratio),
-            Cell::Words(range.map_or(String::new(), |(min, max)| format!("{min:.2} to {max:.2}"))),
-            Cell::Drawn(scale.draw(row).to_string()),
+            Cell::Text(range.map_or(String::new(), |(min, max)| format!("{min:.2} to {max:.2}"))),
+            Cell::Markup(scale.draw(row).to_string()),
         ],
     }
 }
@@ -68,8 +68,8 @@ fn write_facts(f: &mut fmt::Formatter<'_>, rival: &Rival) -> fmt::Result {
         "<li>{system} {version}: {durability}; {settings}; {} rounds",
         rival.rounds.len()
     )?;
-    let doubts = rival.rounds.iter().enumerate();
-    for (at, doubt) in doubts.filter_map(|(at, round)| Some((at, round.doubt.as_ref()?))) {
+    let rounds = rival.rounds.iter().enumerate();
+    for (at, doubt) in rounds.filter_map(|(at, round)| Some((at, round.doubt.as_ref()?))) {
         write!(f, "<br>round {} excluded: {}", at + 1, Text(doubt))?;
     }
     writeln!(f, "</li>")
@@ -84,8 +84,8 @@ struct Scale {
 
 impl Scale {
     fn of<'a>(rows: impl Iterator<Item = &'a RivalRow>) -> Self {
-        let told = rows.flat_map(|row| [row.ratio, row.ratio_min, row.ratio_max]);
-        let places = told.flatten().filter_map(place);
+        let ratios = rows.flat_map(|row| [row.ratio, row.ratio_min, row.ratio_max]);
+        let places = ratios.flatten().filter_map(place);
         let (from, to) = places.fold((0.0, 0.0), |(from, to): (f64, f64), place| {
             (from.min(place), to.max(place))
         });

@@ -24,11 +24,11 @@ pub(super) enum Cell {
     /// A ratio, shown as `1.25x`; `None` is n/a.
     Ratio(Option<f64>),
     /// Text, which is escaped.
-    Words(String),
+    Text(String),
     /// "valid", or "invalid" and why.
     Verdict(String),
     /// Markup that is not escaped, so it must be generated from numbers only.
-    Drawn(String),
+    Markup(String),
 }
 
 impl Table {
@@ -57,7 +57,7 @@ impl Display for Table {
                 .first()
                 .and_then(|row| row.cells.get(at.wrapping_sub(1)));
             let class = match below {
-                Some(Cell::Words(_) | Cell::Verdict(_)) => " class=\"words\"",
+                Some(Cell::Text(_) | Cell::Verdict(_)) => " class=\"words\"",
                 _ => "",
             };
             write!(f, "<th scope=\"col\"{class}>{}</th>", Text(head))?;
@@ -78,8 +78,8 @@ impl Display for Cell {
             Self::Figure(Some(figure)) => write!(f, "<td>{}</td>", rounding::figure(*figure)),
             Self::Ratio(Some(ratio)) => write!(f, "<td>{ratio:.2}x</td>"),
             Self::Figure(None) | Self::Ratio(None) => write!(f, "<td>n/a</td>"),
-            Self::Drawn(markup) => write!(f, "<td>{markup}</td>"),
-            Self::Words(words) => write!(f, "<td class=\"words\">{}</td>", Text(words)),
+            Self::Markup(markup) => write!(f, "<td>{markup}</td>"),
+            Self::Text(words) => write!(f, "<td class=\"words\">{}</td>", Text(words)),
             Self::Verdict(verdict) => {
                 let class = match verdict.starts_with("invalid") {
                     true => "words invalid",

@@ -77,7 +77,7 @@ fn a_page_has_every_part_and_brings_all_that_it_needs() {
         ]
     );
     let plots = plots(&elements);
-    let over: Vec<_> = plots.iter().map(|plot| &plot["over"]).collect();
+    let over: Vec<_> = plots.iter().map(|plot| &plot["x_axis"]).collect();
     assert_eq!(over, ["percent", "rate", "seconds", "seconds"]);
     assert_eq!(plots[1]["mark"][0], 20_000.0);
     let hiccups = &plots[0]["curves"][1];

@@ -165,7 +165,7 @@ impl<N: Network> Members for FocaMembers<N> {
         self.host.network.now()
     }
 
-    /// foca returns errors for late and unexpected packets, and carries on.
+    /// Ignores foca's errors: it returns them for late and unexpected packets, and keeps working.
     fn run(&mut self, span: Nanos) {
         let (end, host) = (self.now().after(span), &mut self.host);
         while host.network.now() < end {

@@ -5,7 +5,7 @@
 
 use ringwood_compare::{RECORD_SIZE, Record};
 
-/// Nodes of each cluster.
+/// Number of nodes in each cluster.
 pub(crate) const NODE_COUNT: usize = 3;
 
 /// Three nodes of one Raft implementation. The first is the leader.
@@ -22,7 +22,7 @@ pub(crate) trait Cluster {
 ///
 /// # Panics
 /// If any node does not see all records committed.
-pub(crate) fn play(
+pub(crate) fn run_workload(
     mut cluster: impl Cluster,
     record_count: usize,
     batch_size: usize,
@@ -38,6 +38,6 @@ pub(crate) fn play(
     assert_eq!(
         cluster.committed(),
         [appended_count; NODE_COUNT],
-        "every node knows all to be committed"
+        "a node has not committed all records"
     );
 }

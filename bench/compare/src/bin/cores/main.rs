@@ -23,7 +23,7 @@ use clap::{Parser, ValueEnum};
 use serde::Serialize;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-use crate::cluster::play;
+use crate::cluster::run_workload;
 use crate::openraft::OpenRaft;
 use crate::raft_rs::RaftRs;
 use crate::report::Report;
@@ -57,7 +57,7 @@ struct Args {
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     output: Output,
 
-    /// Be one of the processes that are measured
+    /// Run as a measured child process
     #[arg(long, hide = true)]
     measured: bool,
 }
@@ -89,19 +89,23 @@ enum Core {
 impl Core {
     /// The name used on the command line.
     fn name(self) -> String {
-        let value = self.to_possible_value().expect("none is hidden");
+        let value = self.to_possible_value().expect("no variant is skipped");
         value.get_name().to_owned()
     }
 
     /// Runs a cluster of this implementation in this process.
-    fn play(self, record_count: usize, batch_size: usize) {
+    fn run_workload(self, record_count: usize, batch_size: usize) {
         match self {
-            Self::Ringwood => play(Ringwood::start(), record_count, batch_size, batch_size),
-            Self::RingwoodSingle => play(Ringwood::start(), record_count, batch_size, 1),
-            Self::RaftRs => play(RaftRs::start(), record_count, batch_size, 1),
-            Self::RaftRsPacked => play(RaftRs::start(), record_count, batch_size, batch_size),
-            Self::Openraft => play(OpenRaft::start(), record_count, batch_size, 1),
-            Self::OpenraftPacked => play(OpenRaft::start(), record_count, batch_size, batch_size),
+            Self::Ringwood => run_workload(Ringwood::start(), record_count, batch_size, batch_size),
+            Self::RingwoodSingle => run_workload(Ringwood::start(), record_count, batch_size, 1),
+            Self::RaftRs => run_workload(RaftRs::start(), record_count, batch_size, 1),
+            Self::RaftRsPacked => {
+                run_workload(RaftRs::start(), record_count, batch_size, batch_size)
+            }
+            Self::Openraft => run_workload(OpenRaft::start(), record_count, batch_size, 1),
+            Self::OpenraftPacked => {
+                run_workload(OpenRaft::start(), record_count, batch_size, batch_size)
+            }
         }
     }
 }
@@ -113,7 +117,7 @@ fn main() -> ExitCode {
         cores => cores,
     };
     if args.measured {
-        cores[0].play(args.records, args.batch);
+        cores[0].run_workload(args.records, args.batch);
         let counted = ALLOCATOR.stats();
         println!("{}", counted.allocations + counted.reallocations);
         return ExitCode::SUCCESS;

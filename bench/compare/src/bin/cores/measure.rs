@@ -104,7 +104,7 @@ fn total(output: &Output, instrument: Instrument) -> Option<Total> {
 }
 
 /// Parses callgrind's summary line: `==1234== Collected : 5678`.
-fn collected(told: &str) -> Option<u64> {
-    let (_, count) = told.split_once("Collected :")?;
+fn collected(stderr: &str) -> Option<u64> {
+    let (_, count) = stderr.split_once("Collected :")?;
     count.lines().next()?.trim().parse().ok()
 }

@@ -38,7 +38,6 @@ impl Display for Records {
     }
 }
 
-/// Three nodes of openraft.
 pub(crate) struct OpenRaft {
     runtime: Runtime,
     nodes: Vec<Node>,
@@ -51,7 +50,7 @@ impl OpenRaft {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build();
-        let runtime = runtime.expect("a thread is there");
+        let runtime = runtime.expect("a runtime");
         let machines: [Machine; NODE_COUNT] = Default::default();
         let nodes = runtime.block_on(start_nodes(&machines));
         Self {
@@ -69,7 +68,7 @@ async fn start_nodes(machines: &[Machine]) -> Vec<Node> {
         snapshot_policy: SnapshotPolicy::Never,
         ..Config::default()
     };
-    let config = Arc::new(config.validate().expect("a sound configuration"));
+    let config = Arc::new(config.validate().expect("a valid configuration"));
     let network = Network::default();
     let mut nodes = Vec::new();
     for (id, machine) in (0..).zip(machines) {
@@ -79,10 +78,10 @@ async fn start_nodes(machines: &[Machine]) -> Vec<Node> {
     }
     network.connect(&nodes);
     let voters: BTreeSet<u64> = (0..NODE_COUNT as u64).collect();
-    let begun = nodes[0].initialize(voters).await;
-    begun.expect("an empty log");
+    let initialised = nodes[0].initialize(voters).await;
+    initialised.expect("an empty log");
     let elected = nodes[0].wait(None).current_leader(0, "the first").await;
-    elected.expect("nobody else stands");
+    elected.expect("the first node wins the election");
     nodes
 }
 
@@ -93,8 +92,8 @@ impl Cluster for OpenRaft {
             let written = self.nodes[0].client_write_many(entries.iter().map(entry));
             written.await?.try_collect::<Vec<_>>().await
         });
-        for written in written.expect("it runs") {
-            written.expect("it leads");
+        for written in written.expect("the node is running") {
+            written.expect("the first node is the leader");
         }
     }
 
@@ -103,7 +102,7 @@ impl Cluster for OpenRaft {
             let last = self.machines[0].last_index();
             for node in &self.nodes {
                 let applied = node.wait(None).applied_index_at_least(last, "all").await;
-                applied.expect("it runs");
+                applied.expect("the node is running");
             }
         });
         self.machines.each_ref().map(Machine::record_count)

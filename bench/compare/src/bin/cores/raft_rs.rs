@@ -15,7 +15,6 @@ use crate::cluster::{Cluster, NODE_COUNT};
 /// Maximum message size, the same as in TiKV.
 const MESSAGE_SIZE_MAX: u64 = 1 << 20;
 
-/// Three nodes of raft-rs.
 pub(crate) struct RaftRs {
     nodes: [Node; NODE_COUNT],
 }
@@ -48,7 +47,7 @@ impl RaftRs {
             }
             for message in messages.drain(..) {
                 let node = &mut self.nodes[message.to as usize - 1];
-                node.raw.step(message).expect("a sound message");
+                node.raw.step(message).expect("a valid message");
             }
         }
     }
@@ -66,7 +65,7 @@ impl Cluster for RaftRs {
         message.set_entries(entries.iter().map(entry).collect());
         // What `RawNode::propose` does for one entry.
         let stepped = self.nodes[0].raw.raft.step(message);
-        stepped.expect("it leads");
+        stepped.expect("the first node is the leader");
         self.settle();
     }
 
@@ -89,7 +88,7 @@ impl Node {
         let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], vec![]));
         let logger = Logger::root(Discard, o!());
         Self {
-            raw: RawNode::new(&config, storage, &logger).expect("a sound configuration"),
+            raw: RawNode::new(&config, storage, &logger).expect("a valid configuration"),
             committed_count: 0,
         }
     }

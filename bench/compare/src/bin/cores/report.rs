@@ -30,7 +30,7 @@ struct Row {
 }
 
 impl Report {
-    /// Measures one core after the other.
+    /// Measures each implementation in turn.
     pub(crate) fn measure(
         cores: &[Core],
         record_count: usize,
@@ -65,14 +65,14 @@ impl Report {
     }
 
     fn cells(&self, row: &Row) -> [String; 4] {
-        let tell = |value: Option<f64>, digits| {
+        let format_value = |value: Option<f64>, digits| {
             value.map_or("n/a".to_owned(), |value| format!("{value:.digits$}"))
         };
         [
             row.core.name(),
-            tell(row.cost.instructions, 0),
-            tell(self.ratio(row), 2),
-            tell(Some(row.cost.allocations), 2),
+            format_value(row.cost.instructions, 0),
+            format_value(self.ratio(row), 2),
+            format_value(Some(row.cost.allocations), 2),
         ]
     }
 }
@@ -81,7 +81,7 @@ impl fmt::Display for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
-        table.set_header(["CORE", "INSTRUCTIONS", "BY RINGWOOD'S", "ALLOCATIONS"]);
+        table.set_header(["CORE", "INSTRUCTIONS", "VS RINGWOOD", "ALLOCATIONS"]);
         for row in &self.cores {
             table.add_row(self.cells(row));
         }

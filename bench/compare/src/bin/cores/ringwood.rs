@@ -17,10 +17,9 @@ use ringwood_core::raft::{AppendRequest, BlockId, Bounds, Config, Message, Outbo
 
 use crate::cluster::{Cluster, NODE_COUNT};
 
-/// The one log.
+/// The id of the only log.
 const GROUP: GroupId = GroupId(1);
 
-/// Three nodes of Ringwood.
 pub(crate) struct Ringwood {
     nodes: [Node; NODE_COUNT],
     /// Frozen once a leader is elected, so that no timeout fires.
@@ -28,7 +27,7 @@ pub(crate) struct Ringwood {
 }
 
 /// A message between two nodes.
-struct Letter {
+struct Envelope {
     from: NodeId,
     to: NodeId,
     content: Content,
@@ -36,12 +35,15 @@ struct Letter {
 
 enum Content {
     Message(Message),
-    Blocks { claim: Claim, blocks: Vec<Bytes> },
+    Blocks {
+        fields: AppendEntries,
+        blocks: Vec<Bytes>,
+    },
 }
 
 /// The fields of an AppendEntries request, other than its entries.
 #[derive(Clone, Copy)]
-struct Claim {
+struct AppendEntries {
     term: Term,
     prev_index: Index,
     prev_term: Term,
@@ -51,7 +53,7 @@ struct Claim {
 /// A range of blocks to send to a peer.
 struct Replicate {
     to: NodeId,
-    claim: Claim,
+    fields: AppendEntries,
     first: Index,
     last: Index,
 }
@@ -73,22 +75,25 @@ impl Ringwood {
         let mut cluster = Self { nodes, now };
         cluster.nodes[0].call(|raft, out| raft.tick(now, out));
         cluster.settle();
-        assert!(cluster.nodes[0].raft.is_leader(), "nobody else stands");
+        assert!(
+            cluster.nodes[0].raft.is_leader(),
+            "the first node wins the election"
+        );
         cluster
     }
 
     /// Delivers messages until none are left.
     fn settle(&mut self) {
-        let mut letters = Vec::new();
+        let mut envelopes = Vec::new();
         loop {
             for node in &mut self.nodes {
-                node.end_turn(self.now, &mut letters);
+                node.end_turn(self.now, &mut envelopes);
             }
-            if letters.is_empty() {
+            if envelopes.is_empty() {
                 return;
             }
-            for letter in letters.drain(..) {
-                self.nodes[letter.to.0 as usize - 1].receive(self.now, letter);
+            for envelope in envelopes.drain(..) {
+                self.nodes[envelope.to.0 as usize - 1].receive(self.now, envelope);
             }
         }
     }
@@ -104,13 +109,16 @@ impl Cluster for Ringwood {
 
     fn committed(&mut self) -> [u64; NODE_COUNT] {
         let [leader, followers @ ..] = &mut self.nodes;
-        let beat = leader.raft.beat().expect("it leads");
+        let beat = leader.raft.beat().expect("the first node is the leader");
         for follower in followers {
             follower.call(|raft, out| raft.on_beat(self.now, leader.id, &beat, out));
         }
         self.nodes.each_ref().map(|node| {
             let committed = node.raft.tail().base_at(node.raft.commit());
-            committed.expect("the tail keeps it").next_offset.0
+            committed
+                .expect("the commit index is in the tail")
+                .next_offset
+                .0
         })
     }
 }
@@ -147,7 +155,7 @@ impl Node {
     fn propose_no_op(&mut self) {
         let start = self.block_start(BlockKind::NoOp);
         let place = self.journal.begin_block(start, 0);
-        place.expect("a journal with room");
+        place.expect("the journal has space");
         let entry = self.journal.finish_block().expect("a no-op is never empty");
         self.raft.propose(entry);
     }
@@ -167,17 +175,17 @@ impl Node {
 
     /// Calls Raft, then performs or queues its outputs.
     fn call<R>(&mut self, call: impl FnOnce(&mut Raft, &mut Outbox) -> R) -> R {
-        self.outbox.lsn = self.journal.open_lsn().expect("a journal with room");
+        self.outbox.lsn = self.journal.open_lsn().expect("the journal has space");
         let result = call(&mut self.raft, &mut self.outbox);
         let mut list = std::mem::take(&mut self.outbox.list);
         for output in list.drain(..) {
-            self.carry_out(output);
+            self.perform(output);
         }
         self.outbox.list = list;
         result
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn perform(&mut self, output: Output) {
         match output {
             Output::Persist(hard) => self.journal.put_hard_state(GROUP, hard),
             // Messages leave at the end of the turn, when everything is already durable.
@@ -191,7 +199,7 @@ impl Node {
                 last,
                 commit,
             } => {
-                let claim = Claim {
+                let fields = AppendEntries {
                     term,
                     prev_index,
                     prev_term,
@@ -199,7 +207,7 @@ impl Node {
                 };
                 self.replicates.push(Replicate {
                     to,
-                    claim,
+                    fields,
                     first,
                     last,
                 });
@@ -211,26 +219,26 @@ impl Node {
     }
 
     /// Ends a turn: replicates new blocks, stores the journal, and sends the queued messages.
-    fn end_turn(&mut self, now: Nanos, letters: &mut Vec<Letter>) {
+    fn end_turn(&mut self, now: Nanos, envelopes: &mut Vec<Envelope>) {
         self.call(|raft, out| raft.flush(now, out));
         self.journal.seal();
         let from = self.id;
         for replicate in self.replicates.drain(..) {
             let indexes = replicate.first.0..=replicate.last.0;
             let block = |index| self.journal.block(self.raft.tail().entry(Index(index))?);
-            let blocks = indexes.map(|index| block(index).expect("it is in memory"));
+            let blocks = indexes.map(|index| block(index).expect("the block is in memory"));
             let content = Content::Blocks {
-                claim: replicate.claim,
+                fields: replicate.fields,
                 blocks: blocks.collect(),
             };
-            letters.push(Letter {
+            envelopes.push(Envelope {
                 from,
                 to: replicate.to,
                 content,
             });
         }
         self.store(now);
-        letters.extend(self.messages.drain(..).map(|(to, message)| Letter {
+        envelopes.extend(self.messages.drain(..).map(|(to, message)| Envelope {
             from,
             to,
             content: Content::Message(message),
@@ -252,19 +260,25 @@ impl Node {
         }
     }
 
-    fn receive(&mut self, now: Nanos, letter: Letter) {
-        let from = letter.from;
-        match letter.content {
+    fn receive(&mut self, now: Nanos, envelope: Envelope) {
+        let from = envelope.from;
+        match envelope.content {
             Content::Message(message) => {
                 self.call(|raft, out| raft.step(now, from, message, out));
             }
-            Content::Blocks { claim, blocks } => self.take_blocks(now, from, &claim, &blocks),
+            Content::Blocks { fields, blocks } => self.receive_blocks(now, from, &fields, &blocks),
         }
     }
 
-    /// Checks all blocks, asks Raft which are new, and copies those.
-    fn take_blocks(&mut self, now: Nanos, from: NodeId, claim: &Claim, blocks: &[Bytes]) {
-        let check = |bytes| Block::check(bytes).expect("a sound block");
+    /// Validates all blocks, asks Raft which are new, and copies those into the journal.
+    fn receive_blocks(
+        &mut self,
+        now: Nanos,
+        from: NodeId,
+        fields: &AppendEntries,
+        blocks: &[Bytes],
+    ) {
+        let check = |bytes| Block::check(bytes).expect("a valid block");
         let checked: Vec<Block<'_>> = blocks.iter().map(|bytes| check(bytes)).collect();
         let block_id = |block: &Block<'_>| BlockId {
             index: block.header().index,
@@ -272,10 +286,10 @@ impl Node {
         };
         let ids: Vec<BlockId> = checked.iter().map(block_id).collect();
         let request = AppendRequest {
-            term: claim.term,
-            prev_index: claim.prev_index,
-            prev_term: claim.prev_term,
-            commit: claim.commit,
+            term: fields.term,
+            prev_index: fields.prev_index,
+            prev_term: fields.prev_term,
+            commit: fields.commit,
             blocks: &ids,
         };
         let accepted = self.call(|raft, out| raft.append_entries(now, from, &request, out));
@@ -283,7 +297,11 @@ impl Node {
             return;
         };
         let new = &checked[accepted.skip..];
-        let copy = |block| self.journal.copy_block(block).expect("a journal with room");
+        let copy = |block| {
+            self.journal
+                .copy_block(block)
+                .expect("the journal has space")
+        };
         let entries: Vec<Entry> = new.iter().map(copy).collect();
         self.call(|raft, out| raft.appended(now, &entries, out));
     }

@@ -7,11 +7,11 @@
 //! computed per round, and their median is reported.
 
 mod disk;
+mod measurement;
 mod raft_engine;
 mod report;
 mod ringwood;
 mod rounds;
-mod visit;
 
 use std::error::Error;
 use std::io::Write;

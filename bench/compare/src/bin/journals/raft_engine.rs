@@ -11,12 +11,11 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 use ringwood_compare::Record;
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 
-use crate::visit::Journal;
+use crate::measurement::Journal;
 
-/// The one log.
+/// The id of the only log.
 const GROUP: u64 = 1;
 
-/// An engine with one log.
 pub(crate) struct RaftEngine {
     engine: Engine,
     settings: String,
@@ -26,7 +25,7 @@ pub(crate) struct RaftEngine {
     /// The batch buffer, reused for every write.
     batch: LogBatch,
     /// Bytes that were written since the last release.
-    kept_size: u64,
+    unpurged_size: u64,
 }
 
 /// Tells the engine the entry type and how to get its index.
@@ -45,7 +44,7 @@ impl RaftEngine {
     pub(crate) fn new(dir: &Path, records: &[Record]) -> Result<Self, Box<dyn Error>> {
         let dir = dir
             .to_str()
-            .ok_or("raft-engine wants a directory whose name is UTF-8")?;
+            .ok_or("raft-engine needs a UTF-8 directory name")?;
         let config = Config {
             dir: dir.to_owned(),
             target_file_size: ReadableSize(JOURNAL_FILE_SIZE),
@@ -77,7 +76,7 @@ impl RaftEngine {
             entries: records.iter().map(entry).collect(),
             next_index: 1,
             batch: LogBatch::default(),
-            kept_size: 0,
+            unpurged_size: 0,
         })
     }
 }
@@ -94,16 +93,16 @@ impl Journal for RaftEngine {
             self.next_index += 1;
         }
         self.batch.add_entries::<Entries>(GROUP, entries)?;
-        self.kept_size += self.engine.write(&mut self.batch, true)? as u64;
+        self.unpurged_size += self.engine.write(&mut self.batch, true)? as u64;
         Ok(())
     }
 
     /// Purges once per file written. TiKV does so every ten seconds, on another thread.
     fn release(&mut self) -> Result<(), Box<dyn Error>> {
-        if self.kept_size >= JOURNAL_FILE_SIZE {
+        if self.unpurged_size >= JOURNAL_FILE_SIZE {
             self.engine.compact_to(GROUP, self.next_index);
             self.engine.purge_expired_files()?;
-            self.kept_size = 0;
+            self.unpurged_size = 0;
         }
         Ok(())
     }

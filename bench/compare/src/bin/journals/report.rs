@@ -11,8 +11,8 @@ use ringwood_bench::repeats::Spread;
 use ringwood_compare::RECORD_SIZE;
 use serde::Serialize;
 
+use crate::measurement::Measurement;
 use crate::rounds::{Loads, Pair, Round};
-use crate::visit::Visit;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
@@ -40,15 +40,21 @@ struct Row {
 }
 
 /// A metric's name, and the function that computes it.
-type Figure = (&'static str, fn(&Visit) -> Option<f64>);
+type Figure = (&'static str, fn(&Measurement) -> Option<f64>);
 
 const FIGURES: [Figure; 6] = [
-    ("batches/s", |visit| Some(visit.batches_per_s())),
-    ("entries/s", |visit| Some(visit.entries_per_s())),
-    ("us a batch, p50", |visit| visit.percentile_us(Share::P50)),
-    ("us a batch, p99", |visit| visit.percentile_us(Share::P99)),
-    ("CPU us an entry", |visit| Some(visit.cpu_us_per_entry())),
-    ("written by payload", Visit::written_by_payload),
+    ("batches/s", |measurement| Some(measurement.batches_per_s())),
+    ("entries/s", |measurement| Some(measurement.entries_per_s())),
+    ("us a batch, p50", |measurement| {
+        measurement.percentile_us(Share::P50)
+    }),
+    ("us a batch, p99", |measurement| {
+        measurement.percentile_us(Share::P99)
+    }),
+    ("CPU us an entry", |measurement| {
+        Some(measurement.cpu_us_per_entry())
+    }),
+    ("written by payload", Measurement::write_amplification),
 ];
 
 impl Report {
@@ -59,14 +65,14 @@ impl Report {
             .prefix("ringwood-journals-")
             .tempdir_in(dir)?;
         let mut pair = Pair::new(home.path())?;
-        let played = pair.play(loads)?;
+        let results = pair.run(loads)?;
         let [ringwood, raft_engine] = pair.settings();
         Ok(Self {
             schema: "ringwood.journals/v1",
             rows: loads
                 .batch_sizes
                 .iter()
-                .zip(&played)
+                .zip(&results)
                 .flat_map(|(batch, rounds)| FIGURES.map(|figure| Row::new(*batch, figure, rounds)))
                 .collect(),
             entry_bytes: RECORD_SIZE,
@@ -87,14 +93,14 @@ impl Row {
         Self {
             batch,
             figure: name,
-            ringwood: of_all(rounds.iter().map(|round| &round.ringwood), figure),
-            raft_engine: of_all(rounds.iter().map(|round| &round.raft_engine), figure),
+            ringwood: median_or_pooled(rounds.iter().map(|round| &round.ringwood), figure),
+            raft_engine: median_or_pooled(rounds.iter().map(|round| &round.raft_engine), figure),
             ratio: ratios.and_then(Spread::of),
         }
     }
 
     fn cells(&self) -> [String; 6] {
-        let tell = |value: Option<f64>| match value {
+        let format_value = |value: Option<f64>| match value {
             Some(value) if value < 100.0 => format!("{value:.2}"),
             Some(value) => format!("{value:.0}"),
             None => "n/a".to_owned(),
@@ -103,24 +109,24 @@ impl Row {
         [
             self.batch.to_string(),
             self.figure.to_owned(),
-            tell(self.ringwood),
-            tell(self.raft_engine),
-            tell(self.ratio.map(|ratio| ratio.median)),
+            format_value(self.ringwood),
+            format_value(self.raft_engine),
+            format_value(self.ratio.map(|ratio| ratio.median)),
             self.ratio.map_or(String::new(), range),
         ]
     }
 }
 
-/// The median of a metric. If any visit has too few samples for it, uses the pooled samples
+/// The median of a metric. If any measurement has too few samples for it, uses the pooled samples
 /// instead.
-fn of_all<'a>(
-    visits: impl Iterator<Item = &'a Visit> + Clone,
-    figure: fn(&Visit) -> Option<f64>,
+fn median_or_pooled<'a>(
+    measurements: impl Iterator<Item = &'a Measurement> + Clone,
+    figure: fn(&Measurement) -> Option<f64>,
 ) -> Option<f64> {
-    let each: Option<Vec<f64>> = visits.clone().map(figure).collect();
+    let each: Option<Vec<f64>> = measurements.clone().map(figure).collect();
     match each {
         Some(figures) => Spread::of(figures).map(|spread| spread.median),
-        None => figure(&Visit::together(visits)),
+        None => figure(&Measurement::pool(measurements)),
     }
 }
 

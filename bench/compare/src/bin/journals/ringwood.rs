@@ -11,17 +11,17 @@ use ringwood_core::id::{GroupId, Index, Offset, Term};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_core::log::block::BlockKind;
 use ringwood_core::log::builder::BlockStart;
-use ringwood_core::log::journal::{Journal as Runs, JournalRecovered, WriteId};
+use ringwood_core::log::journal::{Journal as CoreJournal, JournalRecovered, WriteId};
 use ringwood_core::log::ring::Ring as Shape;
 use ringwood_net::disk::{Access, Calibration, Directory};
 use ringwood_net::ring::{Completion, File, Ring, RingOptions, Token};
 
-use crate::visit::Journal;
+use crate::measurement::Journal;
 
 /// A journal with one log.
 pub(crate) struct Ringwood {
     records: Vec<Record>,
-    runs: Runs,
+    journal: CoreJournal,
     next: BlockStart,
     files: Vec<File>,
     calibration: Calibration,
@@ -37,7 +37,7 @@ impl Ringwood {
         directory.create_journal(JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE)?;
         let mut journal = Self {
             records,
-            runs: Runs::open(JournalRecovered::fresh(Shape::STANDARD, 1)),
+            journal: CoreJournal::open(JournalRecovered::fresh(Shape::STANDARD, 1)),
             next: BlockStart {
                 group: GroupId(1),
                 kind: BlockKind::Records,
@@ -56,10 +56,10 @@ impl Ringwood {
         Ok(journal)
     }
 
-    /// Writes all that is sealed, and returns once it is durable.
+    /// Writes all sealed batches, and returns once they are durable.
     fn store(&mut self) -> Result<(), Box<dyn Error>> {
         loop {
-            while let Some(store) = self.runs.next_store() {
+            while let Some(store) = self.journal.next_store() {
                 let (token, file) = (Token(store.write.0), &self.files[store.slot as usize]);
                 let mode = self.calibration.mode;
                 self.ring
@@ -71,7 +71,7 @@ impl Ringwood {
             self.ring.submit_and_wait(None, &mut self.completions)?;
             for completion in self.completions.drain(..) {
                 completion.result?;
-                self.runs.stored(WriteId(completion.token.0));
+                self.journal.stored(WriteId(completion.token.0));
             }
         }
     }
@@ -88,7 +88,7 @@ impl Journal for Ringwood {
 
     fn append(&mut self, entry_count: usize) -> Result<(), Box<dyn Error>> {
         let records = &self.records[..entry_count];
-        let entry = put_records(&mut self.runs, self.next, records);
+        let entry = put_records(&mut self.journal, self.next, records);
         self.next = BlockStart {
             index: self.next.index.next(),
             first_offset: Offset(entry.first_offset.0 + entry_count as u64),
@@ -96,12 +96,12 @@ impl Journal for Ringwood {
             commit: self.next.index,
             ..self.next
         };
-        self.runs.seal();
+        self.journal.seal();
         self.store()
     }
 
     fn release(&mut self) -> Result<(), Box<dyn Error>> {
-        self.runs.release_below(self.runs.durable());
+        self.journal.release_below(self.journal.durable());
         Ok(())
     }
 }

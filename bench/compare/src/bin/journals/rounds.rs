@@ -11,14 +11,14 @@ use ringwood_core::limits::JOURNAL_FILE_SIZE;
 use ringwood_net::clock;
 
 use crate::disk::Disk;
+use crate::measurement::{Journal, Measurement};
 use crate::raft_engine::RaftEngine;
 use crate::ringwood::Ringwood;
-use crate::visit::{Journal, Visit};
 
 /// Maximum number of entries in a batch.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_024;
 
-/// What is appended, and for how long.
+/// The batch sizes and durations to measure.
 #[derive(Clone, Debug)]
 pub(crate) struct Loads {
     /// The batch sizes to measure.
@@ -34,11 +34,11 @@ pub(crate) struct Loads {
 /// One measurement of each journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Round {
-    pub(crate) ringwood: Visit,
-    pub(crate) raft_engine: Visit,
+    pub(crate) ringwood: Measurement,
+    pub(crate) raft_engine: Measurement,
 }
 
-/// Both journals.
+/// The two journals, and the disk that they share.
 pub(crate) struct Pair {
     ringwood: Ringwood,
     raft_engine: RaftEngine,
@@ -57,8 +57,8 @@ impl Pair {
             ringwood: Ringwood::new(&home.join("ringwood"), records)?,
             disk: Disk::of(home)?,
         };
-        practise(&mut pair.ringwood)?;
-        practise(&mut pair.raft_engine)?;
+        warm_up(&mut pair.ringwood)?;
+        warm_up(&mut pair.raft_engine)?;
         Ok(pair)
     }
 
@@ -69,28 +69,28 @@ impl Pair {
 
     /// Runs all rounds. Batch sizes are interleaved, to spread each size's rounds over the whole
     /// run.
-    pub(crate) fn play(&mut self, loads: &Loads) -> Result<Vec<Vec<Round>>, Box<dyn Error>> {
-        let mut played = vec![Vec::new(); loads.batch_sizes.len()];
+    pub(crate) fn run(&mut self, loads: &Loads) -> Result<Vec<Vec<Round>>, Box<dyn Error>> {
+        let mut results = vec![Vec::new(); loads.batch_sizes.len()];
         for number in 1..=loads.round_count {
             eprintln!("round {number} of {}", loads.round_count);
-            for (batch_size, rounds) in loads.batch_sizes.iter().zip(&mut played) {
-                rounds.push(self.play_round(*batch_size, loads)?);
+            for (batch_size, rounds) in loads.batch_sizes.iter().zip(&mut results) {
+                rounds.push(self.run_round(*batch_size, loads)?);
             }
         }
-        Ok(played)
+        Ok(results)
     }
 
-    fn play_round(&mut self, batch_size: usize, loads: &Loads) -> Result<Round, Box<dyn Error>> {
+    fn run_round(&mut self, batch_size: usize, loads: &Loads) -> Result<Round, Box<dyn Error>> {
         let (disk, duration, stop) = (&self.disk, loads.duration, &loads.stop);
         let (ringwood, raft_engine) = (&mut self.ringwood, &mut self.raft_engine);
         Ok(Round {
-            ringwood: Visit::make(ringwood, disk, batch_size, duration, stop)?,
-            raft_engine: Visit::make(raft_engine, disk, batch_size, duration, stop)?,
+            ringwood: Measurement::take(ringwood, disk, batch_size, duration, stop)?,
+            raft_engine: Measurement::take(raft_engine, disk, batch_size, duration, stop)?,
         })
     }
 }
 
-fn practise(journal: &mut impl Journal) -> Result<(), Box<dyn Error>> {
+fn warm_up(journal: &mut impl Journal) -> Result<(), Box<dyn Error>> {
     for _ in 0..JOURNAL_FILE_SIZE as usize / RECORD_SIZE / BATCH_SIZE_MAX {
         journal.append(BATCH_SIZE_MAX)?;
         journal.release()?;

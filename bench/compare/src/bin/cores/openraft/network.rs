@@ -30,7 +30,10 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
-        let nodes = self.nodes.get().expect("nobody leads before");
+        let nodes = self
+            .nodes
+            .get()
+            .expect("nodes are connected before the first election");
         Peer(nodes[target as usize].clone())
     }
 }
@@ -46,8 +49,8 @@ impl RaftNetworkV2<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let answered = self.0.append_entries(request).await;
-        answered.map_err(|error| Unreachable::new(&error).into())
+        let reply = self.0.append_entries(request).await;
+        reply.map_err(|error| Unreachable::new(&error).into())
     }
 
     async fn vote(
@@ -55,8 +58,8 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answered = self.0.vote(request).await;
-        answered.map_err(|error| Unreachable::new(&error).into())
+        let reply = self.0.vote(request).await;
+        reply.map_err(|error| Unreachable::new(&error).into())
     }
 
     async fn full_snapshot(

@@ -20,17 +20,17 @@ use super::Types;
 
 /// A node's log.
 #[derive(Clone, Default)]
-pub(super) struct Log(Arc<Mutex<Kept>>);
+pub(super) struct Log(Arc<Mutex<LogData>>);
 
 #[derive(Default)]
-struct Kept {
+struct LogData {
     vote: Option<VoteOf<Types>>,
     entries: BTreeMap<u64, EntryOf<Types>>,
 }
 
 impl Log {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().expect("nobody panics with it")
+    fn data(&self) -> MutexGuard<'_, LogData> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -39,13 +39,13 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: R,
     ) -> io::Result<Vec<EntryOf<Types>>> {
-        let kept = self.kept();
-        let entries = kept.entries.range(range);
+        let data = self.data();
+        let entries = data.entries.range(range);
         Ok(entries.map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        Ok(self.kept().vote)
+        Ok(self.data().vote)
     }
 }
 
@@ -53,8 +53,8 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let kept = self.kept();
-        let last = kept.entries.last_key_value();
+        let data = self.data();
+        let last = data.entries.last_key_value();
         Ok(LogState {
             last_purged_log_id: None,
             last_log_id: last.map(|(_, entry)| entry.log_id()),
@@ -66,7 +66,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        self.kept().vote = Some(*vote);
+        self.data().vote = Some(*vote);
         Ok(())
     }
 
@@ -76,14 +76,14 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.index(), entry));
-        self.kept().entries.extend(entries);
+        self.data().entries.extend(entries);
         written.io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         let end = last.map_or(0, |last| last.index() + 1);
-        self.kept().entries.split_off(&end);
+        self.data().entries.split_off(&end);
         Ok(())
     }
 
@@ -115,7 +115,7 @@ impl Machine {
     }
 
     fn applied(&self) -> MutexGuard<'_, Applied> {
-        self.0.lock().expect("nobody panics with it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -9,11 +9,11 @@ use crate::report::Report;
 impl Report {
     /// Describes the load and its conditions in one line.
     pub(crate) fn load(&self) -> String {
-        format!("{}: {}", self.offer(), self.conditions())
+        format!("{}: {}", self.load_name(), self.conditions())
     }
 
     /// Describes the mode, and the rate or concurrency.
-    pub(crate) fn offer(&self) -> String {
+    pub(crate) fn load_name(&self) -> String {
         let arrivals = self.arrivals.as_deref();
         let in_flight = self.concurrency.unwrap_or(0);
         match (self.rate_per_s, arrivals) {
@@ -34,14 +34,14 @@ impl Report {
     }
 
     /// Writes the environment and the command line.
-    pub(crate) fn write_origin(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn write_environment(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.environment)?;
         write!(f, "{}", self.command)
     }
 
     /// Describes everything but the rate or concurrency, which is what the runs of a sweep share.
     pub(crate) fn conditions(&self) -> String {
-        let beside = match &self.readers {
+        let with_readers = match &self.readers {
             Some(Reading { readers, from, .. }) => {
                 format!(" with readers ({readers}, from the {from})")
             }
@@ -52,7 +52,7 @@ impl Report {
             few => few.join(", "),
         };
         format!(
-            "{} by {} producer{} to {}{beside} for {} s after {} s of warm-up, durable on a {}",
+            "{} by {} producer{} to {}{with_readers} for {} s after {} s of warm-up, durable on a {}",
             self.payload,
             self.producers,
             if self.producers == 1 { "" } else { "s" },
@@ -121,7 +121,7 @@ impl Report {
         if let Some(invalid) = &self.invalid {
             writeln!(f, "INVALID: {invalid}")?;
         }
-        self.write_origin(f)
+        self.write_environment(f)
     }
 }
 

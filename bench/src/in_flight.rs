@@ -1,4 +1,4 @@
-//! `Line`: the load generator's in-flight appends, queued per lane, and the tally of completed
+//! `InFlight`: the load generator's pending appends, queued per lane, and the tally of completed
 //! ones.
 
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use crate::schedule::Window;
 use crate::tally::{Instants, Tally};
 
 #[derive(Debug)]
-struct Flight<P> {
+struct Append<P> {
     offered: Offered,
     pending: P,
 }
@@ -24,7 +24,7 @@ struct Flight<P> {
 pub(crate) struct Offered {
     /// Identifies a (producer, log) pair. The appends of one lane complete in order.
     pub(crate) lane: usize,
-    /// Bytes of its record.
+    /// Size of its record, in bytes.
     pub(crate) size: usize,
     pub(crate) planned: Nanos,
     pub(crate) sent: Nanos,
@@ -32,13 +32,13 @@ pub(crate) struct Offered {
     pub(crate) slip: Nanos,
 }
 
-/// The lanes whose oldest append may have ended. Polling all of ten thousand lanes would cost more
-/// than the appends do.
+/// The lanes whose oldest append may have completed. With thousands of lanes, polling all of them
+/// would cost more than the appends do.
 #[derive(Debug, Default)]
 struct Woken(Mutex<(Vec<usize>, Option<Waker>)>);
 
 impl Woken {
-    /// The lanes, and the task to wake for the next one.
+    /// Locks the woken lanes, and the task to wake when one is added.
     fn lock(&self) -> MutexGuard<'_, (Vec<usize>, Option<Waker>)> {
         self.0.lock().expect("nothing panics under this lock")
     }
@@ -64,10 +64,10 @@ impl Wake for LaneWaker {
 ///   lane 1   [oldest] [ ] [newest]
 /// ```
 #[derive(Debug)]
-pub(crate) struct Line<P> {
+pub(crate) struct InFlight<P> {
     /// One queue per lane. A lane's log is `lane % log_count`.
-    flights: Vec<VecDeque<Flight<P>>>,
-    /// By lane; created at its first append.
+    queues: Vec<VecDeque<Append<P>>>,
+    /// One waker per lane, created at its first append.
     wakers: Vec<Option<Waker>>,
     woken: Arc<Woken>,
     /// Lanes to poll in the next `collect`, besides the woken ones.
@@ -76,22 +76,22 @@ pub(crate) struct Line<P> {
     in_flight_count: usize,
     sent_count: u64,
     /// Counts every send and completion, so that the caller can detect progress.
-    moved_count: u64,
+    progress_count: u64,
     window: Window,
     tally: Tally,
 }
 
-impl<P: Future<Output = Outcome> + Unpin> Line<P> {
+impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
     pub(crate) fn new(window: Window, log_count: usize, lane_count: usize) -> Self {
         Self {
-            flights: (0..lane_count).map(|_| VecDeque::new()).collect(),
+            queues: (0..lane_count).map(|_| VecDeque::new()).collect(),
             wakers: vec![None; lane_count],
             woken: Arc::default(),
             due: Vec::new(),
             log_count,
             in_flight_count: 0,
             sent_count: 0,
-            moved_count: 0,
+            progress_count: 0,
             window,
             tally: Tally::new(window, log_count),
         }
@@ -106,19 +106,19 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
         self.sent_count
     }
 
-    pub(crate) fn moved_count(&self) -> u64 {
-        self.moved_count
+    pub(crate) fn progress_count(&self) -> u64 {
+        self.progress_count
     }
 
     /// Adds an append that the target has accepted.
     pub(crate) fn push(&mut self, offered: Offered, pending: P) {
         let Offered { planned, slip, .. } = offered;
-        if self.flights[offered.lane].is_empty() {
+        if self.queues[offered.lane].is_empty() {
             self.due.push(offered.lane);
         }
-        self.flights[offered.lane].push_back(Flight { offered, pending });
+        self.queues[offered.lane].push_back(Append { offered, pending });
         self.in_flight_count += 1;
-        self.moved_count += 1;
+        self.progress_count += 1;
         self.sent_count += u64::from(self.window.measures(planned));
         self.tally.on_sent(planned, slip);
     }
@@ -138,8 +138,8 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
                 let woken = Arc::clone(&self.woken);
                 Arc::new(LaneWaker { lane, woken }).into()
             });
-            let (context, flights) = (&mut Context::from_waker(waker), &mut self.flights[lane]);
-            while let Some(oldest) = flights.front_mut() {
+            let (context, queues) = (&mut Context::from_waker(waker), &mut self.queues[lane]);
+            while let Some(oldest) = queues.front_mut() {
                 let Poll::Ready(outcome) = Pin::new(&mut oldest.pending).poll(context) else {
                     break;
                 };
@@ -150,17 +150,17 @@ impl<P: Future<Output = Outcome> + Unpin> Line<P> {
                 };
                 let (log, size) = (lane % self.log_count, oldest.offered.size);
                 self.tally.on_end(log, size, at, outcome);
-                flights.pop_front();
+                queues.pop_front();
                 self.in_flight_count -= 1;
-                self.moved_count += 1;
+                self.progress_count += 1;
             }
         }
     }
 
     /// Counts all remaining appends as unknown, and returns the final tally.
     pub(crate) fn give_up(mut self, now: Nanos) -> Tally {
-        for flight in self.flights.iter().flatten() {
-            self.tally.on_given_up(flight.offered.planned);
+        for append in self.queues.iter().flatten() {
+            self.tally.on_given_up(append.offered.planned);
         }
         self.tally.on_over(now);
         self.tally

@@ -1,4 +1,4 @@
-//! `Visit`: one timed series of batches on one journal.
+//! `Measurement`: one timed series of batches on one journal.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -26,7 +26,7 @@ pub(crate) trait Journal {
 
 /// The results of one measurement.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Visit {
+pub(crate) struct Measurement {
     entry_count: u64,
     /// The latency of each batch.
     latencies: Latencies,
@@ -38,22 +38,22 @@ pub(crate) struct Visit {
     written_size: Option<u64>,
 }
 
-impl Visit {
+impl Measurement {
     /// Appends batches until their latencies add up to `duration`.
     ///
     /// # Errors
     /// Any error of the journal or the disk, or `Interrupted` once `stop` is set.
-    pub(crate) fn make(
+    pub(crate) fn take(
         journal: &mut impl Journal,
         disk: &Disk,
         batch_size: usize,
         duration: Duration,
         stop: &AtomicBool,
     ) -> Result<Self, Box<dyn Error>> {
-        let mut visit = Self::default();
+        let mut measurement = Self::default();
         disk.settle()?;
         let (cpu, written_size) = (process_cpu(), disk.written_size());
-        while visit.span < duration {
+        while measurement.span < duration {
             if stop.load(Ordering::Relaxed) {
                 return Err(io::Error::from(ErrorKind::Interrupted).into());
             }
@@ -61,28 +61,28 @@ impl Visit {
             journal.append(batch_size)?;
             let span = clock::now().since(started);
             journal.release()?;
-            visit.latencies.record(span);
-            visit.span += Duration::from_nanos(span.0);
-            visit.entry_count += batch_size as u64;
+            measurement.latencies.record(span);
+            measurement.span += Duration::from_nanos(span.0);
+            measurement.entry_count += batch_size as u64;
         }
-        visit.cpu = process_cpu() - cpu;
+        measurement.cpu = process_cpu() - cpu;
         disk.settle()?;
-        visit.written_size = written_size
+        measurement.written_size = written_size
             .zip(disk.written_size())
             .map(|(before, after)| after - before);
-        Ok(visit)
+        Ok(measurement)
     }
 
     /// Pools several measurements into one.
-    pub(crate) fn together<'a>(visits: impl IntoIterator<Item = &'a Self>) -> Self {
-        let mut visits = visits.into_iter().cloned();
-        let mut all = visits.next().unwrap_or_default();
-        for visit in visits {
-            all.entry_count += visit.entry_count;
-            all.latencies.add(&visit.latencies);
-            all.span += visit.span;
-            all.cpu += visit.cpu;
-            let written_sizes = all.written_size.zip(visit.written_size);
+    pub(crate) fn pool<'a>(measurements: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut measurements = measurements.into_iter().cloned();
+        let mut all = measurements.next().unwrap_or_default();
+        for measurement in measurements {
+            all.entry_count += measurement.entry_count;
+            all.latencies.add(&measurement.latencies);
+            all.span += measurement.span;
+            all.cpu += measurement.cpu;
+            let written_sizes = all.written_size.zip(measurement.written_size);
             all.written_size = written_sizes.map(|(all, more)| all + more);
         }
         all
@@ -106,7 +106,7 @@ impl Visit {
     }
 
     /// Write amplification: device bytes per payload byte.
-    pub(crate) fn written_by_payload(&self) -> Option<f64> {
+    pub(crate) fn write_amplification(&self) -> Option<f64> {
         let payload_size = self.entry_count * RECORD_SIZE as u64;
         Some(self.written_size? as f64 / payload_size as f64)
     }
@@ -115,5 +115,5 @@ impl Visit {
 /// CPU time of this process, its kernel threads included.
 fn process_cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
-    time.try_into().expect("time that was spent")
+    time.try_into().expect("CPU time is not negative")
 }
