@@ -495,6 +495,10 @@ pub(crate) mod tests {
         measured.tally.on_end(0, 256, at, overloaded);
         let report = report(OPEN, &measured);
         let json = serde_json::to_string_pretty(&report).unwrap();
+        if std::env::var_os("RINGWOOD_REWRITE").is_some() {
+            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/report.json");
+            return std::fs::write(path, json + "\n").unwrap();
+        }
         assert_eq!(json + "\n", include_str!("../tests/golden/report.json"));
     }
 
