@@ -17,7 +17,7 @@ const TIMEOUT_MS = 30_000;
 /** By default a message takes about this long to cross. */
 const FLIGHT_MS = 225;
 const FREE_PLAY =
-  "The nodes run the code that Ringwood ships, on a virtual clock. Kill the leader or partition the network, " +
+  "The nodes run Ringwood's Raft and storage code, in virtual time. Kill the leader or partition the network, " +
   "then append: only a side with a majority can elect a leader and commit. Or follow one of the stories above.";
 
 const speed = /** @type {HTMLSelectElement} */ (byId("speed"));
