@@ -54,7 +54,7 @@ impl Shard {
                 .on_members_changed(slot, &self.replicas.groups[slot]),
             RaftEvent::Settled(settled) => self
                 .reports
-                .push(Report::Settled(self.replicas.groups[slot].id, settled)),
+                .push(Report::Settled(self.replicas.groups[slot].id(), settled)),
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {
                 self.repair.on_committed(slot);

@@ -7,15 +7,15 @@ use crate::raft::{Raft, Timeouts};
 
 impl Shard {
     pub(crate) fn rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
-        self.replicas.groups.iter().map(|group| &group.raft)
+        self.replicas.groups.iter().map(|group| group.raft())
     }
 
     /// The replicas that would serve a read by their lease.
     pub(crate) fn lease_holders(&self, now: Nanos) -> impl Iterator<Item = &Raft> {
         let groups = self.replicas.groups.iter();
         groups
-            .filter(move |group| group.lease.is_held(now, &group.raft))
-            .map(|group| &group.raft)
+            .filter(move |group| group.holds_lease(now))
+            .map(|group| group.raft())
     }
 
     /// Includes the replicas that are being deleted.
@@ -23,13 +23,13 @@ impl Shard {
         self.replicas
             .groups
             .iter_with_retired()
-            .map(|group| &group.raft)
+            .map(|group| group.raft())
     }
 
     /// The first offset of the log at this position in [`rafts`](Self::rafts).
     pub(crate) fn start_of(&self, at: usize) -> u64 {
         let group = self.replicas.groups.iter().nth(at);
-        group.expect("the log exists").trims.start().0
+        group.expect("the log exists").trims().start().0
     }
 
     /// The latest timeouts. Sleeping groups may have older ones.
@@ -40,7 +40,7 @@ impl Shard {
     /// When the first log's Raft times out, given the heartbeats that it has not been told of yet.
     pub(crate) fn election_deadline(&self) -> Option<Nanos> {
         let slot = *self.replicas.groups.slots().first()?;
-        let mut raft = self.replicas.groups[slot].raft.clone();
+        let mut raft = self.replicas.groups[slot].raft().clone();
         self.replicas.quiescence.apply_to(slot, &mut raft);
         Some(raft.deadline())
     }

@@ -10,11 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::common::Slot;
-use super::replicas::{Gaps, Group, SegmentMap, Stopped, configuration_of};
+use super::replicas::{Group, SegmentMap, Stopped, configuration_of};
 use super::{Effect, Shard};
 use crate::id::{GroupId, Index};
 use crate::limits::producer_count_max;
-use crate::log::pieces::Pieces;
 use crate::log::producers::Producers;
 use crate::log::recovery::GroupRecovered;
 use crate::log::trims::Trims;
@@ -66,8 +65,8 @@ impl Shard {
         let mut new = Vec::new();
         for (id, log) in topology.logs.iter().filter(|(_, log)| log.shard == shard) {
             match self.replicas.groups.find(*id) {
-                Some(slot) if !Arc::ptr_eq(&self.replicas.groups[slot].log, log) => {
-                    self.replicas.groups[slot].set_log(Arc::clone(log))
+                Some(slot) if !Arc::ptr_eq(self.replicas.groups[slot].log(), log) => {
+                    self.replicas.groups[slot].on_log_changed(Arc::clone(log))
                 }
                 None if log.holders.contains(&me) && !self.lifecycle.deleting.contains(id) => {
                     new.push((*id, log))
@@ -78,9 +77,8 @@ impl Shard {
         if topology.has_catalog() {
             for slot in self.replicas.groups.slots() {
                 let group = self.replicas.groups.without_waking(slot);
-                group.raft.enable_changes();
-                group.producers.extend(self.cx.shape.producer_count_max());
-                if topology.is_deleted(group.id) || !group.log.holders.contains(&me) {
+                group.on_catalog_started(self.cx.shape.producer_count_max());
+                if topology.is_deleted(group.id()) || !group.log().holders.contains(&me) {
                     self.retire(slot);
                 }
             }
@@ -102,7 +100,7 @@ impl Shard {
     }
 
     pub(super) fn retire(&mut self, slot: Slot) {
-        let group = self.replicas.groups[slot].id;
+        let group = self.replicas.groups[slot].id();
         self.requests().retire(slot);
         self.replicas().retire(slot);
         self.repair.on_reset(slot);
@@ -261,16 +259,15 @@ impl Shard {
             Raft::new(now, config, hard, tail, commit)
         };
         let mut group = Group::new(id, Arc::clone(log), raft, producers, trims, segments);
-        group.stopped = self
-            .peers()
-            .is_marked_diverged(id)
-            .then_some(Stopped::Minority);
-        // The evidence of a gap at the end may be overwritten before the gap is filled.
-        group.lost.log = pieces.as_ref().is_some_and(Pieces::ends_in_hole);
-        group.gaps = pieces.and_then(|pieces| Gaps::new(now, pieces));
-        if group.raft.last() == Index(0) {
+        if self.peers().is_marked_diverged(id) {
+            group.on_diverged(Stopped::Minority);
+        }
+        if let Some(pieces) = pieces {
+            group.on_gaps_found(now, pieces);
+        }
+        if group.raft().last() == Index(0) {
             // Earlier segments were deleted with the tombstone.
-            group.removal = None;
+            group.cancel_removal();
         }
         let slot = self.replicas.add_group(group);
         self.storage.add_group(slot);

@@ -186,9 +186,7 @@ impl Shard {
     pub fn enable_read_leases(&mut self, span: Nanos) {
         self.cx.read_lease = span;
         for slot in self.replicas.groups.slots() {
-            self.replicas.groups[slot]
-                .lease
-                .extend_promise(self.cx.now.after(span));
+            self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(span));
         }
     }
 
@@ -258,7 +256,7 @@ impl Shard {
     /// The corrupt segments that are not rebuilt yet, in no particular order.
     pub fn wounded_segments(&self) -> impl Iterator<Item = (GroupId, u32)> + '_ {
         let segments = self.repair.corrupt_segments();
-        segments.map(|(slot, number)| (self.replicas.groups[slot].id, number))
+        segments.map(|(slot, number)| (self.replicas.groups[slot].id(), number))
     }
 
     /// Admits a client whose requests another shard forwards.

@@ -106,7 +106,8 @@ impl Shard {
                 .map(|_| (liveness.timeouts().election, liveness.reason())),
             replicas: self.count_replicas(&mut peers),
             peers,
-            catalog_has_leader: (groups.find(CATALOG)).map(|it| groups[it].raft.leader().is_some()),
+            catalog_has_leader: (groups.find(CATALOG))
+                .map(|it| groups[it].raft().leader().is_some()),
             journal_free_bytes: self.replicas.journal.pressure().size_free,
             scrub_passes: repair.scrub_passes,
             corruptions_found: repair.damage_found,
@@ -120,13 +121,13 @@ impl Shard {
         let mut counts = ReplicaCounts::default();
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
-            let raft = &group.raft;
-            if group.id == CATALOG {
+            let raft = group.raft();
+            if group.id() == CATALOG {
                 continue;
             }
             *counts.by_state.entry(replica_state(group)).or_default() += 1;
             counts.stored_bytes +=
-                group.segments.size() + group.tail().size_between(group.segmented, raft.last());
+                group.segments().size() + group.tail().size_between(group.segmented(), raft.last());
             if raft.is_leader() {
                 let mut is_complete = true;
                 for node in raft.membership().others() {
@@ -142,7 +143,10 @@ impl Shard {
                 // A learner counts toward no quorum, so its state does not affect availability.
             } else if raft.leader().is_none() {
                 counts.leaderless += 1;
-            } else if group.first_commit_heard.is_none_or(|it| raft.commit() < it) {
+            } else if group
+                .first_commit_heard()
+                .is_none_or(|it| raft.commit() < it)
+            {
                 counts.catching_up += 1;
             }
         }

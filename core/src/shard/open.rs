@@ -13,7 +13,7 @@ use super::lifecycle::Lifecycle;
 use super::peers::{Handshake, Identities, PeersState};
 use super::reader::ReaderState;
 use super::repair::RepairState;
-use super::replicas::{Quiescence, Removal, ReplicasState, SegmentMap};
+use super::replicas::{Quiescence, ReplicasState, SegmentMap};
 use super::replication::{Balancer, ReplicationState};
 use super::requests::RequestsState;
 use super::shape::Shape;
@@ -265,7 +265,7 @@ impl Shard {
         if bugs::is_on(Bug::CorruptHeaderDeletesSegments)
             && let Some(head) = lost.last()
         {
-            self.replicas.groups[slot].removal = Some(Removal::new(head.number + 1, Lsn(0)));
+            self.replicas.groups[slot].schedule_removal(head.number + 1, Lsn(0));
         }
 
         for head in lost {
@@ -289,7 +289,7 @@ impl Shard {
             .as_ref()
             .map_or(self.first_segment(group), |it| it.segment + 1);
         let slot = self.add_replica(group, &log, found, SegmentMap::recovered(&[], 0, 0, next));
-        self.replicas.groups[slot].removal = None;
+        self.replicas.groups[slot].cancel_removal();
         self.retire(slot);
     }
 }

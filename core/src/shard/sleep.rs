@@ -38,8 +38,7 @@ impl Shard {
             return;
         }
         self.replicas.groups.apply_tuning(slot);
-        let raft = &mut self.replicas.groups.without_waking(slot).raft;
-        self.replicas.quiescence.apply_to(slot, raft);
+        self.replicas.apply_liveness_to(slot);
         match self.plan_sleep(now, slot) {
             (sleep, true) if sleep.until > now => self.put_to_sleep(slot, sleep),
             _ => self.replicas.groups.wake(slot),

@@ -65,8 +65,8 @@ impl Shard {
         limit_alarms(&mut alarms);
         let groups = &self.replicas.groups;
         let mut slots = groups.slots();
-        slots.retain(|slot| groups[*slot].id != CATALOG);
-        slots.sort_unstable_by_key(|slot| groups[*slot].id);
+        slots.retain(|slot| groups[*slot].id() != CATALOG);
+        slots.sort_unstable_by_key(|slot| groups[*slot].id());
         Status {
             request,
             node: self.cx.config.me.0,
@@ -111,15 +111,15 @@ impl Shard {
     /// The progress of a group's replicas; empty unless this node leads.
     fn progress(&self, slot: Slot) -> impl Iterator<Item = ReplicaStatus> {
         let group = &self.replicas.groups[slot];
-        let is_leader = group.raft.is_leader();
+        let is_leader = group.raft().is_leader();
         let last = group.tail().last_index();
-        let mut members = group.raft.configuration().members().to_vec();
+        let mut members = group.raft().configuration().members().to_vec();
         members.retain(|_| is_leader);
         let founders = &self.cx.config.voters;
         members.sort_by_key(|node| founders.iter().take_while(|it| it.id != *node).count());
         members.into_iter().map(move |node| {
             let (durable, state) = if node == self.cx.config.me {
-                (group.raft.durable(), ReplicaState::Leader)
+                (group.raft().durable(), ReplicaState::Leader)
             } else {
                 self.follower_state(slot, node)
             };
@@ -127,7 +127,7 @@ impl Shard {
                 node: node.0,
                 durable: durable.0,
                 lag_bytes: group.tail().size_between(durable, last),
-                group: group.id.0,
+                group: group.id().0,
                 state: state.code(),
             }
         })
@@ -137,7 +137,7 @@ impl Shard {
     pub(super) fn follower_state(&self, slot: Slot, node: NodeId) -> (Index, ReplicaState) {
         let group = &self.replicas.groups[slot];
         let progress = group
-            .raft
+            .raft()
             .progress(node)
             .expect("a leader follows every member");
         let state = if !self.peers.liveness.is_heard(self.cx.now, node) {
@@ -157,25 +157,25 @@ impl Shard {
 }
 
 pub(super) fn replica_state(group: &Group) -> ReplicaState {
-    match group.raft.role() {
+    match group.raft().role() {
         _ if group.is_stopped() => ReplicaState::Diverged,
         Role::Leader => ReplicaState::Leader,
         Role::Candidate | Role::PreCandidate => ReplicaState::Candidate,
-        Role::Follower if group.raft.doubt().is_any() => ReplicaState::Unsure,
+        Role::Follower if group.raft().doubt().is_any() => ReplicaState::Unsure,
         Role::Follower => ReplicaState::Follower,
     }
 }
 
 fn group_status(group: &Group) -> GroupStatus {
     GroupStatus {
-        term: group.raft.term().0,
-        leader: group.raft.leader().unwrap_or_default().0,
-        commit: group.raft.commit().0,
-        durable: group.raft.durable().0,
+        term: group.raft().term().0,
+        leader: group.raft().leader().unwrap_or_default().0,
+        commit: group.raft().commit().0,
+        durable: group.raft().durable().0,
         last: group.tail().last_index().0,
         end_offset: group.end_offset().0,
-        first_offset: group.trims.start().0,
-        group: group.id.0,
+        first_offset: group.trims().start().0,
+        group: group.id().0,
         state: replica_state(group).code(),
     }
 }

@@ -33,14 +33,14 @@ impl Shard {
         let groups = self.replicas.groups.iter();
         groups
             .map(|group| ReplicaSummary {
-                group: group.id,
-                size: group.segments.size()
+                group: group.id(),
+                size: group.segments().size()
                     + group
                         .tail()
-                        .size_between(group.segmented, group.raft.last()),
-                commit: group.raft.commit(),
-                is_leader: group.raft.is_leader(),
-                is_healthy: !group.is_stopped() && !group.raft.doubt().is_any(),
+                        .size_between(group.segmented(), group.raft().last()),
+                commit: group.raft().commit(),
+                is_leader: group.raft().is_leader(),
+                is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
             })
             .collect()
     }

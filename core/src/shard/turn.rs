@@ -129,11 +129,11 @@ impl Shard {
         let now = self.cx.now;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].is_dirty {
+            if self.replicas.groups[slot].is_dirty() {
                 self.replicas()
                     .notify_raft(slot, |raft, out| raft.flush(now, out));
                 self.route_events();
-                self.replicas.groups[slot].is_dirty = false;
+                self.replicas.groups[slot].on_flushed();
             }
         }
         self.replication().report_terms();

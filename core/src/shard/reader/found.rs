@@ -184,7 +184,7 @@ pub(super) fn from_journal(
         let block = bytes.get(at..).map(Block::check);
         let Some(Ok(block)) = block else { break };
         let header = block.header();
-        let same = header.group == group.id && header.index == next && header.sum == entry.sum;
+        let same = header.group == group.id() && header.index == next && header.sum == entry.sum;
         if !same {
             break;
         }

@@ -59,7 +59,7 @@ impl Reader<'_> {
         at: u64,
         size: usize,
     ) {
-        let group = self.replicas.groups[slot].id;
+        let group = self.replicas.groups[slot].id();
         let source = Source::Segment { group, number };
         self.push_load(slot, Pending::Raw(purpose), source, at, size);
     }
@@ -127,10 +127,10 @@ impl Reader<'_> {
 
     /// Caches the index entries that a job has found.
     fn learn(&mut self, slot: Slot, job: &mut Job) {
-        let map = &mut self.replicas.groups[slot].segments;
+        let group = &mut self.replicas.groups[slot];
         match job.take_learned() {
-            Some(Learned::Place(point)) => map.learn(point),
-            Some(Learned::Index { number, points }) => map.put_index(number, points),
+            Some(Learned::Place(point)) => group.on_point_found(point),
+            Some(Learned::Index { number, points }) => group.on_footer_read(number, points),
             None => {}
         }
     }

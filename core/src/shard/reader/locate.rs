@@ -81,7 +81,7 @@ impl Reading {
                 layout,
                 ..
             }
-            | Self::Footer { number, layout } => group.segments.is_replaced(*number, *layout),
+            | Self::Footer { number, layout } => group.segments().is_replaced(*number, *layout),
         }
     }
 }
@@ -164,7 +164,7 @@ impl Job {
             Some(index) => match self.cached(group, journal, index) {
                 Some(found) => Step::Found(found),
                 // The journal may have reused the space of blocks that are in segments.
-                None if index <= group.segmented => self.read_segment_start(group),
+                None if index <= group.segmented() => self.read_segment_start(group),
                 None => self.read_journal(group, journal, index),
             },
             None => self.read_segment_start(group),
@@ -245,7 +245,7 @@ impl Job {
     }
 
     fn read_segment_start(&mut self, group: &Group) -> Step {
-        let map = &group.segments;
+        let map = group.segments();
         let (point, is_exact) = match self.want {
             Want::Index(index) => {
                 let point = map.point_of_index(index);
@@ -274,7 +274,7 @@ impl Job {
         self.reading = Some(Reading::Footer { number, layout });
         Step::Read(ReadRequest {
             source: Source::Segment {
-                group: group.id,
+                group: group.id(),
                 number,
             },
             position: file.size,
@@ -284,7 +284,7 @@ impl Job {
     }
 
     fn read_segment(&mut self, group: &Group, from: Point) -> Step {
-        let map = &group.segments;
+        let map = group.segments();
         let size_of = |number: u32| map.file(number).map(|file| file.size);
         // At the end of a segment, continues in the next, which may be empty.
         let mut from = from;
@@ -295,7 +295,7 @@ impl Job {
                     return Step::Corrupt(corruption_at(group, from));
                 }
                 Some(next) => next,
-                None if from.prev_index < group.segmented => {
+                None if from.prev_index < group.segmented() => {
                     return Step::Corrupt(corruption_at(group, from));
                 }
                 None => return Step::Absent,
@@ -306,7 +306,7 @@ impl Job {
 
     /// Reads at least `size_min` bytes, from the start of the sector that holds `from`.
     fn read_segment_at(&mut self, group: &Group, from: Point, size_min: usize) -> Step {
-        let Some(file) = group.segments.file(from.number) else {
+        let Some(file) = group.segments().file(from.number) else {
             return Step::Absent;
         };
         let begin = from.position & !(SECTOR_SIZE as u64 - 1);
@@ -322,7 +322,7 @@ impl Job {
             size_min,
         });
         let source = Source::Segment {
-            group: group.id,
+            group: group.id(),
             number: from.number,
         };
         Step::Read(ReadRequest {
@@ -386,7 +386,7 @@ impl Job {
             // A truncated file is corrupt too.
             End::Read | End::Invalid => Step::Corrupt(corruption_at(group, place)),
         };
-        let file_size = group.segments.file(from.number).map(|file| file.size);
+        let file_size = group.segments().file(from.number).map(|file| file.size);
         let is_through = Some(place.position) == file_size;
         let is_small = |found: &Found| found.size() < self.size_max / 2 && !is_through;
         match (found, next) {
@@ -431,7 +431,7 @@ fn is_adjacent(from: &Point, next: &Point) -> bool {
 /// The index of a sealed segment, if these bytes are its footer.
 fn footer_points(group: &Group, number: u32, bytes: &[u8]) -> Option<Vec<Point>> {
     let footer = SegmentFooter::check(bytes).ok()?;
-    let file = group.segments.file(number)?;
+    let file = group.segments().file(number)?;
     let header = &file.header;
     let is_own = footer.cluster == header.cluster
         && footer.node_tag == header.node_tag
@@ -480,7 +480,7 @@ fn next_block<'a>(
         let header = block.header();
         let extent = group.segment_extent(from.number);
         let is_within = extent.is_none_or(|extent| is_within(header, &extent));
-        if header.group != group.id || !is_next(header, before) || !is_within {
+        if header.group != group.id() || !is_next(header, before) || !is_within {
             return Err(End::Invalid);
         }
         return Ok((block, at));
@@ -495,7 +495,7 @@ fn size_of_partial(bytes: &[u8]) -> usize {
 fn corruption_at(group: &Group, before: Point) -> Corruption {
     Corruption {
         source: Source::Segment {
-            group: group.id,
+            group: group.id(),
             number: before.number,
         },
         position: before.position,

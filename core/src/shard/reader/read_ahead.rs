@@ -205,7 +205,7 @@ impl Reader<'_> {
         if let Some(at) = streams.iter().position(serves) {
             return Some(at);
         }
-        let map = &self.replicas.groups[slot].segments;
+        let map = self.replicas.groups[slot].segments();
         let is_begin = map.first_point(point.number) == Some(point);
         let is_before = |stream: &Stream| {
             let is_next = stream.slot == slot && stream.number + 1 == point.number;
@@ -240,7 +240,7 @@ impl Reader<'_> {
     /// The bytes left in a stream's file, if the stream should read now.
     fn wanted_size(&self, stream: &Stream) -> Option<u64> {
         let file = self.replicas.groups[stream.slot]
-            .segments
+            .segments()
             .file(stream.number)?;
         let ahead = PIECE_COUNT * self.cx.shape.piece_size() as u64;
         let end = stream.end();
@@ -262,7 +262,7 @@ impl Reader<'_> {
         let stream = &mut self.reader.ahead.streams[at];
         stream.in_flight = Some((size, now));
         let (id, number, end) = (stream.id, stream.number, stream.end());
-        let (slot, group) = (stream.slot, self.replicas.groups[stream.slot].id);
+        let (slot, group) = (stream.slot, self.replicas.groups[stream.slot].id());
         let source = Source::Segment { group, number };
         self.push_load(slot, Pending::ReadAhead(id), source, end, size);
     }

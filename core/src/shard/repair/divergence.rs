@@ -230,7 +230,7 @@ impl Repair<'_> {
 
     fn on_report(&mut self, slot: Slot, report: ChecksumReport) {
         let group = &self.replicas.groups[slot];
-        if report.index > group.raft.commit() {
+        if report.index > group.raft().commit() {
             // Keeps the oldest, or a replica that always lags would never compare.
             if let Some(sum) = report.sum {
                 let peer = self.repair.agreements[slot].peer(report.from);
@@ -281,9 +281,9 @@ impl Repair<'_> {
     fn compare(&mut self, slot: Slot, report: ChecksumReport, own: u32) {
         let ChecksumReport { from, index, .. } = report;
         let group = &self.replicas.groups[slot];
-        let is_comparable = !group.is_retired() && group.raft.membership().is_other(from);
+        let is_comparable = !group.is_retired() && group.raft().membership().is_other(from);
         if report.is_asked {
-            let answer = announced(group.id, index, own);
+            let answer = announced(group.id(), index, own);
             self.send_checksums(&[from], vec![answer]);
         }
         let Some(sum) = report.sum.filter(|_| is_comparable) else {
@@ -300,7 +300,7 @@ impl Repair<'_> {
         if agreement.is_due {
             self.replicas.groups.wake(slot);
         }
-        let is_final = self.replicas.groups[slot].stopped == Some(Stopped::Minority);
+        let is_final = self.replicas.groups[slot].stopped() == Some(Stopped::Minority);
         if is_new && !is_final && agreement.poll.is_none() {
             agreement.poll = Some(Poll {
                 index,
@@ -324,9 +324,9 @@ impl Repair<'_> {
             .expect("a peer differs");
         let entry = BlockSum {
             is_asked: 1,
-            ..announced(group.id, poll.index, poll.sum)
+            ..announced(group.id(), poll.index, poll.sum)
         };
-        let others: Vec<NodeId> = group.raft.membership().others().collect();
+        let others: Vec<NodeId> = group.raft().membership().others().collect();
         self.send_checksums(&others, vec![entry]);
     }
 
@@ -370,11 +370,11 @@ impl Repair<'_> {
         let (mut sums, mut cursor) = (Vec::new(), Cursor::default());
         while let Some(slot) = rounds.grown.next(&mut cursor) {
             rounds.grown.remove(slot);
-            let (group, index) = (&groups[slot], groups[slot].raft.commit());
+            let (group, index) = (&groups[slot], groups[slot].raft().commit());
             sums.extend(
                 group
                     .sum_at(index)
-                    .map(|sum| announced(group.id, index, sum)),
+                    .map(|sum| announced(group.id(), index, sum)),
             );
         }
         if !sums.is_empty() {
@@ -386,7 +386,7 @@ impl Repair<'_> {
 
     fn compare_deferred(&mut self, slot: Slot) {
         let group = &mut self.replicas.groups[slot];
-        let commit = group.raft.commit();
+        let commit = group.raft().commit();
         let mut reports = Vec::new();
         for peer in &mut self.repair.agreements[slot].peers {
             if let Some((index, sum)) = peer.deferred.take_if(|(index, _)| *index <= commit) {
@@ -407,16 +407,16 @@ impl Repair<'_> {
         let now = self.cx.now;
         let agreement = &self.repair.agreements[slot];
         let Some(poll) = &agreement.poll else { return };
-        let members = self.replicas.groups[slot].raft.membership();
+        let members = self.replicas.groups[slot].raft().membership();
         let has = |sum| move |node| poll.sums.contains(&(node, sum));
         let is_held = |(_, sum): &(NodeId, u32)| members.is_quorum(has(*sum));
         let is_silent = |peer: &NodeId| poll.sums.iter().all(|(node, _)| node != peer);
         if members.is_quorum_with_me(has(poll.sum)) {
             self.repair.agreements[slot].poll = None;
-            self.replicas.groups[slot].stopped = None;
+            self.replicas.groups[slot].on_agreed();
         } else if poll.sums.iter().any(is_held) {
             self.repair.agreements[slot].poll = None;
-            let group = self.replicas.groups[slot].id;
+            let group = self.replicas.groups[slot].id();
             self.peers().mark_diverged(group);
             self.stop_replica(slot, Stopped::Minority);
         } else if now >= poll.due || !members.others().any(|peer| is_silent(&peer)) {
@@ -437,7 +437,7 @@ impl Repair<'_> {
     }
 
     fn stop_replica(&mut self, slot: Slot, stopped: Stopped) {
-        if self.replicas.groups[slot].stopped == Some(stopped) {
+        if self.replicas.groups[slot].stopped() == Some(stopped) {
             return;
         }
         self.replicas().stop_diverged(slot, stopped);
@@ -469,7 +469,7 @@ impl Repair<'_> {
             peer.try_count += 1;
             let entry = BlockSum {
                 index: middle.0,
-                group: group.id.0,
+                group: group.id().0,
                 is_asked: 1,
                 ..BlockSum::default()
             };
@@ -480,7 +480,7 @@ impl Repair<'_> {
 
     pub(super) fn agreement_alarm(&self, slot: Slot) -> Option<String> {
         let agreement = &self.repair.agreements[slot];
-        let mut text = format!("log {}: ", self.replicas.groups[slot].name);
+        let mut text = format!("log {}: ", self.replicas.groups[slot].name());
         match agreement.range() {
             Some((first, last, nodes)) => {
                 let _ = match first == last {
@@ -497,7 +497,7 @@ impl Repair<'_> {
             }
             None => return None,
         }
-        text.push_str(match self.replicas.groups[slot].stopped {
+        text.push_str(match self.replicas.groups[slot].stopped() {
             Some(Stopped::Minority) => {
                 "; the majority has different data, so this replica has stopped: replace \
                  its directory"

@@ -38,18 +38,19 @@ impl Repair<'_> {
     pub(crate) fn advance_gaps(&mut self) {
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].gaps.is_none() || self.replicas.groups[slot].is_retired()
+            if self.replicas.groups[slot].gaps().is_none()
+                || self.replicas.groups[slot].is_retired()
             {
                 continue;
             }
             // The blocks after a gap may be what fills the journal. A leader has all committed
             // ones.
             if !self.replicas.journal.takes_copies(0)
-                && self.replicas.groups[slot].raft.leader().is_some()
+                && self.replicas.groups[slot].raft().leader().is_some()
             {
                 self.abandon_gaps(slot);
             }
-            let Some(gaps) = &mut self.replicas.groups[slot].gaps else {
+            let Some(gaps) = self.replicas.groups[slot].gaps_mut() else {
                 continue;
             };
             if matches!(gaps.stage, GapStage::Due(due) if due <= self.cx.now) {
@@ -64,7 +65,7 @@ impl Repair<'_> {
     /// Drops the blocks after the gaps. Raft's loss flags are then the only record that they
     /// existed.
     pub(crate) fn abandon_gaps(&mut self, slot: Slot) {
-        if self.replicas.groups[slot].gaps.is_some() {
+        if self.replicas.groups[slot].gaps().is_some() {
             self.replicas.groups[slot].abandon_gaps();
             self.replicas.is_reclaim_due = true;
             self.replicas()
@@ -75,7 +76,7 @@ impl Repair<'_> {
     pub(super) fn on_gap_fetched(&mut self, slot: Slot, fetched: &Fetched) {
         let now = self.cx.now;
         // The gap may be gone, or this may answer an older fetch.
-        let Some(gaps) = &mut self.replicas.groups[slot].gaps else {
+        let Some(gaps) = self.replicas.groups[slot].gaps_mut() else {
             return;
         };
         let GapStage::Fetching(given) = &mut gaps.stage else {
@@ -93,8 +94,7 @@ impl Repair<'_> {
             Some(last) if last.index == gaps.first.last => {
                 let is_put = self.fill(slot, &all);
                 let gaps = self.replicas.groups[slot]
-                    .gaps
-                    .as_mut()
+                    .gaps_mut()
                     .expect("checked above");
                 gaps.stage = match is_put {
                     true => GapStage::Put,
@@ -120,13 +120,13 @@ impl Repair<'_> {
     fn skip_trimmed_gap(&mut self, slot: Slot, fetched: &Fetched) -> bool {
         let group = &self.replicas.groups[slot];
         // A lost vote also means an unknown term, which must be recovered first.
-        let is_led = group.raft.leader().is_some() || group.raft.doubt().vote;
+        let is_led = group.raft().leader().is_some() || group.raft().doubt().vote;
         let is_busy = group.is_stopped() || !self.storage.writer(slot).may_be_dropped();
         if is_led || is_busy {
             return false;
         }
         let heads = fetched.heads.iter();
-        let heads = heads.filter_map(|head| Snapshot::check(&self.cx.config, group.id, head));
+        let heads = heads.filter_map(|head| Snapshot::check(&self.cx.config, group.id(), head));
         let fitting = heads.filter_map(|from| checkpoint_after_gap(group, &from));
         let last = fitting.max_by_key(|(checkpoint, _)| checkpoint.index);
         let Some((checkpoint, pieces)) = last else {
@@ -134,23 +134,22 @@ impl Repair<'_> {
         };
         let base = checkpoint.base();
         let mut gaps = self.replicas.groups[slot]
-            .gaps
-            .take()
+            .take_gaps()
             .expect("it is waiting");
         let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) else {
-            self.replicas.groups[slot].gaps = Some(gaps);
+            self.replicas.groups[slot].resume_gaps(gaps);
             return false;
         };
         (gaps.pieces, gaps.stage) = (pieces, GapStage::GivenUp(lsn));
         let group = &mut self.replicas.groups[slot];
-        group.gaps = Some(gaps);
-        let members = configuration_of(&group.log, &group.producers, base.index);
+        group.resume_gaps(gaps);
+        let members = configuration_of(group.log(), group.producers(), base.index);
         self.replicas().notify_raft(slot, |raft, out| {
             raft.install_with(None, base, members, lsn, out);
         });
         let group = &mut self.replicas.groups[slot];
-        group.floor.reset(group.raft.tail(), lsn);
-        let log = &self.replicas.groups[slot].name;
+        group.on_raft_reset(lsn);
+        let log = self.replicas.groups[slot].name();
         let text = format!(
             "log {log}: lost blocks up to {} are trimmed and need no repair",
             base.index
@@ -174,7 +173,7 @@ impl Repair<'_> {
             };
             put.push((*block, place));
         }
-        let gaps = self.replicas.groups[slot].gaps.as_mut();
+        let gaps = self.replicas.groups[slot].gaps_mut();
         gaps.is_some_and(|gaps| gaps.pieces.fill(&put))
     }
 
@@ -183,7 +182,7 @@ impl Repair<'_> {
     /// need.
     pub(crate) fn fill_from_leader(&mut self, slot: Slot, checked: &[Block<'_>]) -> usize {
         let group = &mut self.replicas.groups[slot];
-        let Some(gaps) = &mut group.gaps else {
+        let Some(gaps) = group.gaps() else {
             return checked.len();
         };
         let first = gaps.first.first;
@@ -198,7 +197,7 @@ impl Repair<'_> {
                 gaps.keeps(header.index, header.sum)
             }),
             GapStage::Due(_) | GapStage::Fetching(_) => {
-                let before = group.raft.tail();
+                let before = group.raft().tail();
                 let begins = before.last_index().next() == first
                     && missing
                         .first()
@@ -216,8 +215,7 @@ impl Repair<'_> {
             return checked.len();
         }
         let gaps = self.replicas.groups[slot]
-            .gaps
-            .as_mut()
+            .gaps_mut()
             .expect("checked above");
         gaps.stage = GapStage::Put;
         count
@@ -228,18 +226,21 @@ impl Repair<'_> {
         let now = self.cx.now;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].gaps.is_none() || self.replicas.groups[slot].is_retired()
+            if self.replicas.groups[slot].gaps().is_none()
+                || self.replicas.groups[slot].is_retired()
             {
                 continue;
             }
-            let is_put = |gaps: &mut Gaps| match gaps.stage {
+            let is_put = |gaps: &Gaps| match gaps.stage {
                 GapStage::Put => gaps.pieces.is_durable(durable),
                 GapStage::GivenUp(lsn) => lsn < durable,
                 GapStage::Due(_) | GapStage::Fetching(_) => false,
             };
-            let Some(mut gaps) = self.replicas.groups[slot].gaps.take_if(is_put) else {
+            let group = &mut self.replicas.groups[slot];
+            if !group.gaps().is_some_and(is_put) {
                 continue;
-            };
+            }
+            let mut gaps = group.take_gaps().expect("checked above");
             // The checksums link, but the blocks are not a valid log. A leader will overwrite them.
             let Ok(prefix) = gaps.pieces.prefix() else {
                 self.replicas.groups[slot].abandon_gaps();
@@ -248,7 +249,7 @@ impl Repair<'_> {
             let next_gap = gaps.pieces.holes().first().copied();
             // The fetched blocks may show that a block before the gap had been truncated.
             let end = prefix.tail.last_index().next();
-            let is_as_found = self.replicas.groups[slot].raft.last().next() == gaps.first.first;
+            let is_as_found = self.replicas.groups[slot].raft().last().next() == gaps.first.first;
             let is_truncated = is_as_found && end < gaps.first.first;
             let mut is_restored = false;
             self.replicas().notify_raft(slot, |raft, out| {
@@ -270,17 +271,17 @@ impl Repair<'_> {
             if !is_restored {
                 // Their term may be lost, and not recovered yet.
                 let group = &mut self.replicas.groups[slot];
-                match group.raft.leader() {
-                    None => group.gaps = Some(gaps),
+                match group.raft().leader() {
+                    None => group.resume_gaps(gaps),
                     Some(_) => group.abandon_gaps(),
                 }
                 continue;
             }
             let group = &mut self.replicas.groups[slot];
-            group.on_restored(prefix.producers, prefix.trims);
+            group.on_gap_filled(prefix.producers, prefix.trims);
             if let Some(first) = next_gap {
                 (gaps.first, gaps.stage) = (first, GapStage::Due(now));
-                group.gaps = Some(gaps);
+                group.resume_gaps(gaps);
             }
             self.replicas.is_reclaim_due = true;
         }
@@ -289,11 +290,11 @@ impl Repair<'_> {
     /// Drops the blocks after a gap if all members have answered and its last block cannot have
     /// been committed, or the loss is accepted. Raft decides about the earlier blocks of the gap.
     fn maybe_give_up(&mut self, slot: Slot) {
-        let gaps = self.replicas.groups[slot].gaps.as_ref();
+        let gaps = self.replicas.groups[slot].gaps();
         let Some(failures) = gaps.map(|gaps| &gaps.failures) else {
             return;
         };
-        let is_accepted = self.replicas.groups[slot].raft.goes_on_with_loss();
+        let is_accepted = self.replicas.groups[slot].raft().goes_on_with_loss();
         let has_answered = |failure: &FetchFailure| match failure {
             FetchFailure::Absent | FetchFailure::Lost => true,
             // The local blocks do not confirm the trim, so a leader must.
@@ -303,8 +304,8 @@ impl Repair<'_> {
         let (group, me) = (&self.replicas.groups[slot], self.cx.config.me);
         let has_lost = |peer| failures.contains(&(peer, FetchFailure::Lost));
         // If the members have ever changed, the gap may hide the quorum that applied.
-        let may_be_committed = group.raft.membership().is_quorum_with_me(has_lost)
-            || group.log.epoch > 0 && group.sources(me).any(has_lost);
+        let may_be_committed = group.raft().membership().is_quorum_with_me(has_lost)
+            || group.log().epoch > 0 && group.sources(me).any(has_lost);
         let is_settled = have_all_failed(group.sources(me), failures, has_answered)
             && (!may_be_committed || is_accepted);
         if !is_settled {
@@ -315,7 +316,7 @@ impl Repair<'_> {
             has_given_up = raft.gave_up(out);
         });
         if has_given_up {
-            self.replicas.groups[slot].gaps = None;
+            self.replicas.groups[slot].take_gaps();
             self.replicas.is_reclaim_due = true;
         }
     }
@@ -330,7 +331,7 @@ impl Repair<'_> {
             is_news = raft.accept_loss(out);
         });
         if is_news {
-            let log = &self.replicas.groups[slot].name;
+            let log = self.replicas.groups[slot].name();
             let text = format!(
                 "log {log}: data loss accepted; records stored only on unsure replicas may be lost"
             );
@@ -340,17 +341,17 @@ impl Repair<'_> {
 
     pub(super) fn unsure_alarms(&self) -> impl Iterator<Item = String> + '_ {
         let groups = self.replicas.groups.iter();
-        let doubting = groups.filter(|group| group.raft.doubt().is_any());
+        let doubting = groups.filter(|group| group.raft().doubt().is_any());
         doubting.map(|group| {
-            let doubt = group.raft.doubt();
-            let mut text = format!("log {}: this replica is unsure", group.name);
+            let doubt = group.raft().doubt();
+            let mut text = format!("log {}: this replica is unsure", group.name());
             if doubt.vote {
                 text.push_str(", its last votes are lost");
             }
             if doubt.log {
                 text.push_str(", blocks at its end may be lost");
             }
-            if let Some(gaps) = &group.gaps {
+            if let Some(gaps) = group.gaps() {
                 let (first, last) = (gaps.first.first, gaps.first.last);
                 let offset = group.tail().next_offset();
                 let _ = write!(
@@ -360,12 +361,12 @@ impl Repair<'_> {
                 text += &describe_failures(&self.cx.topology, &gaps.failures);
             }
             let doubters: Vec<&str> = group
-                .raft
+                .raft()
                 .doubters()
                 .map(|node| self.cx.topology.name_of(node))
                 .collect();
-            let is_unsure = |node| group.raft.doubters().any(|other| other == node);
-            if group.raft.membership().is_quorum(is_unsure) {
+            let is_unsure = |node| group.raft().doubters().any(|other| other == node);
+            if group.raft().membership().is_quorum(is_unsure) {
                 let _ = write!(text, "; no leader can be elected: {}", doubters.join(", "));
                 text.push_str(" are unsure; see `ringwood accept-loss --help`");
             }
@@ -377,12 +378,12 @@ impl Repair<'_> {
 /// The checkpoint and remaining blocks after skipping to a snapshot; `None` unless the local blocks
 /// confirm it.
 fn checkpoint_after_gap(group: &Group, from: &Snapshot) -> Option<(Checkpoint, Pieces)> {
-    let gaps = group.gaps.as_ref()?;
+    let gaps = group.gaps()?;
     let base = from.before;
-    if base.index < gaps.first.last || base.index <= group.raft.commit() {
+    if base.index < gaps.first.last || base.index <= group.raft().commit() {
         return None;
     }
-    let start = group.trims.start();
+    let start = group.trims().start();
     let checkpoint = group.checkpoint_at(base, from.state.producers.clone(), start);
     // The start comes from a committed trim. The snapshot only names the segment that holds it.
     let left = gaps.pieces.behind(&checkpoint)?.prefix().ok()?;

@@ -129,7 +129,7 @@ impl Repair<'_> {
             failures: Vec::new(),
         };
         self.repair.found_count += 1;
-        self.cx.notice(repair.text(&group.name));
+        self.cx.notice(repair.text(group.name()));
         self.repair.repairs.list.push(repair);
         self.advance_repairs();
     }
@@ -145,7 +145,7 @@ impl Repair<'_> {
             let group = &groups[repair.slot];
             let entry = group.entry(repair.range.last);
             let matches = entry.is_some_and(|entry| entry.sum == repair.range.sum);
-            let is_needed = matches && repair.range.last > group.segmented;
+            let is_needed = matches && repair.range.last > group.segmented();
             is_needed || matches!(repair.stage, Stage::Fetching)
         });
         self.repair.repaired_count += (count - repairs.list.len()) as u64;
@@ -195,8 +195,8 @@ impl Repair<'_> {
         let open = self.repair.repairs.list.iter();
         let open = open.filter(|repair| repair.is_unrecoverable);
         open.map(|repair| {
-            let mut text = repair.text(&self.replicas.groups[repair.slot].name);
-            let tail = self.replicas.groups[repair.slot].raft.tail();
+            let mut text = repair.text(self.replicas.groups[repair.slot].name());
+            let tail = self.replicas.groups[repair.slot].raft().tail();
             if let Some(last) = tail.entry(repair.range.last) {
                 let _ = write!(
                     text,

@@ -79,7 +79,7 @@ impl RepairState {
     }
 
     pub(super) fn on_members_changed(&mut self, slot: Slot, group: &Group) {
-        self.agreements[slot].retain(group.raft.configuration().members());
+        self.agreements[slot].retain(group.raft().configuration().members());
     }
 
     pub(super) fn agreement(&self, slot: Slot) -> &Agreement {
@@ -104,7 +104,7 @@ impl RepairState {
     pub(super) fn group_deadline(&self, slot: Slot, group: &Group) -> Option<Nanos> {
         earliest([
             self.agreements[slot].deadline(),
-            group.gaps.as_ref().and_then(Gaps::deadline),
+            group.gaps().and_then(Gaps::deadline),
         ])
     }
 

@@ -156,8 +156,8 @@ impl Repair<'_> {
     fn scrubbed_size(&self) -> u64 {
         let sizes = self.replicas.groups.iter().map(|group| {
             let tail = group.tail();
-            let journal = tail.size_between(group.segmented, group.raft.durable());
-            group.segments.size() + journal
+            let journal = tail.size_between(group.segmented(), group.raft().durable());
+            group.segments().size() + journal
         });
         sizes.sum()
     }
@@ -202,10 +202,10 @@ impl Repair<'_> {
                 Target::Head { slot, number } => {
                     let (slot, number) = (*slot, *number);
                     let group = &self.replicas.groups[slot];
-                    let first = group.segments.first_number();
+                    let first = group.segments().first_number();
                     let number = number.max(first);
                     let Some(extent) = group.segment_extent(number) else {
-                        let next = group.segmented.next();
+                        let next = group.segmented().next();
                         pass.place = Target::Journal { slot, next };
                         continue;
                     };
@@ -243,8 +243,8 @@ impl Repair<'_> {
                 Target::Journal { slot, next } => {
                     let (slot, next) = (*slot, *next);
                     let group = &self.replicas.groups[slot];
-                    let next = next.max(group.segmented.next());
-                    let durable = group.raft.durable();
+                    let next = next.max(group.segmented().next());
+                    let durable = group.raft().durable();
                     if next > durable {
                         pass.place = Target::start_of(self.replicas.groups.after(Some(slot)));
                         continue;
@@ -266,7 +266,7 @@ impl Repair<'_> {
     fn read_scrubbed(&mut self, slot: Slot, number: u32, begin: u64, size: usize) {
         self.repair.scrub.is_reading = true;
         let group = &self.replicas.groups[slot];
-        let file = group.segments.file(number);
+        let file = group.segments().file(number);
         self.repair.scrub.layout = file.map_or(0, |file| file.layout);
         self.reader()
             .read_raw(slot, RawPurpose::Scrub, number, begin, size);
@@ -279,7 +279,7 @@ impl Repair<'_> {
         // The segment was rebuilt during the read: start it again.
         if let Some((slot, number)) = pass.place.segment()
             && self.replicas.groups[slot]
-                .segments
+                .segments()
                 .is_replaced(number, layout)
         {
             pass.place = Target::Head { slot, number };
@@ -340,7 +340,7 @@ impl Repair<'_> {
             return;
         }
         let begin = u64::from(header.state.head_size);
-        let group = self.replicas.groups[slot].id;
+        let group = self.replicas.groups[slot].id();
         let scanner = Scanner::new(group, extent.end(), extent.before, begin, extent.file.size);
         let pass = self.repair.scrub.pass();
         if extent.file.size > begin {
@@ -383,7 +383,7 @@ impl Repair<'_> {
             ReadResult::Found(found) => (found.last, found.size()),
             ReadResult::Corrupt(corruption) => (corruption.index, SECTOR_SIZE),
             // Truncated, or moved to a segment.
-            ReadResult::Absent => (self.replicas.groups[slot].raft.durable(), 0),
+            ReadResult::Absent => (self.replicas.groups[slot].raft().durable(), 0),
         };
         self.repair.scrub.pace(self.cx.now, size as u64);
         let pass = self.repair.scrub.pass();

@@ -41,7 +41,7 @@ impl Replicas<'_> {
         term: Term,
         call: impl FnOnce(&mut Raft, &mut Outbox),
     ) {
-        if term <= self.replicas.groups[slot].raft.term() {
+        if term <= self.replicas.groups[slot].raft().term() {
             self.notify_raft(slot, call);
         } else {
             self.with_raft(slot, call);
@@ -51,9 +51,9 @@ impl Replicas<'_> {
     fn call_raft(&mut self, slot: Slot, lsn: Lsn, call: impl FnOnce(&mut Raft, &mut Outbox)) {
         self.replicas
             .quiescence
-            .apply_to(slot, &mut self.replicas.groups[slot].raft);
+            .apply_to(slot, self.replicas.groups[slot].raft_mut());
         self.replicas.outbox.lsn = lsn;
-        let raft = &mut self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft_mut();
         let before = (raft.term(), raft.leader());
         let members = raft.configuration_block();
         call(raft, &mut self.replicas.outbox);
@@ -66,7 +66,7 @@ impl Replicas<'_> {
             if role.1 || before.1 == Some(self.cx.config.me) {
                 self.replicas
                     .leadership
-                    .insert(self.replicas.groups[slot].id, role);
+                    .insert(self.replicas.groups[slot].id(), role);
             }
             self.on_leader_changed(slot, before);
         }
@@ -75,7 +75,7 @@ impl Replicas<'_> {
             self.replicas.quiescence.on_members_changed(slot);
             self.emit(slot, RaftEvent::MembersChanged);
         }
-        self.replicas.groups[slot].is_dirty = true;
+        self.replicas.groups[slot].on_raft_called();
         let mut outputs = std::mem::take(&mut self.replicas.outbox.list);
         for output in outputs.drain(..) {
             self.handle_output(slot, lsn, output);
@@ -94,22 +94,22 @@ impl Replicas<'_> {
                 );
                 self.replicas
                     .journal
-                    .put_hard_state(self.replicas.groups[slot].id, hard);
-                self.replicas.groups[slot].are_loss_flags_due = false;
+                    .put_hard_state(self.replicas.groups[slot].id(), hard);
+                self.replicas.groups[slot].on_hard_state_written();
             }
             Output::Doubts(doubt) => {
                 let group = &mut self.replicas.groups[slot];
-                if group.gaps.is_some() && !doubt.holes {
+                if group.gaps().is_some() && !doubt.holes {
                     group.abandon_gaps();
                 }
                 self.replicas
                     .journal
-                    .set_doubt(group.id, doubt.or(group.lost));
-                group.are_loss_flags_due = true;
+                    .set_doubt(group.id(), doubt.or(group.lost()));
+                group.on_loss_flags_changed();
             }
             Output::Send { to, message, after } => {
                 if let raft::Message::TimeoutNow { term } = message {
-                    self.replicas.groups[slot].lease.revoke(term);
+                    self.replicas.groups[slot].on_transfer_started(term);
                 }
                 let durable = match after {
                     After::Stored(lsn) => self.replicas.journal.durable().max(Lsn(lsn.0 + 1)),
@@ -119,8 +119,8 @@ impl Replicas<'_> {
                 let group = &self.replicas.groups[slot];
                 let frame = encode_message(
                     &mut self.cx.encoder,
-                    group.id,
-                    &group.raft,
+                    group.id(),
+                    group.raft(),
                     message,
                     durable,
                 );
@@ -144,7 +144,7 @@ impl Replicas<'_> {
                 first,
                 last,
                 ..
-            } => self.replicas.groups[slot].replicates.push(Replicate {
+            } => self.replicas.groups[slot].queue_replicate(Replicate {
                 to,
                 term,
                 prev_index,
@@ -157,8 +157,10 @@ impl Replicas<'_> {
                 self.replicas.groups.apply_tuning(slot);
                 self.put_no_op(slot);
                 let group = &self.replicas.groups[slot];
-                let (term, loss) = (group.raft.term(), group.raft.loss());
-                self.cx.elections.on_won(self.cx.now, group.id, term, loss);
+                let (term, loss) = (group.raft().term(), group.raft().loss());
+                self.cx
+                    .elections
+                    .on_won(self.cx.now, group.id(), term, loss);
                 if let Some(before) = loss {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }
@@ -168,16 +170,15 @@ impl Replicas<'_> {
                 self.emit(slot, RaftEvent::SteppedDown { leader });
             }
             Output::Truncated { from } => {
-                self.replicas.groups[slot].truncate_from(from);
+                self.replicas.groups[slot].on_truncated(from);
                 self.replicas.is_reclaim_due = true;
                 self.emit(slot, RaftEvent::Truncated);
             }
             Output::Committed { index } => {
                 self.cx.stages.on_committed(self.cx.now, slot, index);
                 let group = &mut self.replicas.groups[slot];
-                group.producers.commit_through(index);
-                group.trims.commit_through(index);
-                let term = group.raft.term();
+                group.on_committed(index);
+                let term = group.raft().term();
                 self.emit(slot, RaftEvent::Committed { index, term });
             }
             Output::BeatNow => {
@@ -210,9 +211,9 @@ impl Replicas<'_> {
         self.close_block();
         let lsn = self.replicas.journal.open_lsn()?;
         let group = &mut self.replicas.groups[slot];
-        let hard = self.replicas.journal.hard_state(group.id);
-        self.replicas.journal.put_hard_state(group.id, hard);
-        group.are_loss_flags_due = false;
+        let hard = self.replicas.journal.hard_state(group.id());
+        self.replicas.journal.put_hard_state(group.id(), hard);
+        group.on_hard_state_written();
         Some(lsn)
     }
 
@@ -228,7 +229,7 @@ impl Replicas<'_> {
         self.replicas.groups.set_durable(durable);
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            let raft = &mut self.replicas.groups[slot].raft;
+            let raft = self.replicas.groups[slot].raft_mut();
             if raft.needs_stored() {
                 self.notify_raft(slot, |raft, out| raft.stored(now, durable, out));
             } else {
@@ -251,7 +252,7 @@ impl Replicas<'_> {
 
     pub(crate) fn resign(&mut self, slot: Slot) {
         let now = self.cx.now;
-        if self.replicas.groups[slot].raft.is_leader() {
+        if self.replicas.groups[slot].raft().is_leader() {
             self.notify_raft(slot, |raft, out| raft.resign(now, out));
         }
     }
@@ -259,9 +260,9 @@ impl Replicas<'_> {
     /// Takes a diverged replica out of its group.
     pub(crate) fn stop_diverged(&mut self, slot: Slot, stopped: Stopped) {
         self.end_epoch();
-        self.replicas.groups[slot].stopped = Some(stopped);
+        self.replicas.groups[slot].on_diverged(stopped);
         self.resign(slot);
-        self.replicas.groups[slot].replicates.clear();
+        self.replicas.groups[slot].drop_replicates();
         self.emit(slot, RaftEvent::Diverged);
     }
 }

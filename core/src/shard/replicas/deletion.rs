@@ -35,7 +35,7 @@ impl Replicas<'_> {
         self.resign(slot);
         // The leader must not take this node's heartbeats for the replica's.
         self.end_epoch();
-        self.replicas.groups[slot].replicates.clear();
+        self.replicas.groups[slot].drop_replicates();
         self.replicas.groups.retire(slot);
     }
 
@@ -54,9 +54,9 @@ impl Replicas<'_> {
             floor = replica.oldest_required(journal.checkpoint_durable(group), floor);
             if !self.cx.topology.is_deleted(group) {
                 (tombstone.index, tombstone.term) =
-                    (replica.log.settled.index, replica.log.settled.term);
+                    (replica.log().settled.index, replica.log().settled.term);
                 // A segment may exist that no checkpoint names yet.
-                tombstone.next_segment = replica.segments.next_number() + 1;
+                tombstone.next_segment = replica.segments().next_number() + 1;
             }
         }
         let Some(lsn) = journal.put_tombstone(group, tombstone) else {

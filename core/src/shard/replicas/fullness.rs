@@ -19,8 +19,8 @@ impl ReplicasState {
 
     /// Whether live voters whose disks have room form a quorum.
     pub(crate) fn has_writable_quorum(&self, group: &Group) -> bool {
-        let is_live = |node| node == group.raft.me() || !self.quiescence.is_silent(node);
-        let members = group.raft.membership();
+        let is_live = |node| node == group.raft().me() || !self.quiescence.is_silent(node);
+        let members = group.raft().membership();
         members.is_quorum(|node| is_live(node) && !self.is_full(node))
     }
 
@@ -31,7 +31,7 @@ impl ReplicasState {
         }
         let is_full = |node| self.full_nodes.get(&node).is_some_and(|it| *it >= level);
         let is_live = |node| !self.quiescence.is_silent(node);
-        let members = group.raft.membership();
+        let members = group.raft().membership();
         members.is_quorum_with_me(is_live)
             && !members.is_quorum_with_me(|node| is_live(node) && !is_full(node))
     }

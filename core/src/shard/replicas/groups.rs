@@ -104,7 +104,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(super) fn insert(&mut self, group: Group) -> Slot {
-        let id = group.id;
+        let id = group.id();
         let slot = self.list.allocate(Scheduled {
             group,
             sleep: None,
@@ -114,15 +114,15 @@ impl Groups {
         assert!(self.by_id.insert(id, slot).is_none(), "duplicate group");
         self.refresh_members(slot);
         self.apply_tuning(slot);
-        self.list[slot].group.raft.passed_over(self.durable);
+        self.list[slot].group.raft_mut().passed_over(self.durable);
         self.awake.insert(slot);
         slot
     }
 
     /// Hides a group from `find`, `iter` and `slots`. It stays awake until it is removed.
     pub(super) fn retire(&mut self, slot: Slot) {
-        self[slot].is_retired = true;
-        self.by_id.remove(&self.list[slot].group.id);
+        self[slot].on_retired();
+        self.by_id.remove(&self.list[slot].group.id());
     }
 
     pub(super) fn remove(&mut self, slot: Slot) {
@@ -136,7 +136,7 @@ impl Groups {
     /// Call it when a group's configuration has changed.
     pub(super) fn refresh_members(&mut self, slot: Slot) {
         self.release_members(slot);
-        let raft = &self[slot].raft;
+        let raft = self[slot].raft();
         let members = Arc::new((raft.me(), raft.configuration().clone()));
         let members = self.distinct.get(&members).cloned().unwrap_or(members);
         self.distinct.insert(Arc::clone(&members));
@@ -156,7 +156,7 @@ impl Groups {
     fn live(&self) -> impl Iterator<Item = (Slot, &Scheduled)> + Clone {
         self.list
             .iter()
-            .filter(|(_, entry)| !entry.group.is_retired)
+            .filter(|(_, entry)| !entry.group.is_retired())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -248,7 +248,7 @@ impl Groups {
     pub(crate) fn apply_tuning(&mut self, slot: Slot) {
         let entry = &mut self.list[slot];
         entry.tuned_in = self.tuning_version;
-        self.tuning.apply_to(&mut entry.group.raft);
+        self.tuning.apply_to(entry.group.raft_mut());
     }
 
     /// The earliest deadline of a sleeping group.
@@ -273,7 +273,7 @@ impl Groups {
         let Some(sleep) = entry.sleep.take() else {
             return;
         };
-        entry.group.raft.passed_over(self.durable);
+        entry.group.raft_mut().passed_over(self.durable);
         if entry.tuned_in != self.tuning_version {
             self.apply_tuning(slot);
         }

@@ -52,7 +52,7 @@ impl Replicas<'_> {
                 .replicas
                 .groups
                 .iter()
-                .all(|group| !group.are_loss_flags_due);
+                .all(|group| !group.are_loss_flags_due());
             self.replicas.loss_recorded_at = is_recorded.then(|| self.replicas.journal.last_lsn());
         }
         let loss_recorded_at = self.replicas.loss_recorded_at;

@@ -62,37 +62,17 @@ pub(crate) fn configuration_of(
 }
 
 impl Group {
-    /// Whether [`Replicas::advance_members`] must run in every turn.
-    pub(crate) fn has_member_work(&self) -> bool {
-        let is_unfinished = || {
-            self.is_unsettled && self.log.epoch > self.reported_epoch
-                || self.raft.is_changing()
-                || !self.raft.voters().contains(&self.raft.me())
-        };
-        (self.raft.is_leader() && is_unfinished() || self.must_force()) && !self.is_stopped()
-    }
-
-    fn must_force(&self) -> bool {
-        let (log, epoch) = (&self.log, || self.producers.state().epoch());
-        // A crash can come after the forced block, but before the loss flags are cleared.
-        let is_interrupted = || epoch() == log.epoch && self.raft.doubt().is_any();
-        self.is_unsettled
-            && log.is_forced
-            && log.voters == [self.raft.me()]
-            && (epoch() < log.epoch || is_interrupted())
-    }
-
     /// Plans the next step toward the target. New voters become learners first.
     fn plan_members(&self) -> Result<Configuration, ChangeRefusal> {
-        let (current, target) = (self.raft.configuration(), &self.log.voters);
+        let (current, target) = (self.raft().configuration(), &self.log().voters);
         let new: Vec<NodeId> = target
             .iter()
             .copied()
             .filter(|node| !current.is_voter(*node))
             .collect();
         match current.learners().eq(new.iter().copied()) {
-            true => self.raft.plan_change(target, &[]),
-            false => self.raft.plan_change(current.voters(), &new),
+            true => self.raft().plan_change(target, &[]),
+            false => self.raft().plan_change(current.voters(), &new),
         }
     }
 }
@@ -106,16 +86,16 @@ impl Replicas<'_> {
         let (now, mut next) = (self.cx.now, None);
         self.notify_raft(slot, |raft, out| next = raft.advance_change(now, out));
         let group = &mut self.replicas.groups[slot];
-        let epoch = group.producers.state().epoch();
-        if next.is_none() && epoch <= group.log.epoch {
+        let epoch = group.producers().state().epoch();
+        if next.is_none() && epoch <= group.log().epoch {
             match group.plan_members() {
                 Ok(configuration) => next = Some(configuration),
-                Err(ChangeRefusal::Unchanged) if epoch < group.log.epoch => {
-                    next = Some(group.raft.configuration().clone())
+                Err(ChangeRefusal::Unchanged) if epoch < group.log().epoch => {
+                    next = Some(group.raft().configuration().clone())
                 }
                 Err(ChangeRefusal::Unchanged) => {
-                    group.reported_epoch = epoch;
-                    let BlockId { index, term } = group.raft.configuration_block();
+                    group.on_settled(epoch);
+                    let BlockId { index, term } = group.raft().configuration_block();
                     self.emit(slot, RaftEvent::Settled(Settled { epoch, index, term }));
                 }
                 // The next turn tries again.
@@ -137,9 +117,9 @@ impl Replicas<'_> {
     ) -> Option<(Entry, ConfigurationEntry)> {
         let group = &self.replicas.groups[slot];
         let members = Members {
-            index: group.raft.last().next(),
-            term: group.raft.term(),
-            epoch: group.log.epoch.max(group.producers.state().epoch()),
+            index: group.raft().last().next(),
+            term: group.raft().term(),
+            epoch: group.log().epoch.max(group.producers().state().epoch()),
             configuration,
         };
         let configuration = members.entry();
@@ -151,17 +131,17 @@ impl Replicas<'_> {
 
     /// Makes this node the only voter. Its log ends at its first gap, if it has one.
     fn force_members(&mut self, slot: Slot) {
-        let (now, term) = (self.cx.now, self.replicas.groups[slot].raft.term());
+        let (now, term) = (self.cx.now, self.replicas.groups[slot].raft().term());
         self.with_raft(slot, |raft, out| raft.force_term(now, out));
         let alone = Configuration::new(&[self.cx.config.me], &[], &[]).expect("one voter is valid");
-        if self.replicas.groups[slot].raft.term() > term
+        if self.replicas.groups[slot].raft().term() > term
             && let Some((entry, alone)) = self.put_members(slot, alone)
         {
             self.notify_raft(slot, |raft, _| raft.force_configuration(entry, alone));
             let group = &self.replicas.groups[slot];
             self.cx.notice(format!(
                 "log {}: this node is now the only voter, and continues at offset {}",
-                group.name,
+                group.name(),
                 group.tail().next_offset()
             ));
         }
@@ -170,7 +150,7 @@ impl Replicas<'_> {
     /// Starts the first election of a new log.
     pub(crate) fn nominate(&mut self, slot: Slot) {
         let group = &self.replicas.groups[slot];
-        let mut willing = group.log.founders.clone();
+        let mut willing = group.log().founders.clone();
         willing.retain(|node| {
             self.cx
                 .topology
@@ -179,7 +159,7 @@ impl Replicas<'_> {
                 .is_some_and(|it| !it.avoids_leading)
         });
         // Fibonacci hashing spreads evenly even if placement gives these nodes every third log.
-        let fraction = u64::from(group.id.0.wrapping_mul(0x9e37_79b9));
+        let fraction = u64::from(group.id().0.wrapping_mul(0x9e37_79b9));
         if let Some(&first) = willing.get(((fraction * willing.len() as u64) >> 32) as usize) {
             self.notify_raft(slot, |raft, out| raft.nominate(first, out));
         }

@@ -4,11 +4,9 @@
 //! messages until it is durable, truncation, the leader's no-op and committing producer state.
 //! Raft's other outputs become [`RaftEvent`]s.
 
-use deletion::Deletion;
 mod beats;
 mod consensus;
 mod deletion;
-mod extent;
 mod floor;
 mod fullness;
 mod gaps;
@@ -22,10 +20,10 @@ mod quiescence;
 mod segment_map;
 mod wire;
 
-pub(super) use extent::Extent;
 pub(super) use fullness::Fullness;
 pub(super) use gaps::{GapStage, Gaps};
-pub(super) use group::{Group, Removal, Replicate, Stopped};
+pub(super) use group::extent::Extent;
+pub(super) use group::{Group, Replicate, Stopped};
 pub(super) use groups::{Sizes, Sleep, Tuning};
 pub(super) use members::configuration_of;
 pub(super) use quiescence::Quiescence;
@@ -40,6 +38,7 @@ use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::log::journal::Journal;
 use crate::raft::{Loss, Outbox};
 use crate::topology::Settled;
+use deletion::Deletion;
 use groups::Groups;
 
 /// After this long without a write, background reads no longer yield to the journal.
@@ -152,6 +151,12 @@ impl ReplicasState {
         (!self.groups[slot].is_stopped()).then_some(slot)
     }
 
+    /// Tells a group's Raft when its peers were last heard. Does not wake the group.
+    pub(super) fn apply_liveness_to(&mut self, slot: Slot) {
+        let raft = self.groups.without_waking(slot).raft_mut();
+        self.quiescence.apply_to(slot, raft);
+    }
+
     pub(super) fn open_slot(&self) -> Option<Slot> {
         self.open_block
     }
@@ -175,10 +180,10 @@ impl ReplicasState {
         let group = &self.groups[slot];
         if group.is_stopped() {
             Nanos(u64::MAX)
-        } else if self.quiescence.is_kept(slot, &group.raft) {
-            group.raft.busy_deadline()
+        } else if self.quiescence.is_kept(slot, group.raft()) {
+            group.raft().busy_deadline()
         } else {
-            group.raft.deadline()
+            group.raft().deadline()
         }
     }
 
@@ -191,7 +196,7 @@ impl ReplicasState {
         );
         let builder = self.open_block.map(|slot| &self.groups[slot]);
         assert!(
-            builder.is_none_or(|group| group.raft.is_leader()),
+            builder.is_none_or(|group| group.raft().is_leader()),
             "a follower builds a block"
         );
     }

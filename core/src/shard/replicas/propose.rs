@@ -16,13 +16,13 @@ impl Replicas<'_> {
         let group = &self.replicas.groups[slot];
         let tail = group.tail();
         let start = BlockStart {
-            group: group.id,
+            group: group.id(),
             kind,
             index: tail.last_index().next(),
-            term: group.raft.term(),
+            term: group.raft().term(),
             first_offset: tail.next_offset(),
             previous_sum: tail.last_sum(),
-            commit: group.raft.commit(),
+            commit: group.raft().commit(),
         };
         self.replicas.journal.begin_block(start, size)?;
         self.replicas.open_block = Some(slot);
@@ -41,9 +41,8 @@ impl Replicas<'_> {
         };
         self.replicas.sizes.uncommitted += u64::from(entry.size);
         let group = &mut self.replicas.groups[slot];
-        group.raft.propose(entry);
-        group.floor.on_put(entry.place.lsn);
-        group.is_dirty = true;
+        group.propose(entry);
+        group.on_journaled(entry.place.lsn);
         let index = group.tail().last_index();
         if entry.record_count > 0 {
             self.cx.stages.on_made(slot, index, entry.place.lsn);
@@ -61,10 +60,8 @@ impl Replicas<'_> {
         let entry = journal.finish_block().expect("the block has an append");
         self.replicas.sizes.uncommitted += u64::from(entry.size);
         let group = &mut self.replicas.groups[slot];
-        group
-            .producers
-            .note_change(group.raft.last().next(), change);
-        group.floor.on_put(entry.place.lsn);
+        group.on_state_changed(group.raft().last().next(), change);
+        group.on_journaled(entry.place.lsn);
         Some(entry)
     }
 
@@ -78,7 +75,7 @@ impl Replicas<'_> {
 
     /// Retries a no-op that found the journal full. Without it, the leader can commit nothing.
     pub(crate) fn maybe_put_no_op(&mut self, slot: Slot) {
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         let may_propose = !self.replicas.groups[slot].is_transferring();
         let is_missing = raft.is_leader() && raft.tail().last_term() < raft.term();
         if is_missing && may_propose && !bugs::is_on(Bug::NoOpNotRetried) {

@@ -286,7 +286,7 @@ impl Replicas<'_> {
     /// A group's term or leader is no longer `before`.
     pub(super) fn on_leader_changed(&mut self, slot: Slot, before: (Term, Option<NodeId>)) {
         let (groups, quiescence) = (&self.replicas.groups, &mut self.replicas.quiescence);
-        let raft = &groups[slot].raft;
+        let raft = groups[slot].raft();
         quiescence.change_count += 1;
         quiescence.groups[slot].leader = None;
         quiescence.groups[slot].acks.clear();
@@ -315,7 +315,7 @@ impl Replicas<'_> {
             let group = &self.replicas.groups[slot];
             let terms = &self.replicas.quiescence.groups[slot].terms;
             let has_left = |peer| terms.iter().any(|it| it.0 == peer && it.1 > left);
-            let others = group.raft.membership().others();
+            let others = group.raft().membership().others();
             if !others.chain(group.sources(me)).all(has_left) {
                 self.end_epoch();
             }
@@ -350,8 +350,7 @@ impl Replicas<'_> {
     fn apply_liveness(&mut self) {
         if self.replicas.quiescence.take_unapplied() {
             for slot in self.replicas.groups.slots() {
-                let raft = &mut self.replicas.groups.without_waking(slot).raft;
-                self.replicas.quiescence.apply_to(slot, raft);
+                self.replicas.apply_liveness_to(slot);
             }
         }
     }

@@ -37,7 +37,7 @@ impl Replication<'_> {
             commit: Index(body.commit.to_native()),
         };
         let replica = &self.replicas.groups[slot];
-        let is_extension = replica.gaps.is_none() && replica.raft.last() == prev_index;
+        let is_extension = replica.gaps().is_none() && replica.raft().last() == prev_index;
         if is_extension && let Some(blocks) = sent.scattered_blocks(group, prev_index) {
             self.note_sent(slot, &blocks);
             return self.append_blocks(slot, &claim, &blocks);
@@ -116,7 +116,7 @@ impl Replication<'_> {
                 };
             });
         let mut is_short =
-            count < blocks.len() && request.term == self.replicas.groups[slot].raft.term();
+            count < blocks.len() && request.term == self.replicas.groups[slot].raft().term();
         let Some(accepted) = accepted else {
             self.update_space_queue(slot, is_short, false);
             return;
@@ -145,8 +145,7 @@ impl Replication<'_> {
                 self.cx.peer_fault_count += 1;
                 break;
             };
-            self.replicas.groups[slot].producers.note_block(&block);
-            self.replicas.groups[slot].trims.note_block(&block);
+            self.replicas.groups[slot].on_block_copied(&block);
             self.replicas.sizes.uncommitted += u64::from(entry.size);
             entries.push(entry);
         }
@@ -156,13 +155,13 @@ impl Replication<'_> {
         };
         // The leader's blocks replace those after a gap, also for the next recovery.
         self.repair().abandon_gaps(slot);
-        self.replicas.groups[slot].floor.on_put(first.place.lsn);
+        self.replicas.groups[slot].on_journaled(first.place.lsn);
         self.cx.stages.on_copied(first.place.lsn);
         let group = &mut self.replicas.groups[slot];
-        let members = group.producers.configurations_after(group.raft.last());
+        let members = group.producers().configurations_after(group.raft().last());
         if !members.is_empty() {
             // The topology here may not show the upgrade yet.
-            group.raft.enable_changes();
+            group.enable_member_changes();
         }
         let apply_to =
             |raft: &mut Raft, out: &mut Outbox| raft.appended_with(now, &entries, &members, out);

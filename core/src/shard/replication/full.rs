@@ -97,7 +97,7 @@ impl Replication<'_> {
         }
         for slot in self.replicas.groups.slots() {
             self.announce_start(slot);
-            self.resign_if_stuck(slot, stuck.get(&self.replicas.groups[slot].id));
+            self.resign_if_stuck(slot, stuck.get(&self.replicas.groups[slot].id()));
         }
     }
 
@@ -133,7 +133,7 @@ impl Replication<'_> {
     /// Whether the other voters would make a better leader than this node.
     pub(super) fn should_yield(&self, slot: Slot) -> bool {
         let group = &self.replicas.groups[slot];
-        let stuck = self.replication.full.stuck.get(&group.id);
+        let stuck = self.replication.full.stuck.get(&group.id());
         stuck.is_some_and(|stuck| stuck.has_resigned)
             || self.must_hand_over() && self.replicas.has_writable_quorum(group)
     }
@@ -145,25 +145,25 @@ impl Replication<'_> {
     /// Whether an election that is due should wait.
     pub(super) fn yields_election(&self, slot: Slot) -> bool {
         let delay = Nanos(YIELD_TIMEOUT_COUNT * self.peers.liveness.timeouts().election.0);
-        let due = self.replicas.groups[slot].raft.deadline();
+        let due = self.replicas.groups[slot].raft().deadline();
         self.should_yield(slot) && self.cx.now < due.after(delay)
     }
 
     /// Sends a `Restore` without a snapshot. Only releases that understand it report fullness.
     fn announce_start(&mut self, slot: Slot) {
         let group = &self.replicas.groups[slot];
-        if group.trims.start() == Offset(0) || bugs::is_on(Bug::FullFollowerMissesTrim) {
+        if group.trims().start() == Offset(0) || bugs::is_on(Bug::FullFollowerMissesTrim) {
             return;
         }
         for &peer in self.replicas.full_nodes.keys() {
-            let progress = group.raft.progress(peer);
-            if progress.is_some_and(|it| it.matched() < group.raft.commit())
+            let progress = group.raft().progress(peer);
+            if progress.is_some_and(|it| it.matched() < group.raft().commit())
                 && self.peers.liveness.is_heard(self.cx.now, peer)
             {
                 let frame = self.cx.encoder.frame(&Restore {
-                    term: group.raft.term().0,
-                    start: group.trims.start().0,
-                    group: group.id.0,
+                    term: group.raft().term().0,
+                    start: group.trims().start().0,
+                    group: group.id().0,
                 });
                 self.cx.send(peer, Lane::Bulk, frame);
             }
@@ -172,7 +172,7 @@ impl Replication<'_> {
 
     fn resign_if_stuck(&mut self, slot: Slot, before: Option<&Stuck>) {
         let (now, group) = (self.cx.now, &self.replicas.groups[slot]);
-        let (id, commit, members) = (group.id, group.raft.commit(), group.raft.membership());
+        let (id, commit, members) = (group.id(), group.raft().commit(), group.raft().membership());
         let is_heard = |node| self.peers.liveness.is_heard(now, node);
         if id == CATALOG
             || group.uncommitted_size() == 0
@@ -187,7 +187,7 @@ impl Replication<'_> {
             since: now,
             has_resigned: false,
         });
-        if !group.raft.is_leader() {
+        if !group.raft().is_leader() {
             stuck.since = now;
         } else if now.since(stuck.since) >= STUCK_SPAN {
             stuck.has_resigned = true;

@@ -42,13 +42,10 @@ impl Replication<'_> {
                 ack = Some(raft.on_beat(now, from, &beat, out));
             });
             let Some(ack) = ack else { continue };
-            self.replicas.groups[slot]
-                .lease
-                .promise(&ack, now.after(self.cx.read_lease));
+            self.replicas.groups[slot].on_beat_answered(&ack, now.after(self.cx.read_lease));
             let replica = &mut self.replicas.groups[slot];
-            let raft = &replica.raft;
-            if raft.leader() == Some(from) {
-                replica.first_commit_heard.get_or_insert(beat.commit);
+            if replica.raft().leader() == Some(from) {
+                replica.on_leader_commit(beat.commit);
                 self.replicas.quiescence.follow(slot, from, epoch);
             }
             acks.push(BeatAck {
@@ -56,7 +53,7 @@ impl Replication<'_> {
                 term: ack.term.0,
                 round: ack.round,
                 durable: ack.durable.0,
-                commit: raft.commit().0,
+                commit: replica.raft().commit().0,
             });
         }
         // The reply waits for no write: a vote for a later term is sent only once it is durable,
@@ -96,10 +93,8 @@ impl Replication<'_> {
             self.replicas().pass_to_raft(slot, ack.term, |raft, out| {
                 raft.on_beat_ack(now, from, &ack, out)
             });
-            self.replicas.groups[slot]
-                .lease
-                .on_ack(from, &ack, read_lease);
-            let raft = &self.replicas.groups[slot].raft;
+            self.replicas.groups[slot].on_beat_acknowledged(from, &ack, read_lease);
+            let raft = self.replicas.groups[slot].raft();
             if let Some(beat) = raft.beat()
                 && ack.term == beat.term
             {
@@ -119,8 +114,8 @@ impl Replication<'_> {
         for slots in slots.chunks(GROUP_COUNT_MAX) {
             let groups = slots.iter().map(|slot| &self.replicas.groups[*slot]);
             let terms = groups.map(|group| GroupTerm {
-                term: group.raft.term().0,
-                group: group.id.0,
+                term: group.raft().term().0,
+                group: group.id().0,
             });
             let terms = terms.collect();
             let frame = (self.cx.encoder).frame_v2(&v2::Message::Terms(Terms { terms }));
@@ -200,17 +195,18 @@ impl Replication<'_> {
         for slot in self.replicas.groups.take_due_beats(version) {
             let group = &self.replicas.groups[slot];
             let (mut is_quiescent, mut is_urgent) = (true, false);
-            if let Some(beat) = group.raft.beat() {
-                for peer in group.raft.membership().others() {
+            if let Some(beat) = group.raft().beat() {
+                for peer in group.raft().membership().others() {
                     if let Ok(place) = peers.binary_search(&peer)
                         && connected[place]
                         && !self.replicas.quiescence.knows(slot, peer, &beat)
                     {
                         is_quiescent = false;
                         is_urgent |= !self.replicas.quiescence.follows(slot, peer)
-                            || (group.raft.progress(peer)).is_none_or(|it| it.round() < beat.round);
+                            || (group.raft().progress(peer))
+                                .is_none_or(|it| it.round() < beat.round);
                         pending_beats[place].push(Beat {
-                            group: group.id.0,
+                            group: group.id().0,
                             term: beat.term.0,
                             commit: beat.commit.0,
                             durable: beat.durable.0,

@@ -38,20 +38,20 @@ impl Replication<'_> {
             return;
         }
         let logs = self.replicas.groups.iter().map(|group| LogView {
-            group: group.id,
-            voters: group.raft.voters(),
-            term: group.raft.term(),
-            leader: group.raft.leader(),
+            group: group.id(),
+            voters: group.raft().voters(),
+            term: group.raft().term(),
+            leader: group.raft().leader(),
             is_transferring: group.is_transferring(),
         });
         let slots = self.replicas.groups.slots();
         let can_take = |at: usize, peer| {
             let slot = slots[at];
             let group = &self.replicas.groups[slot];
-            let is_current = group.raft.progress(peer).is_some_and(|progress| {
+            let is_current = group.raft().progress(peer).is_some_and(|progress| {
                 let (matched, tail) = (progress.matched(), group.tail());
                 !progress.is_catching_up()
-                    && tail.term_at(matched) == Some(group.raft.term())
+                    && tail.term_at(matched) == Some(group.raft().term())
                     && tail.size_between(matched, tail.last_index()) <= LAG_SIZE_MAX
             });
             // Without a writable quorum no leader is better than another, so only a drain moves it.
@@ -79,7 +79,7 @@ impl Replication<'_> {
         let raft = self
             .replicas
             .active_slot(group)
-            .map(|slot| &self.replicas.groups[slot].raft);
+            .map(|slot| self.replicas.groups[slot].raft());
         let Some(term) = raft.filter(|raft| raft.is_leader()).map(|raft| raft.term()) else {
             return;
         };
@@ -137,7 +137,7 @@ impl Replication<'_> {
                     result = raft.transfer(now, to, out);
                 });
                 leader = self.replicas.groups[slot]
-                    .raft
+                    .raft()
                     .leader()
                     .unwrap_or_default()
                     .0;

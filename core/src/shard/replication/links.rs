@@ -54,7 +54,7 @@ impl Replication<'_> {
     pub(crate) fn challenge_leader(&mut self, group: GroupId) {
         if self.peers.liveness.is_idle(self.cx.now)
             && let Some(slot) = self.replicas.active_slot(group)
-            && let Some(leader) = self.replicas.groups[slot].raft.leader()
+            && let Some(leader) = self.replicas.groups[slot].raft().leader()
         {
             self.peers.liveness.challenge(self.cx.now, leader);
         }
@@ -68,7 +68,7 @@ impl Replication<'_> {
         while let Some(peer) = self.peers.liveness.take_failed(now, self.cx.lateness()) {
             for slot in self.replicas.groups.slots() {
                 let group = &self.replicas.groups[slot];
-                if group.raft.leader() == Some(peer) && !group.is_stopped() {
+                if group.raft().leader() == Some(peer) && !group.is_stopped() {
                     self.replicas()
                         .with_raft(slot, |raft, out| raft.on_peer_silent(now, peer, out));
                 }
@@ -109,7 +109,7 @@ impl Replication<'_> {
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
             let Some(to) =
-                group.successor(|peer| self.has_better_links(group.raft.membership(), peer))
+                group.successor(|peer| self.has_better_links(group.raft().membership(), peer))
             else {
                 continue;
             };

@@ -48,7 +48,7 @@ impl Replication<'_> {
     fn step_raft(&mut self, from: NodeId, slot: Slot, message: raft::Message) {
         let now = self.cx.now;
         let group = &self.replicas.groups[slot];
-        if group.is_stopped() || group.lease.forbids(now, &message) {
+        if group.is_stopped() || group.lease().forbids(now, &message) {
             return;
         }
         let step = |raft: &mut Raft, out: &mut Outbox| raft.step(now, from, message, out);
@@ -65,17 +65,16 @@ impl Replication<'_> {
     /// `election_count` counts the elections that were due in this turn.
     pub(crate) fn maybe_tick(&mut self, slot: Slot, election_count: &mut u64) {
         let now = self.cx.now;
-        let is_due = |group: &Group| group.raft.deadline() <= now && !group.is_stopped();
+        let is_due = |group: &Group| group.raft().deadline() <= now && !group.is_stopped();
         if !is_due(&self.replicas.groups[slot]) {
             return;
         }
-        self.replicas
-            .quiescence
-            .apply_to(slot, &mut self.replicas.groups[slot].raft);
+        self.replicas.groups.wake(slot);
+        self.replicas.apply_liveness_to(slot);
         if !is_due(&self.replicas.groups[slot]) {
             return;
         }
-        if self.replicas.groups[slot].raft.is_leader() {
+        if self.replicas.groups[slot].raft().is_leader() {
             self.replicas()
                 .notify_raft(slot, |raft, out| raft.tick(now, out));
         } else if !self.replication.stall.is_declared() && !self.must_defer_election(slot) {
@@ -84,9 +83,7 @@ impl Replication<'_> {
                 && self.replicas.groups.len() > UNLIMITED_GROUP_COUNT_MAX
             {
                 let spread = Nanos(ELECTION_SPACING.0 * *election_count);
-                self.replicas.groups[slot]
-                    .raft
-                    .postpone_election(now, spread);
+                self.replicas.groups[slot].postpone_election(now, spread);
             }
             self.replicas()
                 .with_raft(slot, |raft, out| raft.tick(now, out));
@@ -96,7 +93,7 @@ impl Replication<'_> {
     /// A peer may yet report that this node has lost writes, or be a better leader.
     fn must_defer_election(&mut self, slot: Slot) -> bool {
         // An unsure replica does not campaign, and needs its timer to query the others.
-        let is_sure = !self.replicas.groups[slot].raft.doubt().is_any();
+        let is_sure = !self.replicas.groups[slot].raft().doubt().is_any();
         is_sure && (self.peers.awaits_reports(self.cx.now) || self.yields_election(slot))
     }
 
@@ -112,9 +109,7 @@ impl Replication<'_> {
         let round_trip = self.peers.liveness.round_trip(peer);
         self.transfer.on_connected(now, peer, round_trip);
         for slot in self.replicas.groups.slots() {
-            let group = &mut self.replicas.groups[slot];
-            group.raft.on_peer_connected(peer);
-            group.is_dirty = true;
+            self.replicas.groups[slot].on_peer_connected(peer);
         }
     }
 

@@ -112,10 +112,10 @@ impl Replication<'_> {
     pub(super) fn disk_alarms(&self, alarms: &mut Vec<String>) {
         alarms.extend(self.replication.stall.alarm(self.cx.now));
         for group in self.replicas.groups.iter() {
-            for peer in group.raft.membership().others() {
-                let progress = group.raft.progress(peer);
+            for peer in group.raft().membership().others() {
+                let progress = group.raft().progress(peer);
                 if progress.is_some_and(Progress::has_broken_promise) {
-                    let (log, name) = (&group.name, self.cx.topology.name_of(peer));
+                    let (log, name) = (group.name(), self.cx.topology.name_of(peer));
                     alarms.push(format!(
                         "log {log}: {name} has lost blocks that it acknowledged; check its disk"
                     ));

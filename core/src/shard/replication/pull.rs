@@ -83,7 +83,7 @@ impl Replication<'_> {
         let Some(slot) = self.replicas.active_slot(GroupId(body.group.to_native())) else {
             return;
         };
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         let term = Term(body.term.to_native());
         let leader = (term == raft.term()).then(|| raft.leader()).flatten();
         if term < raft.term() || leader.is_some_and(|leader| leader != from) {
@@ -114,7 +114,7 @@ impl Replication<'_> {
         }
         // The latest referral wins.
         self.replication.pulls.list.retain(|pull| pull.slot != slot);
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         let known = raft.known_index();
         if known >= last {
             return; // The normal acknowledgement tells the leader.
@@ -136,8 +136,8 @@ impl Replication<'_> {
             return;
         }
         let group = &self.replicas.groups[pull.slot];
-        let next = group.raft.known_index().next();
-        let fragment = self.transfer.fragments.size_and_sum(group.id, next);
+        let next = group.raft().known_index().next();
+        let fragment = self.transfer.fragments.size_and_sum(group.id(), next);
         let range = pull.range(next, None);
         let number = self
             .transfer()
@@ -152,7 +152,7 @@ impl Replication<'_> {
         let frame = self.cx.encoder.frame(&ReferralEnd {
             term: pull.term.0,
             source: pull.source.0,
-            group: self.replicas.groups[pull.slot].id.0,
+            group: self.replicas.groups[pull.slot].id().0,
         });
         self.cx.send(pull.leader, Lane::Control, frame);
     }
@@ -160,7 +160,7 @@ impl Replication<'_> {
     /// Whether the leadership that made the referral still holds.
     fn is_current(&self, pull: &Pull) -> bool {
         let group = &self.replicas.groups[pull.slot];
-        let is_led = group.raft.leader() == Some(pull.leader) && group.raft.term() == pull.term;
+        let is_led = group.raft().leader() == Some(pull.leader) && group.raft().term() == pull.term;
         is_led && !group.is_stopped()
     }
 
@@ -210,13 +210,13 @@ impl Replication<'_> {
         };
         let group = &self.replicas.groups[pull.slot];
         let before = Index(next.0 - 1);
-        let matches = (body.group.to_native(), body.first.to_native()) == (group.id.0, next.0);
+        let matches = (body.group.to_native(), body.first.to_native()) == (group.id().0, next.0);
         if BlockOutcome::from_code(body.outcome) != Some(BlockOutcome::Found) && matches {
             return None;
         }
         // The tail may have moved past it with blocks from the leader.
         let base = group.tail().base_at(before)?;
-        let group = group.id;
+        let group = group.id();
         let (payload, count) = self.transfer.fragments.join(group, next, sent)?;
         if sent.is_cut && count == 0 {
             return None;
@@ -234,7 +234,7 @@ impl Replication<'_> {
             commit: pull.last,
         };
         self.take_blocks(pull.slot, &claim, &checked);
-        let known = self.replicas.groups[pull.slot].raft.known_index();
+        let known = self.replicas.groups[pull.slot].raft().known_index();
         let is_here = known >= checked.last()?.header().index;
         self.replication.pulls.taken_count += u64::from(is_here);
         is_here.then_some(known)
@@ -242,7 +242,7 @@ impl Replication<'_> {
 
     fn is_disk_keeping_up(&self, slot: Slot, last: Index) -> bool {
         let group = &self.replicas.groups[slot];
-        let waiting = group.tail().size_between(group.raft.durable(), last);
+        let waiting = group.tail().size_between(group.raft().durable(), last);
         waiting < self.cx.shape.catch_up_size as u64
     }
 

@@ -80,7 +80,7 @@ impl Replication<'_> {
         {
             self.replication.referrals.record_failure(now, before);
         }
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         let progress = raft
             .progress(peer)
             .filter(|progress| progress.may_be_referred());
@@ -105,11 +105,11 @@ impl Replication<'_> {
         };
         let group = &self.replicas.groups[slot];
         let frame = self.cx.encoder.frame(&Referral {
-            term: group.raft.term().0,
+            term: group.raft().term().0,
             first: next.0,
             last: last.0,
             source: source.0,
-            group: group.id.0,
+            group: group.id().0,
             sum,
         });
         self.cx.send(peer, Lane::Bulk, frame);
@@ -129,13 +129,13 @@ impl Replication<'_> {
         let now = self.cx.now;
         let group = &self.replicas.groups[slot];
         let others = group
-            .raft
+            .raft()
             .membership()
             .others()
             .filter(|source| *source != peer);
         let known = others.filter_map(|source| {
             let (last, sum) = self.repair.agreement(slot).agreed(source)?;
-            let progress = group.raft.progress(source)?;
+            let progress = group.raft().progress(source)?;
             let is_durable =
                 progress.state() == ProgressState::Replicate && progress.matched() >= last;
             let is_live = self.peers.liveness.is_heard(now, source);
@@ -164,7 +164,7 @@ impl Replication<'_> {
     /// Removes the referrals that have ended.
     fn settle_referrals(&mut self) {
         for referred in std::mem::take(&mut self.replication.referrals.list) {
-            let raft = &self.replicas.groups[referred.slot].raft;
+            let raft = self.replicas.groups[referred.slot].raft();
             let Some(progress) = raft.progress(referred.peer) else {
                 continue;
             };
@@ -184,7 +184,7 @@ impl Replication<'_> {
         let Some(slot) = self.replicas.active_slot(GroupId(body.group.to_native())) else {
             return;
         };
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         if !raft.is_leader() || raft.term() != term {
             return;
         }

@@ -16,22 +16,18 @@ impl Replication<'_> {
     pub(crate) fn send_replicates(&mut self) {
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if !self.replicas.groups[slot].replicates.is_empty() {
+            if self.replicas.groups[slot].has_replicates() {
                 self.send_replicates_of(slot);
             }
         }
     }
 
     fn send_replicates_of(&mut self, slot: Slot) {
-        let replicates = std::mem::take(&mut self.replicas.groups[slot].replicates);
+        let replicates = self.replicas.groups[slot].take_replicates();
         for replicate in &replicates {
             self.send_replicate(slot, replicate);
         }
-        // Reuses the allocation. Sending can cause a catch-up, but no new entry here.
-        assert!(self.replicas.groups[slot].replicates.is_empty());
-        let mut replicates = replicates;
-        replicates.clear();
-        self.replicas.groups[slot].replicates = replicates;
+        self.replicas.groups[slot].on_replicates_sent(replicates);
     }
 
     fn send_replicate(&mut self, slot: Slot, replicate: &Replicate) {
@@ -45,7 +41,7 @@ impl Replication<'_> {
             last,
         } = replicate;
         let group = &self.replicas.groups[slot];
-        let is_over = group.raft.term() != term || !group.raft.is_leader();
+        let is_over = group.raft().term() != term || !group.raft().is_leader();
         if is_over && !bugs::is_on(Bug::SendAfterStepDown) {
             return;
         }
@@ -87,14 +83,14 @@ impl Replication<'_> {
     }
 
     fn awaits_chunk(&self, slot: Slot, peer: NodeId) -> bool {
-        let progress = self.replicas.groups[slot].raft.progress(peer);
+        let progress = self.replicas.groups[slot].raft().progress(peer);
         progress.is_some_and(Progress::awaits_chunk)
     }
 
     /// A follower needs blocks that are no longer in memory.
     pub(crate) fn on_catch_up(&mut self, slot: Slot, peer: NodeId, next: Index) {
         let now = self.cx.now;
-        if !self.replicas.groups[slot].raft.is_leader() {
+        if !self.replicas.groups[slot].raft().is_leader() {
             return;
         }
         if !self.peers.liveness.is_heard(now, peer) {

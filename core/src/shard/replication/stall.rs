@@ -129,7 +129,7 @@ impl Stall {
 impl Replication<'_> {
     /// Checks whether a commit happened without this node's disk.
     pub(crate) fn note_outpaced(&mut self, slot: Slot, index: Index) {
-        let raft = &self.replicas.groups[slot].raft;
+        let raft = self.replicas.groups[slot].raft();
         let is_half_over = self.replication.stall.writes.age(self.cx.now).0
             >= self.peers.liveness.timeouts().election.0 / 2;
         if raft.is_leader() && index > raft.durable() && is_half_over {
@@ -200,7 +200,7 @@ impl Replication<'_> {
             return;
         }
         let may_propose = |slot: &Slot| {
-            let raft = &self.replicas.groups[*slot].raft;
+            let raft = self.replicas.groups[*slot].raft();
             raft.can_propose() == Ok(()) && raft.tail().last_term() == raft.term()
         };
         if let Some(slot) = slots.into_iter().find(may_propose) {
@@ -220,7 +220,7 @@ impl Replication<'_> {
         }
         let mut slots = groups.slots();
         slots.retain(|slot| {
-            let raft = &groups[*slot].raft;
+            let raft = groups[*slot].raft();
             raft.is_leader() && raft.membership().is_quorum(has_faster_disk)
         });
         slots

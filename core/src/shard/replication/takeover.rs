@@ -44,7 +44,7 @@ impl Replication<'_> {
         }
         let me = self.cx.topology.name_of(self.cx.config.me);
         for (leader, (loss, slots)) in by_leader {
-            let log = &self.replicas.groups[slots[0]].name;
+            let log = self.replicas.groups[slots[0]].name();
             let more = match slots.len() {
                 1 => String::new(),
                 count => format!(" and {} more", count - 1),

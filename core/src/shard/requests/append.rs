@@ -87,7 +87,7 @@ impl Requests<'_> {
         let refusal = self.append(slot, connection, request, body, frame).err()?;
         self.cx.counters.appends_refused += 1;
         // The term lets a client recognise a stale leader.
-        let term = self.replicas.groups[slot].raft.term().0;
+        let term = self.replicas.groups[slot].raft().term().0;
         Some(AppendReply {
             request: request.0,
             offset: refusal.detail,
@@ -132,20 +132,23 @@ impl Requests<'_> {
         if group.is_stopped() {
             return Err(AppendRefusal::of(NotCommittedReason::NotLeader));
         }
-        if self.requests.is_stopping && group.raft.is_leader() {
+        if self.requests.is_stopping && group.raft().is_leader() {
             return Err(AppendRefusal::of(NotCommittedReason::Stopping));
         }
-        group.raft.can_propose().map_err(|refusal| match refusal {
-            ProposeRefusal::NotLeader { leader } => AppendRefusal {
-                leader,
-                ..AppendRefusal::of(NotCommittedReason::NotLeader)
-            },
-            ProposeRefusal::Transferring => AppendRefusal {
-                retry_after_us: RETRY_AFTER_US,
-                ..AppendRefusal::of(NotCommittedReason::Transferring)
-            },
-            ProposeRefusal::Full => AppendRefusal::overloaded(),
-        })?;
+        group
+            .raft()
+            .can_propose()
+            .map_err(|refusal| match refusal {
+                ProposeRefusal::NotLeader { leader } => AppendRefusal {
+                    leader,
+                    ..AppendRefusal::of(NotCommittedReason::NotLeader)
+                },
+                ProposeRefusal::Transferring => AppendRefusal {
+                    retry_after_us: RETRY_AFTER_US,
+                    ..AppendRefusal::of(NotCommittedReason::Transferring)
+                },
+                ProposeRefusal::Full => AppendRefusal::overloaded(),
+            })?;
         self.check_share(group)?;
         if is_control || conditions.token > 0 || conditions.has_attributes {
             self.check_upgraded()?;
@@ -190,14 +193,15 @@ impl Requests<'_> {
 
         let mut verdict =
             group
-                .producers
+                .producers()
                 .judge(producer, epoch, sequence, record_count, offset_min);
         if conditions.operation == Operation::Resumed
             && verdict == Verdict::Refuse(ProducerRefusal::Unknown)
         {
-            verdict = group
-                .producers
-                .judge(producer, epoch, Sequence(0), record_count, offset_min);
+            verdict =
+                group
+                    .producers()
+                    .judge(producer, epoch, Sequence(0), record_count, offset_min);
         }
 
         let sender = Sender {
@@ -209,7 +213,7 @@ impl Requests<'_> {
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
         match verdict {
             Verdict::Duplicate { .. }
-                if is_sequenced && group.producers.has_other_payload(&header) =>
+                if is_sequenced && group.producers().has_other_payload(&header) =>
             {
                 Err(conflict)
             }
@@ -218,7 +222,7 @@ impl Requests<'_> {
                 Err(AppendRefusal::extended(Reason::UnknownProducer, 0))
             }
             // Not a retry: a second client uses the same producer id and epoch.
-            Verdict::Duplicate { .. } if group.producers.has_other_payload(&header) => {
+            Verdict::Duplicate { .. } if group.producers().has_other_payload(&header) => {
                 self.requests.logs[slot].retried.add_conflict(sender);
                 Err(fenced())
             }
@@ -275,7 +279,7 @@ impl Requests<'_> {
     fn check_share(&self, group: &Group) -> Result<(), AppendRefusal> {
         let limit = self.cx.shape.ring.undecided_size_max();
         let share = limit.saturating_sub(self.replicas.sizes.uncommitted);
-        if group.uncommitted_size() < share || group.id == CATALOG {
+        if group.uncommitted_size() < share || group.id() == CATALOG {
             Ok(())
         } else {
             Err(AppendRefusal::overloaded())
@@ -284,7 +288,7 @@ impl Requests<'_> {
 
     /// Refuses records that no quorum may have room for. No trim could commit behind them.
     fn check_followers(&self, group: &Group) -> Result<(), AppendRefusal> {
-        if !self.replicas.needs_full_peer(group, Fullness::Disk) || group.id == CATALOG {
+        if !self.replicas.needs_full_peer(group, Fullness::Disk) || group.id() == CATALOG {
             return Ok(());
         }
         if self.replicas.needs_full_peer(group, Fullness::Journal) {
@@ -334,7 +338,7 @@ impl Requests<'_> {
             .journal
             .open_block_mut()
             .expect("opened just now");
-        block.time_mark = self.replicas.groups[slot].producers.state().time;
+        block.time_mark = self.replicas.groups[slot].producers().state().time;
         block.allows_attributes = conditions.has_attributes;
         let first_offset = block.next_offset();
         let chunks = frame.payload().chunks();
@@ -345,15 +349,11 @@ impl Requests<'_> {
         self.cx.counters.appended_bytes += size as u64;
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index().next();
-        group
-            .producers
-            .note(index, group.raft.term(), header, first_offset);
+        group.on_append_proposed(index, header, first_offset);
         if conditions.has_attributes
             && let Some(block) = self.replicas.journal.open_block()
         {
-            group
-                .producers
-                .note_change(index, Change::Time(block.time_mark));
+            group.on_state_changed(index, Change::Time(block.time_mark));
         }
         self.requests.logs[slot].acks.push_back(Ack {
             index,
@@ -423,8 +423,8 @@ impl Requests<'_> {
     /// A retry gets the original offset, once that is committed. False if too many retries wait.
     fn on_duplicate(&mut self, slot: Slot, ack: Ack) -> bool {
         let group = &mut self.replicas.groups[slot];
-        if ack.index <= group.raft.commit() {
-            let term = group.raft.term();
+        if ack.index <= group.raft().commit() {
+            let term = group.raft().term();
             self.reply_committed(ack, term);
             true
         } else {

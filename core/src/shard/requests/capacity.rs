@@ -11,7 +11,7 @@ const IDLE_PERIOD: Nanos = Nanos::from_millis(600_000);
 impl Requests<'_> {
     pub(super) fn evict_producers(&mut self) {
         let groups = &mut self.replicas.groups;
-        let counts = groups.iter().map(|group| group.producers.latest().len());
+        let counts = groups.iter().map(|group| group.producers().latest().len());
         let share = fair_share(counts.collect(), PRODUCER_SHARD_COUNT_MAX);
         let is_sweep_due = self.cx.now >= self.requests.sweep_at;
         if is_sweep_due {
@@ -27,13 +27,13 @@ impl Requests<'_> {
                     std::mem::replace(&mut self.requests.logs[slot].swept_end, group.end_offset());
                 count = count.min(
                     group
-                        .producers
+                        .producers()
                         .latest()
                         .count_since(since)
                         .max(PRODUCER_COUNT_MAX),
                 );
             }
-            group.producers.keep_newest(count);
+            group.evict_producers(count);
         }
     }
 }

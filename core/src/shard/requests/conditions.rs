@@ -35,11 +35,11 @@ impl Requests<'_> {
     ) -> Result<(), AppendRefusal> {
         let group = &self.replicas.groups[slot];
         let fence = match bugs::is_on(Bug::UncommittedFenceIgnored) {
-            true => group.producers.committed_fence(),
-            false => group.producers.state().fence,
+            true => group.producers().committed_fence(),
+            false => group.producers().state().fence,
         };
         if conditions.token < fence {
-            return Err(match group.producers.committed_fence() {
+            return Err(match group.producers().committed_fence() {
                 committed if conditions.token < committed => {
                     AppendRefusal::extended(Reason::StaleToken, committed)
                 }
@@ -51,7 +51,7 @@ impl Requests<'_> {
                 .replicas
                 .journal
                 .open_block()
-                .filter(|block| block.start().group == group.id);
+                .filter(|block| block.start().group == group.id());
             let end = open.map_or(group.tail().next_offset(), |block| block.next_offset());
             if (group.end_offset()..end).contains(&wanted) {
                 return Err(AppendRefusal::undecided());
@@ -80,8 +80,8 @@ impl Requests<'_> {
         self.replicas().close_block();
         let group = &self.replicas.groups[slot];
         let (fence, term, end) = (
-            group.producers.state().fence,
-            group.raft.term(),
+            group.producers().state().fence,
+            group.raft().term(),
             group.tail().next_offset(),
         );
         let AppendHeader {
@@ -94,7 +94,7 @@ impl Requests<'_> {
             let token = fence.max(conditions.token);
             (Change::Fence(token), Offset(token))
         } else if let Verdict::Refuse(ProducerRefusal::Fenced { .. }) =
-            group.producers.judge(producer, epoch, sequence, 1, end)
+            group.producers().judge(producer, epoch, sequence, 1, end)
         {
             // A later epoch has ended it already.
             (Change::Fence(fence), end)
@@ -121,10 +121,10 @@ impl Requests<'_> {
 
     /// One at a time, because followers store these blocks in their journal's reserve.
     fn put_control(&mut self, slot: Slot, change: Change) -> Result<Index, AppendRefusal> {
-        if self.requests.logs[slot].control > self.replicas.groups[slot].raft.commit() {
+        if self.requests.logs[slot].control > self.replicas.groups[slot].raft().commit() {
             return Err(AppendRefusal::undecided());
         }
-        let (journal, id) = (&self.replicas.journal, self.replicas.groups[slot].id);
+        let (journal, id) = (&self.replicas.journal, self.replicas.groups[slot].id());
         let has_room = journal.pressure().size_free > 0 || journal.takes_priority(id);
         if !has_room || self.storage().is_backed_up(slot) {
             return Err(self.journal_full());
@@ -134,9 +134,7 @@ impl Requests<'_> {
             .replicas()
             .put_change(slot, change)
             .ok_or(self.journal_full())?;
-        let group = &mut self.replicas.groups[slot];
-        group.is_dirty = true;
-        self.requests.logs[slot].control = group.raft.propose(entry);
+        self.requests.logs[slot].control = self.replicas.groups[slot].propose(entry);
         Ok(self.requests.logs[slot].control)
     }
 }

@@ -36,7 +36,7 @@ impl Requests<'_> {
             self.serve_fetch(slot, request);
             return;
         }
-        if !self.replicas.groups[slot].raft.is_leader() {
+        if !self.replicas.groups[slot].raft().is_leader() {
             self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
             return;
         }
@@ -50,11 +50,8 @@ impl Requests<'_> {
         let group = &mut self.replicas.groups[slot];
         let uses_lease =
             body.mode & !MODE_ATTRIBUTES == LEASE_READ_MODE && self.cx.read_lease > Nanos(0);
-        let renews = uses_lease
-            && group
-                .lease
-                .renew(now, &group.raft, Nanos(self.cx.read_lease.0 / 3));
-        if uses_lease && group.lease.is_held(now, &group.raft) {
+        let renews = uses_lease && group.renew_lease(now, Nanos(self.cx.read_lease.0 / 3));
+        if uses_lease && group.holds_lease(now) {
             self.serve_fetch(slot, request);
             if !renews {
                 return;
@@ -68,7 +65,7 @@ impl Requests<'_> {
 
     /// A quorum has confirmed this leader since the read arrived.
     pub(crate) fn on_read_ready(&mut self, slot: Slot, id: u64, index: Index) {
-        assert!(self.replicas.groups[slot].raft.commit() >= index);
+        assert!(self.replicas.groups[slot].raft().commit() >= index);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
             let request = FetchRequest {
                 mode: ReadMode::Committed,
@@ -88,7 +85,7 @@ impl Requests<'_> {
     fn serve_fetch(&mut self, slot: Slot, request: FetchRequest) {
         let is_busy = self.is_read_budget_spent();
         let group = &mut self.replicas.groups[slot];
-        if request.mode != ReadMode::AnyReplica && !group.raft.is_leader() {
+        if request.mode != ReadMode::AnyReplica && !group.raft().is_leader() {
             self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
             return;
         }
@@ -98,14 +95,14 @@ impl Requests<'_> {
             return;
         }
         let end = group.end_offset();
-        if request.from < group.trims.start() {
+        if request.from < group.trims().start() {
             self.reply_fetch(slot, &request, FetchOutcome::Trimmed);
         } else if request.from > end {
             self.reply_fetch(slot, &request, FetchOutcome::BeyondEnd);
         } else if request.from < end && is_busy {
             self.reply_fetch(slot, &request, FetchOutcome::Busy);
         } else if request.from < end {
-            let commit = group.raft.commit();
+            let commit = group.raft().commit();
             let job = Job::new(
                 &self.cx.shape,
                 Want::Offset(request.from),
@@ -140,7 +137,7 @@ impl Requests<'_> {
         let may_read = !self.is_read_budget_spent();
         let group = &mut self.replicas.groups[slot];
         let end = group.end_offset();
-        let is_leader = group.raft.is_leader();
+        let is_leader = group.raft().is_leader();
         let is_stopped = group.is_stopped();
         let woken: Vec<FetchRequest> = self.requests.logs[slot]
             .waiting
@@ -162,7 +159,7 @@ impl Requests<'_> {
             ReadResult::Found(found) => self.reply_blocks(slot, request, found),
             // The blocks were committed, so they are either trimmed or corrupt.
             ReadResult::Absent | ReadResult::Corrupt(_) => {
-                let is_trimmed = request.from < self.replicas.groups[slot].trims.start();
+                let is_trimmed = request.from < self.replicas.groups[slot].trims().start();
                 let outcome = if is_trimmed {
                     FetchOutcome::Trimmed
                 } else {
@@ -180,18 +177,19 @@ impl Requests<'_> {
         self.cx.counters.read_bytes += size as u64;
         // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
         // stalled readers could otherwise hold the memory that appends need.
-        let payload =
-            if !request.reads_attributes && self.replicas.groups[slot].producers.state().time > 0 {
-                let mut plain = BytesMut::with_capacity(size);
-                valid_blocks(&found.slices).for_each(|block| block.write_plain(&mut plain));
-                InlineVec::from_iter([plain.freeze()])
-            } else if found.memory_size <= size + size / 2 {
-                found.slices
-            } else {
-                let mut copy = BytesMut::with_capacity(size);
-                found.slices.iter().for_each(|slice| copy.put_slice(slice));
-                InlineVec::from_iter([copy.freeze()])
-            };
+        let payload = if !request.reads_attributes
+            && self.replicas.groups[slot].producers().state().time > 0
+        {
+            let mut plain = BytesMut::with_capacity(size);
+            valid_blocks(&found.slices).for_each(|block| block.write_plain(&mut plain));
+            InlineVec::from_iter([plain.freeze()])
+        } else if found.memory_size <= size + size / 2 {
+            found.slices
+        } else {
+            let mut copy = BytesMut::with_capacity(size);
+            found.slices.iter().for_each(|slice| copy.put_slice(slice));
+            InlineVec::from_iter([copy.freeze()])
+        };
         let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
         let busy = self.fetch_reply(slot, request, FetchOutcome::Busy);
         self.cx.effects.push(Effect::Reply {
@@ -216,9 +214,9 @@ impl Requests<'_> {
         FetchReply {
             request: request.request.0,
             end_offset: group.end_offset().0,
-            first_offset: group.trims.start().0,
-            term: group.raft.term().0,
-            leader: group.raft.leader().unwrap_or_default().0,
+            first_offset: group.trims().start().0,
+            term: group.raft().term().0,
+            leader: group.raft().leader().unwrap_or_default().0,
             retry_after_us,
             outcome: outcome.code(),
         }

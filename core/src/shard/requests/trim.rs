@@ -60,7 +60,7 @@ impl Requests<'_> {
     /// Proposes a trim and returns its index; `None` if the log already starts there or later.
     fn trim(&mut self, slot: Slot, before: Offset) -> Result<Option<Index>, TrimOutcome> {
         let group = &self.replicas.groups[slot];
-        match group.raft.can_propose() {
+        match group.raft().can_propose() {
             Ok(()) => {}
             Err(ProposeRefusal::NotLeader { .. }) => return Err(TrimOutcome::NotLeader),
             Err(ProposeRefusal::Transferring | ProposeRefusal::Full) => {
@@ -68,15 +68,15 @@ impl Requests<'_> {
             }
         }
         // A new leader does not know the committed end yet.
-        let is_new = group.tail().term_at(group.raft.commit()) != Some(group.raft.term());
+        let is_new = group.tail().term_at(group.raft().commit()) != Some(group.raft().term());
         // One at a time, because a trim may use the journal space reserved for votes.
-        if is_new || group.trims.latest() != group.trims.start() || self.requests.is_stopping {
+        if is_new || group.trims().latest() != group.trims().start() || self.requests.is_stopping {
             return Err(TrimOutcome::Busy);
         }
         if before > group.end_offset() {
             return Err(TrimOutcome::BeyondEnd);
         }
-        if before <= group.trims.start() {
+        if before <= group.trims().start() {
             return Ok(None);
         }
         self.replicas().close_block();
@@ -92,7 +92,7 @@ impl Requests<'_> {
         self.replicas().close_block();
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index();
-        group.trims.note(index, before);
+        group.on_trim_proposed(index, before);
         Ok(Some(index))
     }
 
@@ -127,10 +127,10 @@ impl Requests<'_> {
         outcome: TrimOutcome,
     ) {
         let group = &self.replicas.groups[slot];
-        let leader = group.raft.leader();
+        let leader = group.raft().leader();
         let reply = TrimReply {
             request: request.0,
-            first_offset: group.trims.start().0,
+            first_offset: group.trims().start().0,
             end_offset: group.end_offset().0,
             leader: leader.unwrap_or_default().0,
             outcome: outcome.code(),
@@ -154,12 +154,12 @@ impl Requests<'_> {
                 .cx
                 .config
                 .retention
-                .get(&group.id)
-                .filter(|_| group.id != CATALOG);
-            let Some(retention) = group.log.retention.or(own.copied()) else {
+                .get(&group.id())
+                .filter(|_| group.id() != CATALOG);
+            let Some(retention) = group.log().retention.or(own.copied()) else {
                 continue;
             };
-            let kept = group.segments.kept_from(&retention, self.cx.date);
+            let kept = group.segments().kept_from(&retention, self.cx.date);
             let mut kept = kept.unwrap_or_default();
             if let (Some(bytes), Some(Shortage::Space)) = (retention.bytes, self.storage.shortage())
             {
@@ -174,7 +174,7 @@ impl Requests<'_> {
                 kept = kept.max(expiry.advance(now, end, seconds));
             }
             let group = &self.replicas.groups[slot];
-            if kept > group.trims.latest() && group.raft.is_leader() {
+            if kept > group.trims().latest() && group.raft().is_leader() {
                 // A refused trim is retried in the next round.
                 let _ = self.trim(slot, kept);
             }
@@ -188,25 +188,25 @@ fn kept_with_journal(group: &Group, bytes: u64) -> Option<Offset> {
     let tail = group.tail();
     // Later blocks are trims, which must not push out more records.
     let last = tail.index_of_offset(Offset(group.end_offset().0.checked_sub(1)?))?;
-    let mut bases = (group.segmented.0..last.0).rev().map(Index);
+    let mut bases = (group.segmented().0..last.0).rev().map(Index);
     if let Some(base) = bases.find(|base| tail.size_between(*base, last) >= bytes) {
         return Some(tail.base_at(base)?.next_offset);
     }
     let rest = Retention {
-        bytes: Some(bytes.saturating_sub(tail.size_between(group.segmented, last))),
+        bytes: Some(bytes.saturating_sub(tail.size_between(group.segmented(), last))),
         seconds: None,
     };
-    group.segments.kept_from(&rest, UnixSeconds(0))
+    group.segments().kept_from(&rest, UnixSeconds(0))
 }
 
 /// Whether retention by age needs a new segment. Its header durably dates all earlier records, and
 /// lets the previous file be deleted. In a quiet log, the no-op of the election that follows a
 /// restart starts that segment.
 fn needs_roll(group: &Group, seconds: u64, date: UnixSeconds) -> bool {
-    let last = group.segments.last().map(|last| last.header);
+    let last = group.segments().last().map(|last| last.header);
     let (dated_end, made_at) =
         last.map_or((Offset(0), 0), |last| (last.first_offset, last.made_at.0));
     date.0.saturating_sub(made_at) > seconds / ROLL_COUNT
-        && group.end_offset() > dated_end.max(group.trims.start())
+        && group.end_offset() > dated_end.max(group.trims().start())
         && group.unsegmented_size() > 0
 }

@@ -3,16 +3,13 @@
 use super::reclaim::evict_below;
 use super::writer::Stage;
 use super::{Storage, StorageEvent};
-use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn};
 use crate::limits::TAIL_KEEP_SHARD_COUNT;
 use crate::log::Journal;
 use crate::log::checkpoint::Checkpoint;
-use crate::log::producers::Producers;
-use crate::log::trims::Trims;
 use crate::shard::Effect;
 use crate::shard::common::{Cursor, Slot};
-use crate::shard::replicas::{Removal, SegmentFile, SegmentMap};
+use crate::shard::replicas::SegmentFile;
 
 impl Storage<'_> {
     /// Records a completed segment write.
@@ -25,14 +22,14 @@ impl Storage<'_> {
         let Some(lsn) = self.put_checkpoint_at(slot, through, file, blocks_sum) else {
             return;
         };
-        let segments = &mut self.replicas.groups[slot].segments;
+        let group = &mut self.replicas.groups[slot];
         let stage = Stage::Checkpointing { lsn, through };
         if let Stage::Stored(plan) = std::mem::replace(&mut self.storage.writers[slot].stage, stage)
         {
-            if file.header.segment == segments.next_number() {
+            if file.header.segment == group.segments().next_number() {
                 self.storage.writers[slot].is_roll_due = false;
             }
-            segments.grow(plan.file, plan.growing);
+            group.on_segment_written(plan.file, plan.growing);
         }
         if let Some(byte) = corrupt_at {
             let number = file.header.segment;
@@ -44,7 +41,7 @@ impl Storage<'_> {
     /// Does not wait for a running write: on a full disk, that write needs the freed space.
     pub(super) fn drop_trimmed_segments(&mut self, slot: Slot) {
         let group = &self.replicas.groups[slot];
-        let (map, through) = (&group.segments, group.segmented);
+        let (map, through) = (group.segments(), group.segmented());
         let last = *map.last().expect("a segment exists");
         let blocks_sum = map.growing().blocks_sum();
         self.put_checkpoint_at(slot, through, last, blocks_sum);
@@ -62,9 +59,9 @@ impl Storage<'_> {
         let group = &mut self.replicas.groups[slot];
         let base = group.tail().base_at(through);
         let base = base.expect("it waits for this checkpoint");
-        let first_segment = group.segments.number_at(group.trims.start());
+        let first_segment = group.segments().number_at(group.trims().start());
         let mut checkpoint = Checkpoint {
-            group: group.id,
+            group: group.id(),
             index: base.index,
             term: base.term,
             block_sum: base.sum,
@@ -72,20 +69,13 @@ impl Storage<'_> {
             segment: last.header.segment,
             segment_size: last.size,
             blocks_sum,
-            start: group.trims.start(),
+            start: group.trims().start(),
             first_segment,
             restores: false,
-            producers: group.producers.table_at(through),
+            producers: group.producers().table_at(through),
         };
         let lsn = put_bounded(&mut self.replicas.journal, &mut checkpoint)?;
-        group.producers.settle_through(through);
-        let map = &mut group.segments;
-        if map.first_number() < first_segment {
-            map.release_below(first_segment);
-            group.removal = Some(Removal::new(first_segment, lsn));
-        }
-        group.segmented = through;
-        group.segmented_sum = base.sum;
+        group.on_checkpoint(base, first_segment, lsn);
         Some(lsn)
     }
 
@@ -99,10 +89,8 @@ impl Storage<'_> {
                 && lsn < durable
             {
                 self.storage.writers[slot].stage = Stage::Idle;
-                group
-                    .raft
-                    .set_tail_keep_count(self.cx.shape.bounds.tail_keep_count.min(share));
-                group.raft.released(through);
+                let keep_count = self.cx.shape.bounds.tail_keep_count.min(share);
+                group.on_checkpoint_durable(through, keep_count);
                 self.replicas.is_reclaim_due = true;
             }
         }
@@ -117,29 +105,21 @@ impl Storage<'_> {
         mut checkpoint: Checkpoint,
     ) -> Option<Lsn> {
         self.replicas().close_block();
-        let current = self.replicas.groups[slot].producers.latest();
+        let current = self.replicas.groups[slot].producers().latest();
         match current.is_extended() {
             true => checkpoint.producers.extend(current.count_max()),
             false => checkpoint.producers.limit(current.count_max()),
         }
         let lsn = put_bounded(&mut self.replicas.journal, &mut checkpoint)?;
-        let (base, number) = (checkpoint.base(), checkpoint.first_segment);
+
         let group = &mut self.replicas.groups[slot];
-        group.gaps = None;
+
         assert!(!group.is_stopped(), "a diverged replica takes no snapshot");
         self.storage.events.push_back((slot, StorageEvent::Reset));
-        if checkpoint.producers.state.members.is_some() {
-            group.raft.enable_changes();
-        }
-        group.trims = Trims::new(checkpoint.start);
-        group.producers = Producers::new(checkpoint.producers, base.index);
-        group.segments = SegmentMap::recovered(&[], 0, 0, number);
+        group.on_snapshot(checkpoint, lsn);
         let writer = std::mem::take(&mut self.storage.writers[slot]);
         self.storage.relocation.release(writer.relocated_size);
         self.storage.queue.forget(slot);
-        group.segmented = base.index;
-        group.segmented_sum = base.sum;
-        group.removal = Some(Removal::new(number, lsn));
         self.replicas.is_reclaim_due = true;
         Some(lsn)
     }
@@ -147,15 +127,13 @@ impl Storage<'_> {
     /// Deletes the segments that durable checkpoints have dropped. Startup repeats this after a
     /// crash.
     pub(crate) fn remove_segments(&mut self, durable: Lsn) {
-        let is_hasty = bugs::is_on(Bug::DeleteBeforeCheckpoint);
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             let group = &mut self.replicas.groups[slot];
-            let due = |removal: &mut Removal| removal.after < durable || is_hasty;
-            if let Some(removal) = group.removal.take_if(due) {
+            if let Some(below) = group.take_removal(durable) {
                 self.cx.effects.push(Effect::SegmentRemove {
-                    group: group.id,
-                    below: removal.below,
+                    group: group.id(),
+                    below,
                 });
             }
         }

@@ -9,15 +9,14 @@ use super::checkpoint::put_bounded;
 use super::writer::Stage;
 use crate::log::Base;
 use crate::shard::common::Slot;
-use crate::shard::replicas::{Removal, SegmentMap};
 
 impl Storage<'_> {
     /// Drops everything through `base`. If the journal has no room, the next turn tries again.
     pub(super) fn discard_segments(&mut self, slot: Slot, base: Base) {
         let group = &mut self.replicas.groups[slot];
         let through = base.index;
-        let producers = group.producers.table_at(through);
-        let mut checkpoint = group.checkpoint_at(base, producers, group.trims.start());
+        let producers = group.producers().table_at(through);
+        let mut checkpoint = group.checkpoint_at(base, producers, group.trims().start());
         // A write that ran out of space may have left the start of a new file.
         let partial = self.storage.writers[slot].stage.write();
         let number = partial.map_or(checkpoint.segment, |write| write.number + 1);
@@ -26,13 +25,9 @@ impl Storage<'_> {
             return;
         };
         self.storage.queue.forget(slot);
-        group.producers.settle_through(through);
-        group.segments = SegmentMap::recovered(&[], 0, 0, number);
+        group.on_segments_discarded(base, number, lsn);
         self.storage.writers[slot].stage = Stage::Checkpointing { lsn, through };
         self.storage.writers[slot].lost_until = None;
         self.storage.writers[slot].is_roll_due = false;
-        group.segmented = through;
-        group.segmented_sum = base.sum;
-        group.removal = Some(Removal::new(number, lsn));
     }
 }

@@ -75,7 +75,7 @@ impl Storage<'_> {
     pub(super) fn route_of(&self, slot: Slot, repairs: &impl RepairStatus) -> Route {
         let (group, links) = (&self.replicas.groups[slot], &self.storage.links);
         let (ring, durable) = (self.cx.shape.ring, self.replicas.journal.durable());
-        let first = group.tail().entry(group.segmented.next());
+        let first = group.tail().entry(group.segmented().next());
         let (Some(share), Some(first)) = (links.share, first.map(|entry| entry.place.lsn)) else {
             return Route::Copy;
         };
@@ -83,8 +83,8 @@ impl Storage<'_> {
         let (start, end) = (ring.start_of(file), ring.start_of(file + 1));
         let size = group
             .tail()
-            .size_between(group.segmented, group.raft.durable());
-        let append_count = group.producers.pending_count() as u64;
+            .size_between(group.segmented(), group.raft().durable());
+        let append_count = group.producers().pending_count() as u64;
         // An eighth of the file may have been copied already, or hold the state of all groups.
         let is_hot = first.0 - start.0 <= ring.file_size / 8
             && 100 * size >= share * durable.min(end).0.saturating_sub(first.0)
@@ -94,7 +94,7 @@ impl Storage<'_> {
             && file >= links.first_file
             && !self.storage.writers[slot].is_roll_due
             && !repairs.is_repairing_journal(slot);
-        let uncommitted = group.tail().entry(group.raft.commit().next());
+        let uncommitted = group.tail().entry(group.raft().commit().next());
         let is_committing = uncommitted.is_some_and(|entry| entry.place.lsn < end)
             && durable.0 < end.0 + ring.file_size / 16;
         // The log may hold an older file too, if its first block was relocated.
@@ -131,8 +131,8 @@ impl Storage<'_> {
     /// The waiting blocks that are in `file`, and the last of them; `None` if they are too few.
     pub(super) fn map_file(&self, slot: Slot, file: u64) -> Option<(LinkMap, Index)> {
         let (group, ring) = (&self.replicas.groups[slot], self.cx.shape.ring);
-        let committed = group.raft.commit().min(group.raft.durable());
-        let (mut map, mut through) = (LinkMap::default(), group.segmented);
+        let committed = group.raft().commit().min(group.raft().durable());
+        let (mut map, mut through) = (LinkMap::default(), group.segmented());
         while through < committed
             && let Some(entry) = group.tail().entry(through.next())
             && ring.file_of(entry.place.lsn) == file

@@ -9,7 +9,7 @@
 use super::relocate::Moved;
 use super::{RepairStatus, Storage};
 use crate::id::Index;
-use crate::log::{Doubt, Place};
+use crate::log::Place;
 use crate::shard::common::Slot;
 
 impl Storage<'_> {
@@ -22,7 +22,7 @@ impl Storage<'_> {
     ) {
         let group = &mut self.replicas.groups[slot];
         // A committed block becomes filler in a segment instead.
-        let is_uncommitted = index > group.raft.commit();
+        let is_uncommitted = index > group.raft().commit();
         let entry = group.entry(index).filter(|_| is_uncommitted);
         let Some(sum) = entry.map(|entry| entry.sum) else {
             return;
@@ -30,11 +30,9 @@ impl Storage<'_> {
         if !repairs.is_unrecoverable(slot, index) {
             return;
         }
-        group.lost.holes = true;
-        // No later block would show that it existed.
-        group.lost.log |= index == group.last_known();
-        let doubt = self.replicas.journal.doubt(group.id).or(group.lost);
-        self.replicas.journal.set_doubt(group.id, doubt);
+        group.on_block_lost(index);
+        let doubt = self.replicas.journal.doubt(group.id()).or(group.lost());
+        self.replicas.journal.set_doubt(group.id(), doubt);
         if let Some(lsn) = self.replicas().put_loss_flags(slot) {
             self.storage.relocation.moved.push_back(Moved {
                 slot,
@@ -49,21 +47,20 @@ impl Storage<'_> {
     pub(super) fn clear_loss_flags(&mut self, slot: Slot) {
         let group = &mut self.replicas.groups[slot];
         // A pending relocation may be that of a lost block.
-        let is_settled = self.storage.relocation.moved.is_empty() && !group.raft.doubt().is_any();
-        let covered = self.replicas.journal.checkpoint_durable(group.id);
+        let is_settled = self.storage.relocation.moved.is_empty() && !group.raft().doubt().is_any();
+        let covered = self.replicas.journal.checkpoint_durable(group.id());
         if is_settled && !group.lacks_above(covered) {
-            group.lost = Doubt::default();
-            self.replicas.journal.set_doubt(group.id, group.lost);
-            group.are_loss_flags_due = true;
+            group.on_losses_covered();
+            self.replicas.journal.set_doubt(group.id(), group.lost());
         }
     }
 
     /// Writes the hard state if its loss flags have changed.
     pub(crate) fn update_loss_flags(&mut self, slot: Slot) {
-        if self.replicas.groups[slot].lost.is_any() {
+        if self.replicas.groups[slot].lost().is_any() {
             self.clear_loss_flags(slot);
         }
-        if self.replicas.groups[slot].are_loss_flags_due {
+        if self.replicas.groups[slot].are_loss_flags_due() {
             self.replicas().put_loss_flags(slot);
         }
     }

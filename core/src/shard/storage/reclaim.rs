@@ -42,7 +42,7 @@ impl Storage<'_> {
             let slot = next.or_else(first).expect("there are groups");
             next = self.replicas.groups.after(Some(slot));
             let group = self.replicas.groups.without_waking(slot);
-            let covered = self.replicas.journal.checkpoint_durable(group.id);
+            let covered = self.replicas.journal.checkpoint_durable(group.id());
             let needed = group.oldest_required(covered, durable);
             let linking = self.storage.writers[slot].linking();
             let needed = linking.map_or(needed, |file| needed.min(ring.start_of(file)));

@@ -150,9 +150,9 @@ impl Storage<'_> {
             let group = &self.replicas.groups[slot];
             // Blocks that a pending checkpoint covers need no copy.
             let kept = match goal.strain {
-                Strain::All => Some(group.segmented),
-                _ if self.storage.writers[slot].relocated_size > 0 => Some(group.segmented),
-                Strain::Undecided => Some(group.raft.commit()),
+                Strain::All => Some(group.segmented()),
+                _ if self.storage.writers[slot].relocated_size > 0 => Some(group.segmented()),
+                Strain::Undecided => Some(group.raft().commit()),
                 Strain::None => None,
             };
             let Some(kept) = kept else {
@@ -239,7 +239,7 @@ impl Storage<'_> {
                 .entry(moved.index)
                 .is_some_and(|entry| entry.sum == moved.sum && entry.place.lsn < moved.place.lsn);
             if matches {
-                group.set_place(moved.index, moved.sum, moved.place);
+                group.on_relocated(moved.index, moved.sum, moved.place);
                 self.replicas.is_reclaim_due = true;
             }
         }

@@ -33,7 +33,7 @@ impl Storage<'_> {
         let group = &self.replicas.groups[slot];
         if let Some(base) = self.storage.writers[slot].discardable(group) {
             self.discard_segments(slot, base);
-        } else if group.segments.is_above_first(group.trims.start()) {
+        } else if group.segments().is_above_first(group.trims().start()) {
             self.drop_trimmed_segments(slot);
         }
         match &self.storage.writers[slot].stage {
@@ -64,7 +64,7 @@ impl Storage<'_> {
         );
         relocation.release(std::mem::take(&mut writer.relocated_size));
         let waiting = group.unsegmented_size();
-        let last = group.segments.last();
+        let last = group.segments().last();
         if last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment)) {
             return;
         }
@@ -74,8 +74,8 @@ impl Storage<'_> {
         let is_enough = waiting >= shape.segment_write_size as u64 || writer.is_roll_due;
         // The first block may have been relocated, so it need not be the oldest.
         // The last result is a lower bound, and cheaper to read.
-        let must_evict =
-            group.floor.floor() < below && group.oldest_required(group.segmented, durable) < below;
+        let must_evict = group.journal_floor() < below
+            && group.oldest_required(group.segmented(), durable) < below;
         let may_relocate = must_evict && !is_enough && repairs.unrecoverable(slot).next().is_none();
         if may_relocate && !prefers_pack && relocation.try_reserve(shape, waiting) {
             writer.relocated_size = waiting;
@@ -99,12 +99,12 @@ impl Storage<'_> {
         if !matches!(self.storage.writers[slot].stage, Stage::Queued) {
             return false;
         }
-        let last = group.segments.last();
+        let last = group.segments().last();
         if last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment)) {
             self.storage.writers[slot].stage = Stage::Idle;
             return false;
         }
-        let (next, has_segment) = (group.segmented.next(), last.is_some());
+        let (next, has_segment) = (group.segmented().next(), last.is_some());
         if let Route::Link(file) = self.route_of(slot, repairs)
             && self.map_file(slot, file).is_some()
         {
@@ -128,7 +128,7 @@ impl Storage<'_> {
     /// Whether to write filler for a block that no peer has, because it blocks the journal or the
     /// log. The segment is then corrupt from the start, and is rebuilt if the block turns up.
     fn may_leave_out(&mut self, slot: Slot, index: Index, repairs: &impl RepairStatus) -> bool {
-        let covered = self.replicas.groups[slot].segmented;
+        let covered = self.replicas.groups[slot].segmented();
         let oldest =
             self.replicas.groups[slot].oldest_required(covered, self.replicas.journal.durable());
         let is_wanted = self.must_evict(oldest) || self.is_backed_up(slot);
@@ -144,7 +144,7 @@ impl Storage<'_> {
         let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
             panic!("no batch is open")
         };
-        let committed = group.raft.commit().min(group.raft.durable());
+        let committed = group.raft().commit().min(group.raft().durable());
         let size_max = self.cx.shape.segment_write_size - batch.size;
         let job = Job::new(&self.cx.shape, Want::Index(next), committed, size_max);
         if let Some(result) = self.reader().read_blocks(slot, Purpose::Batch, job) {
@@ -164,7 +164,7 @@ impl Storage<'_> {
         };
         let lost = lost.filter(|index| self.may_leave_out(slot, *index, repairs));
         let group = &mut self.replicas.groups[slot];
-        let size_of = |index| group.raft.tail().entry(index).map(|entry| entry.size);
+        let size_of = |index| group.raft().tail().entry(index).map(|entry| entry.size);
         let filler = lost.and_then(|index| Some((index, size_of(index)?)));
         let Stage::Batching(batch) = &mut self.storage.writers[slot].stage else {
             panic!("no batch is open")
@@ -191,7 +191,7 @@ impl Storage<'_> {
         batch.through = last;
         let is_small = batch.size < self.cx.shape.segment_write_size / 2;
         self.storage.writers[slot].lost_until = None;
-        let committed = group.raft.commit().min(group.raft.durable());
+        let committed = group.raft().commit().min(group.raft().durable());
         if last < committed && is_small {
             self.extend_batch(slot, last.next(), repairs);
         } else {
@@ -202,7 +202,7 @@ impl Storage<'_> {
 
     /// Appends the batch to the active segment, or seals that and starts a new one.
     fn place_batch(&mut self, slot: Slot) {
-        let segments = &mut self.replicas.groups[slot].segments;
+        let segments = self.replicas.groups[slot].segments();
         let stage = std::mem::replace(&mut self.storage.writers[slot].stage, Stage::Idle);
         let Stage::Batching(batch) = stage else {
             panic!("no batch is open")
@@ -224,9 +224,9 @@ impl Storage<'_> {
             return;
         }
         let group = &self.replicas.groups[slot];
-        let map = &group.segments;
+        let map = group.segments();
         let file = *map.last().expect("a segment exists");
-        let last = group.tail().base_at(group.segmented);
+        let last = group.tail().base_at(group.segmented());
         let last = last.expect("the tail starts here or earlier");
         let growing = map.growing();
         let footer = growing.footer(file.header, last, file.size, self.cx.date);
@@ -253,7 +253,7 @@ impl Storage<'_> {
         }
         let (mut file, mut growing, head) = match grows {
             Some(file) => {
-                let growing = self.replicas.groups[slot].segments.growing().clone();
+                let growing = self.replicas.groups[slot].segments().growing().clone();
                 (file, growing, Vec::new())
             }
             None => self.begin_segment(slot),
@@ -307,9 +307,9 @@ impl Storage<'_> {
         lost: Option<Index>,
     ) -> Option<u64> {
         let group = &self.replicas.groups[slot];
-        let term = group.tail().term_at(group.segmented);
+        let term = group.tail().term_at(group.segmented());
         let (mut term, mut lost_at) = (term.expect("the previous term is known"), None);
-        for index in (group.segmented.0 + 1..=through.0).map(Index) {
+        for index in (group.segmented().0 + 1..=through.0).map(Index) {
             let entry = group.tail().entry(index);
             let entry = entry.expect("the blocks are in the tail");
             growing.push(entry, index, position, term);
@@ -335,16 +335,17 @@ impl Storage<'_> {
     pub(crate) fn segment_head(&mut self, slot: Slot) -> (SegmentHeader, BytesMut) {
         let config = &self.cx.config;
         let group = &mut self.replicas.groups[slot];
-        let before = group.segmented;
-        let state = SegmentState::new(&group.log.founders, group.producers.snapshot_at(before));
+        let before = group.segmented();
+        let producers = group.on_segment_begun();
+        let state = SegmentState::new(&group.log().founders, producers);
         let base = group.tail().base_at(before);
         let base = base.expect("the tail starts here or earlier");
         let (place, bytes) = state.encode(before, base.term);
-        let map = &group.segments;
+        let map = group.segments();
         let header = SegmentHeader {
             cluster: config.cluster,
             node_tag: node_tag(config),
-            group: group.id,
+            group: group.id(),
             segment: map.next_number(),
             first_index: before.next(),
             first_offset: base.next_offset,
@@ -377,7 +378,7 @@ impl Storage<'_> {
         write.retry_at = None;
         self.cx.effects.push(Effect::SegmentWrite {
             write: write.id,
-            group: group.id,
+            group: group.id(),
             number: write.number,
             position: write.position,
             buffer: write.buffer.clone(),

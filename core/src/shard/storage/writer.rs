@@ -109,7 +109,7 @@ impl Writer {
     /// The oldest LSN of committed blocks that a new segment write could evict.
     pub(crate) fn evictable_from(&self, group: &Group) -> Option<Lsn> {
         let is_open = matches!(self.stage, Stage::Idle) && self.relocated_size == 0;
-        (is_open && group.unsegmented_size() > 0).then(|| group.floor.floor())
+        (is_open && group.unsegmented_size() > 0).then(|| group.journal_floor())
     }
 
     /// Whether a segment has a write that no durable checkpoint covers. It must not be rebuilt
@@ -120,14 +120,16 @@ impl Writer {
             stage,
             Stage::Idle | Stage::Queued | Stage::Checkpointing { .. }
         );
-        let is_busy = !is_idle || group.segmented > covered;
-        let last = group.segments.last();
+        let is_busy = !is_idle || group.segmented() > covered;
+        let last = group.segments().last();
         is_busy && last.is_some_and(|last| last.header.segment == number)
     }
 
     /// Whether there is no work until the log grows or `evict_below` passes its blocks.
     pub(crate) fn is_idle(&self, group: &Group, shape: &Shape, evict_below: Lsn) -> bool {
-        if group.segments.is_above_first(group.trims.start()) || self.discardable(group).is_some() {
+        if group.segments().is_above_first(group.trims().start())
+            || self.discardable(group).is_some()
+        {
             return false;
         }
         let is_small =
@@ -146,24 +148,24 @@ impl Writer {
 
     /// The last block that can be dropped together with all segments, if they can be dropped now.
     pub(super) fn discardable(&self, group: &Group) -> Option<Base> {
-        let (start, tail) = (group.trims.start(), group.tail());
+        let (start, tail) = (group.trims().start(), group.tail());
         if start == Offset(0) || !self.may_be_dropped() {
             return None;
         }
-        let has_files = group.segments.last().is_some();
+        let has_files = group.segments().last().is_some();
         match self.stage {
             Stage::Stored(_) | Stage::Checkpointing { .. } => return None,
             Stage::Idle if !has_files => return None,
             _ => {}
         }
-        if start < tail.base_at(group.segmented)?.next_offset {
+        if start < tail.base_at(group.segmented())?.next_offset {
             return None;
         }
-        let committed = group.raft.commit().min(group.raft.durable());
+        let committed = group.raft().commit().min(group.raft().durable());
         let first_live = tail.index_of_offset(start);
         let through = first_live.map_or(committed, |live| committed.min(Index(live.0 - 1)));
-        let base = tail.base_at(through.max(group.segmented))?;
-        (has_files || through > group.segmented).then_some(base)
+        let base = tail.base_at(through.max(group.segmented()))?;
+        (has_files || through > group.segmented()).then_some(base)
     }
 }
 

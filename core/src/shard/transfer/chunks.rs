@@ -199,7 +199,7 @@ impl Transfer<'_> {
         let now = self.cx.now;
         let groups = &self.replicas.groups;
         self.transfer.chunks.sent.retain(|sent| {
-            let progress = groups[sent.slot].raft.progress(sent.peer);
+            let progress = groups[sent.slot].raft().progress(sent.peer);
             let is_open = progress.is_some_and(|progress| progress.matched() < sent.last);
             is_open && now < sent.at.after(LOST_AFTER)
         });
@@ -228,7 +228,7 @@ impl Transfer<'_> {
         let size_max = self.cx.shape.catch_up_size;
         let (slot, first, last, purpose) = match chunk {
             Chunk::Peer { slot, peer, next } => {
-                let raft = &self.replicas.groups[slot].raft;
+                let raft = self.replicas.groups[slot].raft();
                 let is_wanted = raft
                     .progress(peer)
                     .is_some_and(|peer| peer.is_catching_up());
@@ -256,7 +256,7 @@ impl Transfer<'_> {
         let size = result.size();
         self.end_chunk(size);
         let group = &self.replicas.groups[slot];
-        if !group.raft.is_leader() && !bugs::is_on(Bug::SendAfterStepDown) {
+        if !group.raft().is_leader() && !bugs::is_on(Bug::SendAfterStepDown) {
             return;
         }
         match result {

@@ -207,7 +207,7 @@ impl Transfer<'_> {
             return;
         };
         let mut fetch = self.transfer.fetches.list.swap_remove(at);
-        let group = self.replicas.groups[fetch.slot].id;
+        let group = self.replicas.groups[fetch.slot].id();
         let matches =
             body.group.to_native() == group.0 && body.first.to_native() == fetch.remaining.first.0;
         let failure = match BlockOutcome::from_code(body.outcome) {
@@ -267,7 +267,7 @@ impl Transfer<'_> {
             number,
             first: range.first.0,
             last: range.last.0,
-            group: self.replicas.groups[slot].id.0,
+            group: self.replicas.groups[slot].id().0,
             sum: range.sum,
             fragment_size: fragment.0,
             fragment_sum: fragment.1,

@@ -190,7 +190,7 @@ impl Transfer<'_> {
     /// The partial blocks to report to a leader.
     pub(crate) fn fragments_for(&mut self, leader: NodeId) -> Vec<Fragment> {
         let groups = &self.replicas.groups;
-        let raft = |header: &BlockHeader| Some(&groups[groups.find(header.group)?].raft);
+        let raft = |header: &BlockHeader| Some(groups[groups.find(header.group)?].raft());
         // Drops those that have since arrived whole.
         self.transfer.fragments.own.retain(|own| {
             let known = raft(&own.header).map(|raft| raft.known_index());
@@ -211,13 +211,16 @@ impl Transfer<'_> {
     /// Sends an AppendEntries.
     pub(crate) fn send_blocks(&mut self, slot: Slot, to: NodeId, lane: Lane, mut found: Found) {
         let group = &self.replicas.groups[slot];
-        let skip = self.transfer.fragments.leave_out(to, group.id, &mut found);
+        let skip = self
+            .transfer
+            .fragments
+            .leave_out(to, group.id(), &mut found);
         let body = AppendEntries {
-            term: group.raft.term().0,
+            term: group.raft().term().0,
             prev_index: found.prev_index.0,
             prev_term: found.prev_term.0,
-            commit: group.raft.commit().0,
-            group: group.id.0,
+            commit: group.raft().commit().0,
+            group: group.id().0,
             count: found.count(),
             skip,
         };

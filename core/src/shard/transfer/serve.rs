@@ -46,10 +46,10 @@ impl Transfer<'_> {
     fn accept_request(&mut self, slot: Slot, request: BlockQuery) -> Result<(), BlockOutcome> {
         let (group, last) = (&self.replicas.groups[slot], request.last);
         if !may_have(group, last, request.sum) {
-            return Err(match &group.gaps {
+            return Err(match group.gaps() {
                 // The block is after a gap that is being filled, perhaps by the requester.
                 Some(gaps) if gaps.keeps(last, request.sum) => BlockOutcome::Busy,
-                _ if group.raft.doubt().lacks_blocks() && last > group.raft.last() => {
+                _ if group.raft().doubt().lacks_blocks() && last > group.raft().last() => {
                     BlockOutcome::Lost
                 }
                 _ => BlockOutcome::Absent,

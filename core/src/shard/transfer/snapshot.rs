@@ -46,11 +46,11 @@ impl Transfer<'_> {
     pub(crate) fn load_head(&mut self, slot: Slot, recipient: Recipient) {
         let head = HeadLoad {
             recipient,
-            number: self.replicas.groups[slot].segments.first_number(),
+            number: self.replicas.groups[slot].segments().first_number(),
             first: self.replicas.groups[slot].first_kept(),
         };
         let group = &self.replicas.groups[slot];
-        let Some(first) = group.segments.first() else {
+        let Some(first) = group.segments().first() else {
             let (header, state) = self.storage().segment_head(slot);
             let bytes = [&header.encode()[..], &state].concat().into();
             self.on_head_loaded(slot, head, &bytes);
@@ -71,7 +71,7 @@ impl Transfer<'_> {
         // A misdirected head of a later segment would make the recipient skip live blocks.
         let is_first = |header: &SegmentHeader| {
             let is_first = (header.segment, header.first_index) == (head.number, head.first);
-            header.group == group.id && is_first
+            header.group == group.id() && is_first
         };
         let header = SegmentHeader::check(bytes).ok().filter(is_first);
         let header = header.or_else(|| SegmentHeader::second(bytes).filter(is_first));
@@ -96,7 +96,7 @@ impl Transfer<'_> {
     fn send_head(&mut self, slot: Slot, peer: NodeId, copy: Option<(Index, Bytes)>) {
         let now = self.cx.now;
         let group = &self.replicas.groups[slot];
-        if !group.raft.is_leader() {
+        if !group.raft().is_leader() {
             return;
         }
         let Some((base, copy)) = copy else {
@@ -106,9 +106,9 @@ impl Transfer<'_> {
             return;
         };
         let body = Restore {
-            term: group.raft.term().0,
-            start: group.trims.start().0,
-            group: group.id.0,
+            term: group.raft().term().0,
+            start: group.trims().start().0,
+            group: group.id().0,
         };
         let frame = self
             .cx
@@ -123,10 +123,10 @@ impl Transfer<'_> {
     /// The leader announces a trim to a follower that has no room for the blocks before it.
     fn on_start(&mut self, slot: Slot, from: NodeId, body: &ArchivedRestore) {
         let group = &mut self.replicas.groups[slot];
-        let is_current = group.raft.leader() == Some(from) && group.raft.term().0 == body.term;
+        let is_current = group.raft().leader() == Some(from) && group.raft().term().0 == body.term;
         // Filling a gap replays the trims.
-        if is_current && group.gaps.is_none() {
-            group.trims.raise(Offset(body.start.to_native()));
+        if is_current && group.gaps().is_none() {
+            group.on_leader_trimmed(Offset(body.start.to_native()));
         }
     }
 
@@ -164,7 +164,7 @@ impl Transfer<'_> {
             return;
         }
         let group = &self.replicas.groups[slot];
-        let start = Offset(body.start.to_native()).max(group.trims.start());
+        let start = Offset(body.start.to_native()).max(group.trims().start());
         let checkpoint = Checkpoint {
             restores: true,
             ..group.checkpoint_at(base, state.producers, start)
@@ -172,14 +172,14 @@ impl Transfer<'_> {
         // If the journal is full, the leader retries.
         if let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) {
             let group = &self.replicas.groups[slot];
-            let members = configuration_of(&group.log, &group.producers, base.index);
+            let members = configuration_of(group.log(), group.producers(), base.index);
 
             self.replicas().notify_raft(slot, |raft, out| {
                 raft.let_go(out);
                 raft.install_with(Some(from), base, members, lsn, out);
             });
             let group = &mut self.replicas.groups[slot];
-            group.floor.reset(group.raft.tail(), lsn);
+            group.on_raft_reset(lsn);
         }
     }
 }

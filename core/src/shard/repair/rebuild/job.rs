@@ -106,7 +106,7 @@ impl Rebuild {
             0 => u64::MAX,
             size => size,
         };
-        let start = group.trims.start();
+        let start = group.trims().start();
         // The corruption is in the head or the footer.
         let is_beside = task.byte < begin || task.byte >= end;
         let file = match from {
@@ -116,7 +116,7 @@ impl Rebuild {
         Self {
             chain: Chain::new(before.link(), extent.end()),
             stage: Stage::Search(None),
-            scanner: Scanner::new(group.id, extent.end(), walked, begin, end),
+            scanner: Scanner::new(group.id(), extent.end(), walked, begin, end),
             file,
             extent,
             window: (begin, Bytes::new()),
@@ -386,7 +386,7 @@ impl Repair<'_> {
     fn put_rebuilt_head(&mut self) {
         let job = self.repair.rebuilds.job_mut();
         let group = &self.replicas.groups[job.task.slot];
-        job.file.put_head(&job.head, &group.log.founders);
+        job.file.put_head(&job.head, &group.log().founders);
         self.drive_rebuild();
     }
 
@@ -465,10 +465,10 @@ impl Repair<'_> {
         if !group.may_move_start(job.task.number) {
             return None;
         }
-        let (start, last) = (group.trims.start(), job.extent.last);
+        let (start, last) = (group.trims().start(), job.extent.last);
         let is_any = job.waiting == Waiting::Snapshots;
         let heads = fetched.heads.iter();
-        let heads = heads.filter_map(|head| Snapshot::check(&self.cx.config, group.id, head));
+        let heads = heads.filter_map(|head| Snapshot::check(&self.cx.config, group.id(), head));
         let fitting = heads.filter(|from| {
             let is_ahead = is_any || from.before.index > job.chain.begin().index;
             is_ahead && from.is_below(start, last)
@@ -483,7 +483,7 @@ impl Repair<'_> {
         job.waiting = Waiting::Written(write);
         self.cx.effects.push(Effect::SegmentMend {
             write,
-            group: self.replicas.groups[job.task.slot].id,
+            group: self.replicas.groups[job.task.slot].id(),
             number: job.task.number,
             position,
             buffer,
@@ -503,7 +503,7 @@ impl Repair<'_> {
         job.waiting = Waiting::Replaced(write);
         self.cx.effects.push(Effect::SegmentReplace {
             write,
-            group: self.replicas.groups[job.task.slot].id,
+            group: self.replicas.groups[job.task.slot].id(),
             number: job.task.number,
             keeps_old: job.lost.is_some(),
         });

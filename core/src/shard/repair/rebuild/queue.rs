@@ -96,7 +96,7 @@ impl Repair<'_> {
             return;
         }
         self.repair.found_count += 1;
-        let log = &self.replicas.groups[slot].name;
+        let log = self.replicas.groups[slot].name();
         let text = format!("log {log}: segment {number} is damaged at byte {byte}");
         self.cx.notice(text);
         self.repair
@@ -115,7 +115,7 @@ impl Repair<'_> {
             .due
             .push_back(RebuildTask::new(slot, number, 0));
         if let Some(other) = other {
-            let log = &self.replicas.groups[slot].name;
+            let log = self.replicas.groups[slot].name();
             let text = format!("log {log}: segment {number} has the header of segment {other}");
             self.repair.notices.push(text);
         }
@@ -144,9 +144,9 @@ impl Repair<'_> {
         let mut task = self.repair.rebuilds.due.remove(at).expect("checked above");
         let group = &self.replicas.groups[task.slot];
         let extent = group.segment_extent(task.number).expect("kept");
-        let covered = self.replicas.journal.checkpoint_durable(group.id);
+        let covered = self.replicas.journal.checkpoint_durable(group.id());
         let before = task.number.checked_sub(1);
-        let before = before.and_then(|number| group.segments.file(number));
+        let before = before.and_then(|number| group.segments().file(number));
         // Its header needs the size of the previous segment.
         let is_second = before.is_some_and(|before| before.size == 0);
         let is_writing =
@@ -159,7 +159,7 @@ impl Repair<'_> {
             self.repair.rebuilds.due.push_back(task);
             return;
         }
-        let is_front_lost = group.is_front_lost() && task.number == group.segments.first_number();
+        let is_front_lost = group.is_front_lost() && task.number == group.segments().first_number();
         self.repair.rebuilds.current = Some(Box::new(Rebuild::new(group, task, extent, None)));
         if is_front_lost {
             self.fetch_snapshots();
@@ -173,10 +173,10 @@ impl Repair<'_> {
         let job = *self.repair.rebuilds.current.take().expect("a rebuild runs");
         self.discard(&job);
         let mut task = job.task;
-        let map = &mut self.replicas.groups[task.slot].segments;
+        let group = &mut self.replicas.groups[task.slot];
         for piece in job.chain.proven() {
             if let Piece::Own(span) = piece {
-                map.add_reentry(Point::behind(task.number, span.position, &span.base()));
+                group.on_reentry_found(Point::behind(task.number, span.position, &span.base()));
             }
         }
         task.postpone(self.cx.now, why);
@@ -187,7 +187,7 @@ impl Repair<'_> {
     pub(super) fn discard(&mut self, job: &Rebuild) {
         if job.file.is_begun() {
             self.cx.effects.push(Effect::SegmentDiscard {
-                group: self.replicas.groups[job.task.slot].id,
+                group: self.replicas.groups[job.task.slot].id(),
                 number: job.task.number,
             });
         }
@@ -214,8 +214,8 @@ impl Repair<'_> {
             // already waiting for its checkpoint.
             self.repair.repaired_count += 1;
             let group = &self.replicas.groups[slot];
-            let (below, is_due) = (group.segments.first_number(), group.removal.is_none());
-            let group = group.id;
+            let (below, is_due) = (group.segments().first_number(), !group.has_removal());
+            let group = group.id();
             if is_due {
                 self.cx.effects.push(Effect::SegmentRemove { group, below });
             }
@@ -234,16 +234,18 @@ impl Repair<'_> {
         } = job;
         let rebuilt = file.finish();
         let (number, byte) = (task.number, task.byte);
-        let map = &mut self.replicas.groups[task.slot].segments;
+        let group = &mut self.replicas.groups[task.slot];
         let built = match rebuilt.gaps.is_empty() {
             true => rebuilt.built,
-            false => rebuilt.built.with_blocks_sum(map.growing().blocks_sum()),
+            false => rebuilt
+                .built
+                .with_blocks_sum(group.segments().growing().blocks_sum()),
         };
-        map.replace(rebuilt.file, built);
+        group.on_segment_rebuilt(rebuilt.file, built);
         for gap in &rebuilt.gaps {
-            map.add_reentry(gap.behind);
+            group.on_reentry_found(gap.behind);
         }
-        let log = &self.replicas.groups[task.slot].name;
+        let log = self.replicas.groups[task.slot].name();
         let count = rebuilt.fetched_count;
         let mut text = format!(
             "log {log}: segment {number}, damaged at byte {byte}, was rebuilt with \
@@ -274,8 +276,8 @@ impl Repair<'_> {
     /// An alarm for each log whose snapshot is lost.
     pub(crate) fn head_alarms(&self) -> impl Iterator<Item = String> + '_ {
         self.replicas.groups.iter().filter_map(|group| {
-            let header = group.segments.first()?.header;
-            let (log, number) = (&group.name, header.segment);
+            let header = group.segments().first()?.header;
+            let (log, number) = (group.name(), header.segment);
             (!header.state.is_known()).then(|| {
                 format!(
                     "log {log}: the snapshot in segment {number} is lost, so this node cannot \

@@ -56,7 +56,7 @@ impl RebuildTask {
 
     /// `None` before the first failed attempt.
     pub(super) fn alarm(&self, topology: &Topology, group: &Group) -> Option<String> {
-        let log = &group.name;
+        let log = group.name();
         let (number, byte) = (self.number, self.byte);
         let text = match self.refused.as_ref()? {
             RebuildError::Unavailable(range, failures) => {
@@ -68,7 +68,7 @@ impl RebuildTask {
                 let mut text = format!(
                     "log {log}: blocks {which} are lost in segment {number}, damaged at byte {byte}"
                 );
-                if let Some(offset) = group.segments.offset_behind(last) {
+                if let Some(offset) = group.segments().offset_behind(last) {
                     let _ = write!(text, "; readable records resume at offset {offset}");
                 }
                 text + &describe_failures(topology, failures)

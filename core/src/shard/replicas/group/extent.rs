@@ -1,12 +1,12 @@
 //! The boundaries of a log's segments, as known without reading them.
 
-use super::group::Group;
-use super::segment_map::SegmentFile;
+use super::Group;
 use crate::id::{Index, Offset};
 use crate::log::Base;
 use crate::log::checkpoint::Checkpoint;
 use crate::log::producers::ProducerTable;
 use crate::shard::common::BlockRef;
+use crate::shard::replicas::SegmentFile;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extent {

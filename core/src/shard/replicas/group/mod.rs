@@ -1,54 +1,59 @@
-//! One log's replica: the state that several components read.
+//! One log's replica: the state that several components read. It changes only through the methods
+//! in `changes`.
+
+mod changes;
+pub(super) mod extent;
+
+use std::sync::Arc;
 
 use super::floor::JournalFloor;
 use super::gaps::Gaps;
 use super::lease::Lease;
 use super::segment_map::SegmentMap;
-use crate::id::{GroupId, Index, Lsn, NodeId, Offset, Term};
+use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
 use crate::log::producers::Producers;
 use crate::log::trims::Trims;
-use crate::log::{Doubt, Entry, Place, Tail};
+use crate::log::{Doubt, Entry, Tail};
 use crate::raft::{Progress, ProposeRefusal, Raft};
 use crate::topology::Log;
-use std::sync::Arc;
 
 #[derive(Debug)]
 pub(crate) struct Group {
-    pub(crate) id: GroupId,
-    pub(crate) name: String,
+    id: GroupId,
+    name: String,
     /// The log's entry in the topology.
-    pub(crate) log: Arc<Log>,
+    log: Arc<Log>,
     /// The topology asks for members that are not committed yet. Cached, since every turn checks it.
-    pub(super) is_unsettled: bool,
+    is_unsettled: bool,
     /// The last epoch that this node has reported as settled.
-    pub(super) reported_epoch: u64,
+    reported_epoch: u64,
     /// The replica is deleted as soon as its I/O has finished.
-    pub(super) is_retired: bool,
-    pub(crate) raft: Raft,
-    pub(crate) lease: Lease,
+    is_retired: bool,
+    raft: Raft,
+    lease: Lease,
     /// The first commit index that a leader announced. The replica is ready once it has reached it.
-    pub(crate) first_commit_heard: Option<Index>,
-    pub(crate) producers: Producers,
+    first_commit_heard: Option<Index>,
+    producers: Producers,
     /// The synced segments.
-    pub(crate) segments: SegmentMap,
+    segments: SegmentMap,
     /// Set while the replica is stopped because it differs from its peers.
-    pub(crate) stopped: Option<Stopped>,
+    stopped: Option<Stopped>,
     /// Where the log begins.
-    pub(crate) trims: Trims,
-    pub(crate) removal: Option<Removal>,
+    trims: Trims,
+    removal: Option<Removal>,
     /// The last block in synced segments, according to the latest checkpoint, and its checksum.
-    pub(crate) segmented: Index,
-    pub(crate) segmented_sum: u32,
-    pub(crate) floor: JournalFloor,
+    segmented: Index,
+    segmented_sum: u32,
+    floor: JournalFloor,
     /// AppendEntries to send once this turn's flush is sealed.
-    pub(crate) replicates: Vec<Replicate>,
-    pub(crate) gaps: Option<Gaps>,
+    replicates: Vec<Replicate>,
+    gaps: Option<Gaps>,
     /// Loss flags beyond Raft's own, for blocks that the journal no longer holds.
-    pub(crate) lost: Doubt,
+    lost: Doubt,
     /// The loss flags have changed and are not written yet.
-    pub(crate) are_loss_flags_due: bool,
+    are_loss_flags_due: bool,
     /// Raft must be flushed at the end of the turn.
-    pub(crate) is_dirty: bool,
+    is_dirty: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +90,10 @@ impl Group {
             // A crash may have come between a checkpoint and the deletion that it allowed.
             removal: Some(segments.first_number())
                 .filter(|below| *below > 0)
-                .map(|below| Removal::new(below, Lsn(0))),
+                .map(|below| Removal {
+                    below,
+                    after: Lsn(0),
+                }),
             segments,
             trims,
             segmented: base.index,
@@ -102,9 +110,80 @@ impl Group {
         }
     }
 
-    pub(crate) fn set_log(&mut self, log: Arc<Log>) {
-        self.is_unsettled = log.settled.epoch < log.epoch;
-        self.log = log;
+    pub(crate) fn id(&self) -> GroupId {
+        self.id
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn log(&self) -> &Arc<Log> {
+        &self.log
+    }
+
+    pub(crate) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub(crate) fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    pub(crate) fn first_commit_heard(&self) -> Option<Index> {
+        self.first_commit_heard
+    }
+
+    pub(crate) fn producers(&self) -> &Producers {
+        &self.producers
+    }
+
+    pub(crate) fn segments(&self) -> &SegmentMap {
+        &self.segments
+    }
+
+    pub(crate) fn stopped(&self) -> Option<Stopped> {
+        self.stopped
+    }
+
+    pub(crate) fn trims(&self) -> &Trims {
+        &self.trims
+    }
+
+    pub(crate) fn segmented(&self) -> Index {
+        self.segmented
+    }
+
+    pub(crate) fn journal_floor(&self) -> Lsn {
+        self.floor.floor()
+    }
+
+    pub(crate) fn gaps(&self) -> Option<&Gaps> {
+        self.gaps.as_ref()
+    }
+
+    pub(crate) fn lost(&self) -> Doubt {
+        self.lost
+    }
+
+    pub(crate) fn are_loss_flags_due(&self) -> bool {
+        self.are_loss_flags_due
+    }
+
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    pub(crate) fn has_removal(&self) -> bool {
+        self.removal.is_some()
+    }
+
+    pub(crate) fn has_replicates(&self) -> bool {
+        !self.replicates.is_empty()
+    }
+
+    pub(crate) fn holds_lease(&self, now: Nanos) -> bool {
+        self.lease.is_held(now, &self.raft)
     }
 
     pub(crate) fn tail(&self) -> &Tail {
@@ -121,17 +200,6 @@ impl Group {
         let mut pieces = self.gaps.iter().flat_map(|gaps| gaps.pieces.entries());
         let behind = pieces.next_back().map(|(index, _)| index);
         self.tail().last_index().max(behind.unwrap_or_default())
-    }
-
-    /// Records the new, durable location of a block.
-    pub(crate) fn set_place(&mut self, index: Index, sum: u32, place: Place) {
-        if self.tail().entry(index).is_some() {
-            self.raft.carried(index, place);
-            self.floor.on_relocated(index);
-        }
-        if let Some(gaps) = &mut self.gaps {
-            gaps.pieces.set_place(index, sum, place);
-        }
     }
 
     pub(crate) fn uncommitted_size(&self) -> u64 {
@@ -160,22 +228,6 @@ impl Group {
             .map_or(tail.base().next_offset, Entry::next_offset)
     }
 
-    /// A gap was filled, and the producers and trims were replayed over it.
-    pub(crate) fn on_restored(&mut self, producers: Producers, trims: Trims) {
-        self.set_producers(producers);
-        self.trims = trims;
-        let commit = self.raft.commit();
-        self.producers.commit_through(commit);
-        self.trims.commit_through(commit);
-        self.floor = JournalFloor::recovered(self.raft.tail());
-    }
-
-    pub(super) fn truncate_from(&mut self, from: Index) {
-        self.producers.truncate_from(from);
-        self.trims.truncate_from(from);
-        self.floor.on_truncated(from);
-    }
-
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.is_some() || self.is_retired
     }
@@ -194,20 +246,12 @@ impl Group {
             .filter(move |node| *node != me)
     }
 
-    /// Installs replayed or received producers, with the capacity and format of the current ones.
-    pub(crate) fn set_producers(&mut self, mut producers: Producers) {
-        match self.producers.latest().is_extended() {
-            true => producers.extend(self.producers.count_max()),
-            false => producers.limit(self.producers.count_max()),
-        }
-        self.producers = producers;
-    }
-
     /// The checksum of a block, if it is in memory.
     pub(crate) fn sum_at(&self, index: Index) -> Option<u32> {
         let base = self.tail().base_at(index)?;
         (index > Index(0)).then_some(base.sum)
     }
+
     /// Bytes that are committed and durable here, but not in a segment.
     pub(crate) fn unsegmented_size(&self) -> u64 {
         let committed = self.raft.commit().min(self.raft.durable());
@@ -221,12 +265,6 @@ impl Group {
         is_missing || entries.any(|(index, entry)| index > covered && entry.place.is_lost())
     }
 
-    pub(crate) fn abandon_gaps(&mut self) {
-        self.gaps = None;
-        self.lost.holes = true;
-        self.floor.on_abandoned();
-    }
-
     /// The most up-to-date eligible peer, if this node leads.
     pub(crate) fn successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let peers = self.raft.membership().others();
@@ -237,6 +275,26 @@ impl Group {
 
     pub(crate) fn is_transferring(&self) -> bool {
         self.raft.can_propose() == Err(ProposeRefusal::Transferring)
+    }
+
+    /// Whether `Replicas::advance_members` must run in every turn.
+    pub(crate) fn has_member_work(&self) -> bool {
+        let is_unfinished = || {
+            self.is_unsettled && self.log.epoch > self.reported_epoch
+                || self.raft.is_changing()
+                || !self.raft.voters().contains(&self.raft.me())
+        };
+        (self.raft.is_leader() && is_unfinished() || self.must_force()) && !self.is_stopped()
+    }
+
+    pub(super) fn must_force(&self) -> bool {
+        let (log, epoch) = (&self.log, || self.producers.state().epoch());
+        // A crash can come after the forced block, but before the loss flags are cleared.
+        let is_interrupted = || epoch() == log.epoch && self.raft.doubt().is_any();
+        self.is_unsettled
+            && log.is_forced
+            && log.voters == [self.raft.me()]
+            && (epoch() < log.epoch || is_interrupted())
     }
 
     /// Whether the replica has no work before its Raft deadline.
@@ -257,15 +315,9 @@ impl Group {
 
 /// Segments numbered below `below` are deleted once the flush at `after` is durable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Removal {
-    pub(crate) below: u32,
-    pub(crate) after: Lsn,
-}
-
-impl Removal {
-    pub(crate) fn new(below: u32, after: Lsn) -> Self {
-        Self { below, after }
-    }
+struct Removal {
+    below: u32,
+    after: Lsn,
 }
 
 /// Why a diverged replica has stopped.
