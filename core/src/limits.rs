@@ -252,8 +252,23 @@ pub const SHARD_QUEUE_SIZE_MAX: usize = 4 << 20;
 /// Status requests that wait for the other shards' answers, each normally for one turn.
 pub(crate) const SURVEY_COUNT_MAX: usize = 1024;
 
-/// Name of a cluster, node or log, in bytes.
+/// Nodes of a cluster, including those that wait to be added.
+#[doc(hidden)]
+pub const NODE_COUNT_MAX: usize = 4096;
+
+/// A node's `HOST:PORT`, in bytes: the longest DNS name and a port.
+pub(crate) const ADDRESS_SIZE_MAX: usize = 253 + 6;
+
+/// Name of a cluster, node or founding log, in bytes. It also sizes gossip packets.
 pub const NAME_SIZE_MAX: usize = 64;
+
+/// Name of a log that is created at feature level 2, in bytes: a Kafka topic's 249, and room for suffixes.
+pub const LOG_NAME_SIZE_MAX: usize = 264;
+
+/// Bytes in the list of logs that every client receives in one frame: about 9,500 of the longest names.
+pub(crate) const LOG_LIST_SIZE_MAX: usize = 5 << 19;
+/// Bytes that a log takes in that list, besides its name.
+pub(crate) const LOG_LIST_ENTRY_SIZE: usize = 12;
 
 // A write batch must hold one largest block, its flush header, a vote sector and padding.
 const _: () = assert!(RUN_SIZE_MAX >= BLOCK_SIZE_MAX + 3 * SECTOR_SIZE);

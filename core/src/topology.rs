@@ -135,6 +135,35 @@ pub struct Log {
     /// The number of replicas that it should have. It is stored from [`Level::V2`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wanted: Option<u8>,
+    /// How closely retention follows its limits. It is stored from [`Level::V2`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub granularity: Granularity,
+    /// A Kafka topic's settings, on its first partition. They are stored from [`Level::V2`] on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// How far a log may exceed its retention limits. `None` leaves that to the shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Granularity {
+    /// Beyond the size limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// Beyond the age limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub millis: Option<u64>,
+}
+
+impl Granularity {
+    /// Takes the fields that `change` sets. There, `u64::MAX` clears a field.
+    pub(crate) fn changed(self, change: Self) -> Self {
+        let field = |new: Option<u64>, old| new.or(old).filter(|it| *it != u64::MAX);
+        Self {
+            bytes: field(change.bytes, self.bytes),
+            millis: field(change.millis, self.millis),
+        }
+    }
 }
 
 /// How much of a log is kept. Records are trimmed as soon as either bound allows it.

@@ -11,6 +11,24 @@ use ringwood_core::topology::Node;
 /// Queue limit. Further notices are dropped.
 const NOTICE_COUNT_MAX: usize = 64;
 
+/// Characters kept of a line from a [`Notifier`].
+const LINE_SIZE_MAX: usize = 1024;
+
+/// Adds lines to a node's notices, for listeners that run beside it.
+#[derive(Clone, Debug)]
+pub struct Notifier(Sender<String>);
+
+impl Notifier {
+    /// Queues a line, which may quote a client. It is dropped if the queue is half full, so that the node's
+    /// own notices keep their room.
+    pub fn notify(&self, line: String) {
+        if self.0.len() < NOTICE_COUNT_MAX / 2 {
+            let shown = line.chars().filter(|char| !char.is_control());
+            let _ = self.0.try_send(shown.take(LINE_SIZE_MAX).collect());
+        }
+    }
+}
+
 /// A shard's sending end.
 #[derive(Clone, Debug)]
 pub(crate) struct Notices {
@@ -40,6 +58,10 @@ impl Notices {
             prefix: format!("shard {shard}: "),
             ..self.clone()
         }
+    }
+
+    pub(crate) fn notifier(&self) -> Notifier {
+        Notifier(self.sender.clone())
     }
 
     pub(crate) fn set_nodes(&mut self, nodes: BTreeMap<NodeId, Arc<Node>>) {
@@ -83,6 +105,18 @@ impl Notices {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_notifier_leaves_room_for_the_nodes_own_notices() {
+        let (notices, receiver) = Notices::new();
+        for _ in 0..NOTICE_COUNT_MAX {
+            notices.notifier().notify("a\n".repeat(2 * LINE_SIZE_MAX));
+        }
+        notices.report("own".into());
+        let lines: Vec<String> = receiver.try_iter().collect();
+        assert_eq!(lines[0], "a".repeat(LINE_SIZE_MAX));
+        assert_eq!(lines[NOTICE_COUNT_MAX / 2..], ["own"]);
+    }
 
     #[test]
     fn repeated_notices_are_suppressed() {

@@ -45,6 +45,8 @@ pub enum Request {
     },
     /// `Vec<LeaseInfo>`.
     Leases,
+    /// `Vec<LeaseInfo>`: those whose names start with this text. Release 0.1.1 refuses it.
+    LeasesWithPrefix(String),
     /// `Option<LeaseInfo>` and an offset of at least `offset`, once `until` holds or after a short wait.
     WatchLease {
         name: String,

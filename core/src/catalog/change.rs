@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::SettingChanges;
 use super::access::{Grant, Verifier};
 use crate::id::NodeId;
-use crate::limits::NAME_SIZE_MAX;
-use crate::topology::Retention;
+use crate::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
+use crate::topology::{Granularity, Retention, is_default};
 
 /// A change to a cluster. A node is given by its name, or by its id where two share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +85,25 @@ pub enum Change {
     },
     #[doc(hidden)]
     ReplaceDead(Vec<NodeId>),
+    #[doc(hidden)]
+    CreateTopic(Vec<String>, LogOptions, SettingChanges),
+    #[doc(hidden)]
+    AlterTopic(Vec<String>, LogOptions, SettingChanges),
+}
+
+impl Change {
+    /// Makes `CreateLogs` or `AlterLogs` also change the topic settings of the first log that it names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_settings(self, settings: SettingChanges) -> Self {
+        match self {
+            // Release 0.1.1 understands the plain change.
+            _ if settings.is_empty() => self,
+            Self::CreateLogs(names, options) => Self::CreateTopic(names, options, settings),
+            Self::AlterLogs(names, options) => Self::AlterTopic(names, options, settings),
+            _ => self,
+        }
+    }
 }
 
 /// The settings of a log. Those that are not set keep their default or current value.
@@ -95,6 +115,9 @@ pub struct LogOptions {
     /// `u64::MAX` lifts the limit.
     retain_seconds: Option<u64>,
     retain_bytes: Option<u64>,
+    /// The argument of [`Granularity::changed`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) granularity: Granularity,
 }
 
 impl LogOptions {
@@ -125,6 +148,21 @@ impl LogOptions {
             retain_bytes: Some(bytes.unwrap_or(u64::MAX)),
             ..self
         }
+    }
+
+    /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.
+    #[doc(hidden)]
+    pub fn segment_size(mut self, bytes: Option<u64>) -> Self {
+        self.granularity.bytes = Some(bytes.unwrap_or(u64::MAX));
+        self
+    }
+
+    /// Kafka's `segment.ms`: how far the log may exceed its age limit. `None` restores the default.
+    #[doc(hidden)]
+    pub fn segment_time(mut self, time: Option<Duration>) -> Self {
+        let millis = time.and_then(|time| u64::try_from(time.as_millis()).ok());
+        self.granularity.millis = Some(millis.unwrap_or(u64::MAX));
+        self
     }
 
     /// `current` with the limits that are set; `None` if none is.
@@ -248,26 +286,30 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// Whether a log, node or rack may have this name.
+/// Whether a node, rack or founding log may have this name.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
+    is_plain_name(name, NAME_SIZE_MAX)
+}
+
+pub(super) fn is_plain_name(name: &str, size_max: usize) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=NAME_SIZE_MAX).contains(&name.len())
+    (1..=size_max).contains(&name.len())
         && name.bytes().all(is_plain)
         && !name.starts_with(['.', '-'])
 }
 
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
-    if is_valid_name(name) {
+pub(super) fn check_name(what: &str, name: &str, size_max: usize) -> Result<(), Refusal> {
+    if is_plain_name(name, size_max) {
         return Ok(());
     }
-    let fix = format!(
-        "use 1 to {NAME_SIZE_MAX} letters, digits, '.', '_' or '-', not starting with '.' or '-'"
-    );
+    let shown = format!("{name:.0$}", 2 * LOG_NAME_SIZE_MAX);
     Err(Refusal::new(
         Check::Invalid,
-        format!("{name:?} is not a valid {what} name"),
-        fix,
+        format!("{shown:?} is not a valid {what} name"),
+        format!(
+            "use 1 to {size_max} letters, digits, '.', '_' or '-', not starting with '.' or '-'"
+        ),
     ))
 }
 

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::Refusal;
 use super::access::User;
 use super::request::{Stale, Subject};
+use super::settings::Settings;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::Retention;
-use crate::topology::{Level, Settled};
+use crate::topology::{Granularity, Level, Retention, Settled, is_default};
 
 /// One record of the catalog log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,12 @@ pub enum Edit {
         /// The wanted number of replicas, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         wanted: Option<u8>,
+        /// From level 2 on.
+        #[serde(default, skip_serializing_if = "is_default")]
+        granularity: Granularity,
+        /// Those of the first log, from level 2 on.
+        #[serde(default, skip_serializing_if = "Settings::is_empty")]
+        settings: Settings,
     },
     DeleteLogs {
         groups: Vec<GroupId>,
@@ -92,6 +98,12 @@ pub enum Edit {
         /// The wanted numbers of replicas, from level 2 on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         wanted: Vec<(GroupId, u8)>,
+        /// The argument of [`Granularity::changed`] for these logs, from level 2 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        granularity: Option<(Granularity, Vec<GroupId>)>,
+        /// Replaces all settings of a log, from level 2 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        settings: Option<(GroupId, Settings)>,
     },
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {

@@ -17,17 +17,19 @@ mod entry;
 mod follower;
 mod health;
 mod moves;
+mod names;
 mod place;
 mod plan;
 mod recover;
 pub mod request;
+mod settings;
 #[cfg(test)]
 mod tests;
 pub mod unguarded;
 mod view;
 mod wait;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -43,16 +45,16 @@ pub use self::health::Health;
 use self::moves::{Move, Running};
 pub use self::recover::Recovery;
 use self::request::Decisions;
+pub use self::settings::SettingChanges;
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
 pub use self::wait::{Obstacle, Wait};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
-use crate::limits::{GROUP_COUNT_MAX, SHARD_COUNT_MAX};
+pub use crate::limits::NODE_COUNT_MAX;
+use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
 use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Node, Topology, is_default};
 
-/// Nodes of a cluster, including those that wait to be added.
-pub const NODE_COUNT_MAX: usize = 4096;
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
 /// Results kept at [`Level::V1`], so that a retried request is answered and not repeated.
@@ -328,7 +330,9 @@ impl Catalog {
                 self.advance_moves(time);
                 self.refresh_leading();
             }
-            Action::Lease(command) => outcome = Outcome::Lease(self.leases.apply(command)),
+            Action::Lease(command) => {
+                outcome = Outcome::Lease(self.leases.apply_at(self.topology.level, command))
+            }
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }
@@ -349,9 +353,13 @@ impl Catalog {
                 logs,
                 retention,
                 wanted,
+                granularity,
+                mut settings,
             } => {
+                self.check_settings(self.topology.next_group, &settings)?;
                 for mut log in self.check_new_logs(&nodes, &logs)? {
-                    log.retention = retention;
+                    (log.retention, log.granularity) = (retention, granularity);
+                    log.settings = std::mem::take(&mut settings);
                     self.topology
                         .logs
                         .insert(self.topology.next_group, Arc::new(log));
@@ -373,6 +381,8 @@ impl Catalog {
                 retention,
                 moves,
                 wanted,
+                granularity,
+                settings,
             } => {
                 let outcome = match moves {
                     Some(moves) => self.start(time, summary, moves)?,
@@ -382,11 +392,19 @@ impl Catalog {
                     self.set_wanted_count(group, count);
                 }
                 for (limits, groups) in retention {
-                    for group in groups.into_iter().filter(|group| *group != CATALOG) {
-                        if let Some(log) = self.topology.logs.get_mut(&group) {
-                            Arc::make_mut(log).retention = Some(limits);
-                        }
+                    for group in groups {
+                        self.alter(group, |log| log.retention = Some(limits));
                     }
+                }
+                if let Some((change, groups)) = granularity {
+                    for group in groups {
+                        self.alter(group, |log| {
+                            log.granularity = log.granularity.changed(change)
+                        });
+                    }
+                }
+                if let Some((group, settings)) = settings {
+                    self.alter(group, |log| log.settings = settings);
                 }
                 return Ok(outcome);
             }
@@ -459,7 +477,8 @@ impl Catalog {
     }
 
     fn check_new_logs(&self, nodes: &Roster, logs: &[NewLog]) -> Result<Vec<Log>, Refusal> {
-        self.check_new_names(logs.iter().map(|NewLog(name, ..)| name.as_str()))?;
+        let names = logs.iter().map(|NewLog(name, ..)| name.as_str());
+        self.check_new_names(&Vec::from_iter(names))?;
         let check = |NewLog(name, shard, places): &NewLog| {
             let voters = nodes.resolve(places)?;
             let is_valid = shard.0 < self.topology.shard_count
@@ -471,47 +490,12 @@ impl Catalog {
             .collect()
     }
 
-    fn check_new_names<'a>(
-        &'a self,
-        names: impl ExactSizeIterator<Item = &'a str>,
-    ) -> Result<(), Refusal> {
-        let count = self.user_logs().count() + names.len();
-        let has_groups = self
-            .topology
-            .next_group
-            .0
-            .checked_add(names.len() as u32)
-            .is_some();
-        if count > GROUP_COUNT_MAX || !has_groups {
-            let reason =
-                format!("the cluster would have {count} logs, and the limit is {GROUP_COUNT_MAX}");
-            return Err(Refusal::new(
-                Check::Limit,
-                reason,
-                "delete logs that are not needed",
-            ));
+    fn alter(&mut self, group: GroupId, alter: impl FnOnce(&mut Log)) {
+        if group != CATALOG
+            && let Some(log) = self.topology.logs.get_mut(&group)
+        {
+            alter(Arc::make_mut(log));
         }
-        let existing: BTreeSet<&str> = self.user_logs().map(|(_, log)| log.name.as_str()).collect();
-        let mut listed = BTreeSet::new();
-        for name in names {
-            change::check_name("log", name)?;
-            if existing.contains(name) {
-                let fix = "use another name, or delete that log first";
-                return Err(Refusal::new(
-                    Check::Duplicate,
-                    format!("log {name} already exists"),
-                    fix,
-                ));
-            }
-            if !listed.insert(name) {
-                return Err(Refusal::new(
-                    Check::Duplicate,
-                    format!("log {name} is listed twice"),
-                    "name each log once",
-                ));
-            }
-        }
-        Ok(())
     }
 
     fn user_logs(&self) -> impl Iterator<Item = (GroupId, &Log)> {

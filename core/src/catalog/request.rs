@@ -12,6 +12,9 @@
 //!
 //! The size of the window therefore affects only how often a client must start again, never safety.
 //! These rules need [`Level::V2`]. The guard's deadline is checked at every level.
+//!
+//! The leases of the Kafka listeners are exempt, so that a flood of requests cannot make their renewals
+//! expire. A late copy of such a request can only keep a claim for one more TTL.
 
 use std::collections::VecDeque;
 
@@ -58,6 +61,9 @@ pub enum Stale {
     /// It is too old to be checked. An earlier copy may have taken effect; no later one will.
     Expired,
 }
+
+/// The most JSON bytes of one [`Subject`] in a list.
+pub(super) const SUBJECT_SIZE: usize = 11;
 
 /// A checksum that stands for a log, lease holder, user or node. A collision only causes a retry.
 pub(super) type Subject = u32;
@@ -113,7 +119,7 @@ impl Decision {
             Ok(_) => 0,
             Err(refusal) => refusal.reason.len() + refusal.fix.len(),
         };
-        64 + 11 * self.1.len() + result
+        64 + SUBJECT_SIZE * self.1.len() + result
     }
 }
 
@@ -130,7 +136,7 @@ impl Decisions {
         self.first + self.kept.len() as u64
     }
 
-    /// The result of a request that must not be executed. `supersedes` judges each later decision.
+    /// The result of a request that must not be executed. `supersedes` tests each later decision.
     fn check(
         &self,
         id: u64,
@@ -176,7 +182,11 @@ fn sorted(mut subjects: Vec<Subject>) -> Vec<Subject> {
 fn change_subjects(change: &Change) -> Vec<Subject> {
     let node = |name: &String| subject(&["node", name]);
     let mut subjects = match change {
-        Change::CreateLogs(names, _) | Change::AlterLogs(names, _) | Change::DeleteLogs(names) => {
+        Change::CreateLogs(names, _)
+        | Change::AlterLogs(names, _)
+        | Change::DeleteLogs(names)
+        | Change::CreateTopic(names, ..)
+        | Change::AlterTopic(names, ..) => {
             return sorted(names.iter().map(|it| subject(&["log", it])).collect());
         }
         Change::Grant { user, .. }
@@ -263,7 +273,8 @@ impl Catalog {
         guard: Guard,
         intent: Intent<'_>,
     ) -> Result<Prepared, CallError> {
-        let is_guarded = self.topology.level >= Level::V2;
+        let is_listener = matches!(intent, Intent::Lease(command) if command.is_for_listener());
+        let is_guarded = self.topology.level >= Level::V2 && !is_listener;
         let subjects = match intent {
             Intent::Change(change, ..) => change_subjects(change),
             Intent::Lease(_) => Vec::new(),

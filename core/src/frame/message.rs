@@ -27,8 +27,9 @@ use super::peer::{
 use super::refusal::Refusal;
 use super::writer::BodyOut;
 use crate::limits::{
-    FRAGMENT_COUNT_MAX, FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX, NAME_SIZE_MAX,
-    START_COUNT_MAX, VOTER_COUNT_MAX,
+    ADDRESS_SIZE_MAX, FRAGMENT_COUNT_MAX, FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX,
+    LOG_LIST_ENTRY_SIZE, LOG_LIST_SIZE_MAX, NAME_SIZE_MAX, NODE_COUNT_MAX, START_COUNT_MAX,
+    VOTER_COUNT_MAX,
 };
 
 /// A type that is the body of a kind of frames.
@@ -161,8 +162,14 @@ const LOG_STATUS_SIZE: usize = fixed::<GroupStatus>() + VOTER_COUNT_MAX * fixed:
 
 // One `Status` and one `Welcome` must each have room for all logs.
 const _: () = assert!(GROUP_COUNT_MAX * LOG_STATUS_SIZE <= FRAME_BODY_SIZE_MAX / 4 * 3);
-const _: () =
-    assert!(GROUP_COUNT_MAX * (fixed::<LogName>() + NAME_SIZE_MAX) <= FRAME_BODY_SIZE_MAX / 4);
+const _: () = {
+    let nodes = NODE_COUNT_MAX * (fixed::<NodeAddress>() + NAME_SIZE_MAX + ADDRESS_SIZE_MAX);
+    let rest = fixed::<Welcome>() + NAME_SIZE_MAX + 3 * FRAME_ALIGN;
+    assert!(LOG_LIST_SIZE_MAX + nodes + rest <= FRAME_BODY_SIZE_MAX);
+    assert!(fixed::<LogName>() == LOG_LIST_ENTRY_SIZE);
+    // Release 0.1.1 does not check the list's size, so its names must not be able to reach the limit.
+    assert!(GROUP_COUNT_MAX * (LOG_LIST_ENTRY_SIZE + NAME_SIZE_MAX) <= LOG_LIST_SIZE_MAX);
+};
 
 fn access<T: Body>(body: &[u8]) -> Result<&Archived<T>, Refusal> {
     // Checked access only: what came from a socket may be anything.

@@ -15,11 +15,14 @@ mod timing;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::ops::Bound;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::timing::{DRIFT_PERCENT_MAX, Expiries, Tenure};
+use crate::limits::NODE_COUNT_MAX;
+use crate::topology::Level;
 
 /// The shortest TTL. A renewal needs a few disk writes.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
@@ -29,6 +32,11 @@ pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const TEXT_SIZE_MAX: usize = 255;
 /// Holders and candidates in a cluster. Every node keeps them in memory.
 pub const CLAIM_COUNT_MAX: usize = 100_000;
+/// Starts the names of the Kafka listeners' leases.
+pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
+/// Further claims that only those leases may use, from [`Level::V2`] on. A listener has an address and is a
+/// candidate for coordinator, and claims from before its restart may not have expired.
+const KAFKA_CLAIM_COUNT: usize = 4 * NODE_COUNT_MAX;
 /// Claims in one renewal or expiry, which must fit in a record.
 pub const BATCH_COUNT_MAX: usize = 1024;
 /// The claim id of leases that are identified by the holder's name alone.
@@ -186,6 +194,18 @@ impl fmt::Display for LeaseRefusal {
 impl std::error::Error for LeaseRefusal {}
 
 impl Command {
+    /// Whether it concerns only leases of the Kafka listeners.
+    pub(crate) fn is_for_listener(&self) -> bool {
+        let is_reserved = |name: &String| name.starts_with(KAFKA_LEASE_PREFIX);
+        match self {
+            Self::Acquire { name, .. } | Self::Renew { name, .. } | Self::Release { name, .. } => {
+                is_reserved(name)
+            }
+            Self::RenewAll(claims) => claims.iter().all(|(name, _)| is_reserved(name)),
+            Self::Expire(_) => false,
+        }
+    }
+
     /// The checks that need no state.
     pub fn check(&self) -> Result<(), LeaseRefusal> {
         let is_invalid = |text: &str| {
@@ -233,10 +253,15 @@ impl Leases {
     /// All leases, by name.
     #[must_use]
     pub fn list(&self) -> Vec<LeaseInfo> {
+        self.with_prefix("").collect()
+    }
+
+    /// The leases whose names start with `prefix`, by name. It does not visit the others.
+    pub fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = LeaseInfo> {
         self.leases
-            .keys()
-            .filter_map(|name| self.get(name))
-            .collect()
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .take_while(move |(name, _)| name.starts_with(prefix))
+            .filter_map(|(name, _)| self.get(name))
     }
 
     /// Whether a watcher's wait is over.
@@ -261,16 +286,24 @@ impl Leases {
         self.last_token = self.last_token.max(era << TOKEN_ERA_SHIFT);
     }
 
-    /// Applies a committed command.
+    /// Applies a committed command at the latest feature level.
     pub fn apply(&mut self, command: Command) -> Answer {
+        self.apply_at(Level::LATEST, command)
+    }
+
+    pub(crate) fn apply_at(&mut self, level: Level, command: Command) -> Answer {
         self.sequence += 1;
+        let count_max = match level >= Level::V2 && command.is_for_listener() {
+            true => CLAIM_COUNT_MAX + KAFKA_CLAIM_COUNT,
+            false => CLAIM_COUNT_MAX,
+        };
         command
             .check()
-            .and_then(|()| self.execute(command))
+            .and_then(|()| self.execute(command, count_max))
             .unwrap_or_else(Answer::Refused)
     }
 
-    fn execute(&mut self, command: Command) -> Result<Answer, LeaseRefusal> {
+    fn execute(&mut self, command: Command, count_max: usize) -> Result<Answer, LeaseRefusal> {
         let renewed = self.sequence;
         let info = match command {
             Command::Acquire {
@@ -289,6 +322,7 @@ impl Leases {
                         renewed,
                     },
                     queue,
+                    count_max,
                 )?;
                 self.get(&name)
             }
@@ -325,7 +359,13 @@ impl Leases {
         info.map(Answer::Lease).ok_or(LeaseRefusal::UnknownLease)
     }
 
-    fn acquire(&mut self, name: &str, new: Claim, queue: bool) -> Result<(), LeaseRefusal> {
+    fn acquire(
+        &mut self,
+        name: &str,
+        new: Claim,
+        queue: bool,
+        count_max: usize,
+    ) -> Result<(), LeaseRefusal> {
         let is_id_taken = match self.find(name, &Owner::Claim(new.id)) {
             Ok((_, claim)) if claim.holder == new.holder => {
                 // A shorter TTL would break the promise that the holder already has.
@@ -337,7 +377,7 @@ impl Leases {
         if let Some(info) = self.get(name).filter(|_| !queue || is_id_taken) {
             return Err(LeaseRefusal::Held(info));
         }
-        if self.claim_count >= CLAIM_COUNT_MAX {
+        if self.claim_count >= count_max {
             return Err(LeaseRefusal::TooMany);
         }
         let lease = self.leases.entry(name.to_owned()).or_insert_with(|| {

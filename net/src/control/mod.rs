@@ -69,8 +69,10 @@ pub(crate) struct Setup {
 }
 
 /// What the thread shares with its node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Shared {
+    /// The latest topology that the shards were given.
+    pub(crate) published: watch::Sender<Arc<Topology>>,
     pub(crate) leaderships: Leaderships,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
@@ -99,8 +101,6 @@ struct Control {
     handovers: watch::Sender<(u64, usize)>,
     /// Signalled when a snapshot from another node has moved the follower's position.
     moved: Notify,
-    /// The latest topology that the shards were given.
-    published: RefCell<Arc<Topology>>,
     /// The revision that each shard has durably applied.
     applied: RefCell<BTreeMap<ShardId, u64>>,
     settled: RefCell<BTreeMap<GroupId, Settled>>,
@@ -134,7 +134,12 @@ impl ControlThread {
             .enable_all()
             .thread_name(&name)
             .build()?;
-        let ((stop, stopped), shared) = (oneshot::channel(), Arc::<Shared>::default());
+        let (stop, stopped) = oneshot::channel();
+        let shared = Arc::new(Shared {
+            published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
+            leaderships: Leaderships::default(),
+            exclusion: OnceLock::new(),
+        });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             let _abort = AbortOnPanic;
@@ -169,7 +174,6 @@ impl Drop for ControlThread {
 impl Control {
     fn new(setup: Setup, shared: Arc<Shared>, catalog: Catalog) -> Self {
         Self {
-            published: RefCell::new(Arc::new(setup.addresses.apply(&catalog))),
             first_usable_revision: if catalog.is_detached() {
                 catalog.topology().revision + 1
             } else {
@@ -275,7 +279,7 @@ impl Control {
     }
 
     fn published(&self) -> Arc<Topology> {
-        Arc::clone(&self.published.borrow())
+        Arc::clone(&self.shared.published.borrow())
     }
 
     fn gossip_states(&self) -> BTreeMap<NodeId, MemberState> {

@@ -48,7 +48,7 @@ impl Control {
             };
             match self.on_disk(store).await {
                 Ok(topology) => {
-                    self.published.replace(topology);
+                    self.shared.published.send_replace(topology);
                     self.publish_error.take();
                     self.notify();
                 }

@@ -151,15 +151,8 @@ impl Control {
                 guard: Some(guard),
                 command,
             } => encode(&self.lease(id, guard, &command).await?),
-            Request::Leases => {
-                self.started().await?;
-                self.catch_up().await?;
-                let mut leases = self.catalog().leases().list();
-                leases.retain(|it| {
-                    policy.allows(&principal, Need::On(Right::Read, Resource::Lease, &it.name))
-                });
-                encode(&leases)
-            }
+            Request::Leases => encode(&self.leases(&principal, "").await?),
+            Request::LeasesWithPrefix(prefix) => encode(&self.leases(&principal, &prefix).await?),
             Request::WatchLease {
                 name,
                 offset,
@@ -263,6 +256,23 @@ impl Control {
         }
         self.add_progress(&mut operation).await;
         Ok(operation)
+    }
+
+    /// The leases with this prefix that the principal may see.
+    async fn leases(
+        &self,
+        principal: &Principal,
+        prefix: &str,
+    ) -> Result<Vec<LeaseInfo>, CallError> {
+        self.started().await?;
+        self.catch_up().await?;
+        let catalog = self.catalog();
+        let is_visible = |it: &LeaseInfo| {
+            let need = Need::On(Right::Read, Resource::Lease, &it.name);
+            catalog.policy().allows(principal, need)
+        };
+        let leases = catalog.leases().with_prefix(prefix);
+        Ok(leases.filter(is_visible).collect())
     }
 
     async fn watch_lease(

@@ -160,9 +160,10 @@ impl Control {
     /// The free space, if a plan for this change uses it.
     async fn disks_for(&self, change: Option<&Change>) -> BTreeMap<NodeId, Disk> {
         match change {
-            Some(Change::CreateLogs(..)) => self.recent_disks().await,
+            Some(Change::CreateLogs(..) | Change::CreateTopic(..)) => self.recent_disks().await,
             Some(
                 Change::AlterLogs(..)
+                | Change::AlterTopic(..)
                 | Change::AddMembers(_)
                 | Change::RemoveMembers(_)
                 | Change::ReplaceMember { .. }
@@ -188,6 +189,7 @@ impl Control {
             // These cannot break a quorum, and programs make them often.
             Some(
                 Change::CreateLogs(..)
+                | Change::CreateTopic(..)
                 | Change::DeleteLogs(_)
                 | Change::Grant { .. }
                 | Change::Revoke { .. }

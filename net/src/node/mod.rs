@@ -39,6 +39,8 @@ use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
 use crate::gossip::{Member, MemberWatch, key};
 use crate::notices::Notices;
+#[doc(hidden)]
+pub use crate::notices::Notifier;
 use crate::ring::{IoBackend, IoError, RingOptions, Socket};
 use crate::security::acceptor::{self, Acceptor};
 use crate::security::{Security, Tls, TlsMode};
@@ -87,6 +89,7 @@ pub struct Node {
     memory: Option<MemoryLock>,
     io_backend: IoBackend,
     notices: Receiver<String>,
+    notifier: Notifier,
     board: Arc<Board>,
     control: ControlThread,
     /// Dropped before `threads`, so that the others see a leave and not a failure.
@@ -171,6 +174,13 @@ impl Node {
     #[must_use]
     pub fn take_notices(&self) -> Vec<String> {
         self.notices.try_iter().collect()
+    }
+
+    /// A handle that adds to the [notices](Self::take_notices).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn notifier(&self) -> Notifier {
+        self.notifier.clone()
     }
 
     /// The members that this node has heard of by gossip, including itself, sorted by name.
@@ -456,6 +466,7 @@ impl NodeBuilder {
             self.tls,
             self.tls_mode,
             catalog.policy().clone(),
+            key.as_ref(),
             notices.clone(),
         );
         let board = Board::new(ClusterTag::of(identity.cluster));
@@ -534,7 +545,7 @@ impl NodeBuilder {
             rack,
             key,
             board: board.clone(),
-            notices,
+            notices: notices.clone(),
             shards_stopping: threads.stopping.clone(),
         });
         Ok(Node {
@@ -551,6 +562,7 @@ impl NodeBuilder {
             memory,
             io_backend: probe.backend(),
             notices: notices_received,
+            notifier: notices.notifier(),
         })
     }
 

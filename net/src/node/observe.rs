@@ -7,7 +7,8 @@ use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::{Members, Message, Received};
 use ringwood_core::id::NodeId;
-use tokio::sync::oneshot;
+use ringwood_core::topology::Topology;
+use tokio::sync::{oneshot, watch};
 
 use super::Node;
 use crate::config::read_topology;
@@ -55,6 +56,13 @@ impl Node {
             shards: self.threads.shards.clone(),
             control: Arc::clone(&self.control.shared),
         }
+    }
+
+    /// The topology that the shards use. Once the node learns of its removal, it is missing from `nodes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
+        self.control.shared.published.subscribe()
     }
 }
 

@@ -29,7 +29,9 @@ use std::time::{Duration, Instant};
 #[doc(inline)]
 pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
 use ringwood_core::catalog::access::{Need, Policy};
+use ringwood_core::gossip::Key;
 use rustls::ServerConfig;
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::pki_types::CertificateDer;
 
 #[doc(hidden)]
@@ -67,6 +69,7 @@ struct Shared {
     tls: Option<Tls>,
     mode: TlsMode,
     policy: Mutex<Arc<Policy>>,
+    gossip_key: Option<Key>,
     notices: Notices,
     reported_at: Mutex<Option<Instant>>,
 }
@@ -76,6 +79,7 @@ impl Security {
         tls: Option<Tls>,
         mode: TlsMode,
         policy: Arc<Policy>,
+        gossip_key: Option<&Key>,
         notices: Notices,
     ) -> Self {
         let (policy, reported_at) = (Mutex::new(policy), Mutex::default());
@@ -83,6 +87,7 @@ impl Security {
             tls,
             mode,
             policy,
+            gossip_key: gossip_key.cloned(),
             notices,
             reported_at,
         }))
@@ -137,6 +142,22 @@ impl Security {
     #[must_use]
     pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&lock(&self.0.policy))
+    }
+
+    /// The secret from which the SCRAM salts of unknown users are made. It is derived from the gossip key,
+    /// which all nodes with TLS share and no user has. Without TLS, anyone may list the users anyway.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn decoy_secret(&self) -> [u8; 32] {
+        let key = self.0.gossip_key.as_ref().map_or([0; 32], |key| key.0);
+        let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
+        let mut secret = [0; 32];
+        suite
+            .hkdf_provider
+            .extract_from_secret(None, &key)
+            .expand_slice(&[b"ringwood scram decoy"], &mut secret)
+            .expect("one block of output");
+        secret
     }
 
     /// Tells the operator why a connection was refused, unless one was reported recently.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use ringwood_core::limits::NAME_SIZE_MAX;
+use ringwood_core::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
 use ringwood_net::client::check_address;
 
 use crate::cli::exit::EXIT_CODES_HELP;
@@ -293,10 +293,19 @@ fn parse_endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a cluster, node or log name, which must be safe in file names and shells.
+/// Parses the name of a cluster, node or founding log, which must be safe in file names and shells.
 pub(crate) fn parse_name(text: &str) -> Result<String, String> {
-    if text.is_empty() || text.len() > NAME_SIZE_MAX {
-        return Err(format!("a name must have 1 to {NAME_SIZE_MAX} characters"));
+    parse_plain_name(text, NAME_SIZE_MAX)
+}
+
+/// Parses the name of any log.
+pub(crate) fn parse_log_name(text: &str) -> Result<String, String> {
+    parse_plain_name(text, LOG_NAME_SIZE_MAX)
+}
+
+fn parse_plain_name(text: &str, size_max: usize) -> Result<String, String> {
+    if text.is_empty() || text.len() > size_max {
+        return Err(format!("a name must have 1 to {size_max} characters"));
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match text.chars().find(|c| !allowed(*c)) {

@@ -8,7 +8,7 @@ use ringwood_net::client::Client;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::remote::connect;
 use crate::remote::survey::{Log, Survey};
@@ -36,7 +36,7 @@ Examples:
 )]
 pub(super) struct Args {
     /// Logs to recover
-    #[arg(value_parser = parse_name, value_name = "LOG", required_unless_present = "all")]
+    #[arg(value_parser = parse_log_name, value_name = "LOG", required_unless_present = "all")]
     logs: Vec<String>,
 
     /// Recover every log that has no leader because of unsure replicas

@@ -4,7 +4,7 @@ use ringwood_net::client::{AppendError, NotCommittedReason};
 use serde_json::json;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::remote::connect;
 
@@ -22,7 +22,7 @@ Examples:
 )]
 pub(crate) struct Args {
     /// Log to fence
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
     /// The new token [default: show the current one]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]

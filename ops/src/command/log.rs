@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::cli::signals;
 use crate::remote::connect;
@@ -41,7 +41,7 @@ Examples:
 )]
 struct Trim {
     /// Log to trim
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
 
     /// Offset of the first record to keep

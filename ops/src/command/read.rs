@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringwood_net::client::{FetchError, ReadMode};
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output;
 use crate::cli::output::Reader;
 use crate::cli::time::parse_time;
@@ -37,7 +37,7 @@ Examples:
 )]
 pub(crate) struct Args {
     /// Log to read
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
 
     /// Offset of the first record [default: the oldest record kept]

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::fence::append_failure;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::remote::connect;
 
@@ -22,7 +22,7 @@ Examples:
 )]
 pub(crate) struct Args {
     /// Log that was appended to
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
     /// Receipt from 'append'
     receipt: Receipt,

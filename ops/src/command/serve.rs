@@ -18,7 +18,7 @@ use sd_notify::NotifyState;
 use super::init::parse_voter;
 use super::{http, kafka, tls};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{parse_address, parse_name};
+use crate::cli::flags::{parse_address, parse_log_name, parse_name};
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
 use crate::cli::units::{parse_age, parse_duration, parse_size};
@@ -202,7 +202,7 @@ fn parse_retained_age(text: &str) -> Result<(String, Duration), String> {
 fn parse_of_log<'a>(text: &'a str, example: &str) -> Result<(String, &'a str), String> {
     let wrong = || format!("'{text}' lacks a log name; for example: {example}");
     let (log, value) = text.split_once('=').ok_or_else(wrong)?;
-    Ok((parse_name(log)?, value))
+    Ok((parse_log_name(log)?, value))
 }
 
 /// Merges the size and age limits by log.

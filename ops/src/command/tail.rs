@@ -3,7 +3,7 @@
 use ringwood_net::client::FetchError;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::Reader;
 use crate::cli::time::parse_time;
 use crate::cli::{refusal, signals};
@@ -29,7 +29,7 @@ Examples:
 )]
 pub(crate) struct Args {
     /// Log to follow
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
 
     /// Offset of the first record [default: the log's end]

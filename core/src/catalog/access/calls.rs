@@ -50,7 +50,7 @@ impl Policy {
 
 fn request_needs(request: &Request) -> Vec<Need<'_>> {
     match request {
-        // The answers of the last four are filtered.
+        // The answers of the last five are filtered.
         Request::Revision
         | Request::Stamp
         | Request::Plan(None)
@@ -58,6 +58,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         | Request::Overview
         | Request::Operation(_)
         | Request::Leases
+        | Request::LeasesWithPrefix(_)
         | Request::Users => vec![Need::Status],
         Request::Plan(Some(change)) | Request::Apply { change, .. } => change_needs(change),
         Request::BalanceLeaders => vec![Need::Admin],
@@ -81,7 +82,11 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
 
 fn change_needs(change: &Change) -> Vec<Need<'_>> {
     match change {
-        Change::CreateLogs(names, _) | Change::AlterLogs(names, _) | Change::DeleteLogs(names) => {
+        Change::CreateLogs(names, _)
+        | Change::AlterLogs(names, _)
+        | Change::DeleteLogs(names)
+        | Change::CreateTopic(names, ..)
+        | Change::AlterTopic(names, ..) => {
             let needs = names
                 .iter()
                 .map(|name| Need::On(Right::Admin, Resource::Log, name));

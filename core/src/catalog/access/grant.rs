@@ -5,8 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::is_internal;
-use crate::catalog::{Check, Refusal, is_valid_name};
+use crate::catalog::change::is_plain_name;
+use crate::catalog::{Check, Refusal};
 use crate::lease::TEXT_SIZE_MAX;
+use crate::limits::LOG_NAME_SIZE_MAX;
 
 /// What a grant allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,7 +98,7 @@ impl Grant {
                 );
             }
             Resource::Cluster => false,
-            Resource::Log => is_valid_name(prefix),
+            Resource::Log => is_plain_name(prefix, LOG_NAME_SIZE_MAX),
             Resource::Group | Resource::Lease => {
                 prefix.len() <= TEXT_SIZE_MAX
                     && !prefix.contains(|c: char| c == '*' || c.is_control())

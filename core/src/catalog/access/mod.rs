@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub use self::grant::{Grant, Resource, Right};
 use super::{Check, Refusal};
 pub use crate::frame::greeting::DENIED_PREFIX;
+pub use crate::lease::KAFKA_LEASE_PREFIX;
+use crate::limits::LOG_NAME_SIZE_MAX;
 use crate::topology::CATALOG_NAME;
 
 /// Users of a cluster. Every node keeps them in memory.
@@ -26,8 +28,6 @@ pub const USER_NAME_SIZE_MAX: usize = 128;
 pub const FIRST_ADMIN: &str = "admin";
 /// The log in which the Kafka listeners keep consumer groups.
 pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
-/// Starts the names of the Kafka listeners' leases.
-pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
 /// Marks a node in the history.
 const NODE_PREFIX: &str = "node:";
 
@@ -187,12 +187,12 @@ impl Policy {
         let (reason, fix) = match need {
             Need::Status => ("has no grants".into(), ask("RIGHT --logs PREFIX")),
             Need::On(_, resource, name) if is_internal(resource, name) => (
-                format!("may not use the internal {resource} {name:.255}"),
+                format!("may not use the internal {resource} {name:.LOG_NAME_SIZE_MAX$}"),
                 "only administrators of the cluster may".into(),
             ),
             Need::On(right, resource, name) => (
-                format!("lacks '{right}' on {resource} {name:.255}"),
-                ask(&format!("{right} --{resource}s {name:.255}")),
+                format!("lacks '{right}' on {resource} {name:.LOG_NAME_SIZE_MAX$}"),
+                ask(&format!("{right} --{resource}s {name:.LOG_NAME_SIZE_MAX$}")),
             ),
             Need::Admin => (
                 "is not an administrator of the cluster".into(),

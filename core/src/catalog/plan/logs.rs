@@ -7,20 +7,29 @@ use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
 use crate::catalog::entry::NewLog;
 use crate::catalog::place::Placer;
-use crate::catalog::{Check, Edit, LogOptions, Refusal};
+use crate::catalog::request::SUBJECT_SIZE;
+use crate::catalog::settings::{self, Settings};
+use crate::catalog::{Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::GroupId;
-use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::Level;
-use crate::topology::Retention;
+use crate::limits::{RECORD_SIZE_MAX, VOTER_COUNT_MAX};
+use crate::topology::{Granularity, Level, Retention};
+
+/// Room in an entry for its id, summary and author.
+const ENTRY_OVERHEAD: usize = 4 << 10;
 
 impl Planner<'_> {
     pub(super) fn create_logs(
         &mut self,
         names: &[String],
         options: &LogOptions,
+        changes: &SettingChanges,
     ) -> Result<Edit, Refusal> {
         self.catalog
-            .check_new_names(names.iter().map(String::as_str))?;
+            .check_new_names(&Vec::from_iter(names.iter().map(String::as_str)))?;
+        let settings = settings::changed(Settings::new(), changes);
+        self.catalog
+            .check_settings(self.catalog.topology.next_group, &settings)?;
+        let granularity = self.granularity_change(options)?.unwrap_or_default();
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
         let count = options
             .replicas
@@ -64,21 +73,77 @@ impl Planner<'_> {
                 "grow to {wanted} replicas when the cluster has {wanted} members"
             ));
         }
-        Ok(Edit::CreateLogs {
+        let edit = Edit::CreateLogs {
             wanted: self.storable(wanted),
             nodes,
             logs,
             retention: options.retention(Retention::default()),
-        })
+            granularity: Granularity::default().changed(granularity),
+            settings,
+        };
+        self.check_entry_size(&edit, names.len())?;
+        Ok(edit)
+    }
+
+    /// Refuses a creation whose entry would not fit in a record.
+    fn check_entry_size(&self, edit: &Edit, log_count: usize) -> Result<(), Refusal> {
+        let is_guarded = self.catalog.topology.level >= Level::V2;
+        let size = serde_json::to_vec(edit).expect("plain data").len()
+            + if is_guarded {
+                log_count * SUBJECT_SIZE
+            } else {
+                0
+            };
+        let room = RECORD_SIZE_MAX - ENTRY_OVERHEAD;
+        if size <= room {
+            return Ok(());
+        }
+        let reason = format!(
+            "one change can create only about {} logs with such names, and this one has {log_count}",
+            log_count * room / size
+        );
+        Err(Refusal::new(Check::Limit, reason, "create fewer at a time"))
+    }
+
+    /// `None` if the options leave the granularity as it is.
+    fn granularity_change(&self, options: &LogOptions) -> Result<Option<Granularity>, Refusal> {
+        let (change, unset) = (options.granularity, Granularity::default());
+        if unset.changed(change) != unset {
+            self.catalog.require_level_2("segment sizes and times")?;
+        }
+        // Below level 2 there is nothing to clear.
+        Ok((change != unset && self.catalog.topology.level >= Level::V2).then_some(change))
+    }
+
+    /// The first log's group and new settings, if they differ from its present ones.
+    fn settings_change(
+        &self,
+        names: &[String],
+        changes: &SettingChanges,
+    ) -> Result<Option<(GroupId, Settings)>, Refusal> {
+        let mut logs = self.catalog.user_logs();
+        let Some((group, log)) = logs.find(|(_, log)| Some(&log.name) == names.first()) else {
+            return Ok(None);
+        };
+        let settings = settings::changed(log.settings.clone(), changes);
+        if settings == log.settings {
+            return Ok(None);
+        }
+        self.catalog.check_settings(group, &settings)?;
+        Ok(Some((group, settings)))
     }
 
     pub(super) fn alter_logs(
         &mut self,
         names: &[String],
         options: &LogOptions,
+        changes: &SettingChanges,
     ) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
         self.plan.summary = format!("alter {}", listed(names));
+        let settings = self.settings_change(names, changes)?;
+        let granularity = self.granularity_change(options)?;
+        let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
         let mut retention: Vec<(Retention, Vec<GroupId>)> = Vec::new();
         for group in &groups {
             let current = self.catalog.topology.logs[group]
@@ -100,6 +165,8 @@ impl Planner<'_> {
                 retention,
                 moves: None,
                 wanted: Vec::new(),
+                granularity,
+                settings,
             });
         };
         self.require_idle()?;
@@ -115,6 +182,8 @@ impl Planner<'_> {
             retention,
             moves: Some(self.moves(&placer, Vec::new(), Vec::new())?),
             wanted,
+            granularity,
+            settings,
         })
     }
 

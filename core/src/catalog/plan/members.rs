@@ -9,10 +9,8 @@ use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal};
 use crate::id::{GroupId, NodeId};
+use crate::limits::{ADDRESS_SIZE_MAX, NAME_SIZE_MAX};
 use crate::topology::CATALOG;
-
-/// A DNS name, a colon and a port.
-const ADDRESS_SIZE_MAX: usize = 253 + 6;
 
 impl Planner<'_> {
     /// A name or address may be taken over from a member that is down, in order to replace it.
@@ -23,10 +21,10 @@ impl Planner<'_> {
         address: &str,
         rack: &str,
     ) -> Result<Edit, Refusal> {
-        check_name("node", name)?;
+        check_name("node", name, NAME_SIZE_MAX)?;
         check_address(address)?;
         if !rack.is_empty() {
-            check_name("rack", rack)?;
+            check_name("rack", rack, NAME_SIZE_MAX)?;
         }
         if self.catalog.members.len() >= NODE_COUNT_MAX {
             let reason = format!("the cluster has {NODE_COUNT_MAX} nodes, which is the limit");

@@ -10,7 +10,9 @@ use super::change::{counted, listed};
 use super::disk::{SPARE_SIZE, shown};
 use super::entry::{Moves, Roster};
 use super::place::Placer;
-use super::{Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, Tolerance};
+use super::{
+    Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, SettingChanges, Tolerance,
+};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
 use crate::topology::{CATALOG, Level};
@@ -43,9 +45,16 @@ impl Catalog {
             health,
             plan: self.empty_plan(health),
         };
+        let unset = SettingChanges::new();
         let edit = match change {
-            Change::CreateLogs(names, options) => planner.create_logs(names, options),
-            Change::AlterLogs(names, options) => planner.alter_logs(names, options),
+            Change::CreateLogs(names, options) => planner.create_logs(names, options, &unset),
+            Change::AlterLogs(names, options) => planner.alter_logs(names, options, &unset),
+            Change::CreateTopic(names, options, settings) => {
+                planner.create_logs(names, options, settings)
+            }
+            Change::AlterTopic(names, options, settings) => {
+                planner.alter_logs(names, options, settings)
+            }
             Change::DeleteLogs(names) => planner.delete_logs(names),
             Change::Register {
                 node,

@@ -19,6 +19,7 @@ mod keeper;
 
 use std::time::Duration;
 
+use ringwood_core::catalog::Check;
 use ringwood_core::catalog::call::Request;
 use ringwood_core::lease::{Answer, Command, NAMED_CLAIM, Tenure, Until};
 #[doc(inline)]
@@ -174,6 +175,23 @@ impl Client {
     /// All leases that are held, by name.
     pub async fn leases(&self) -> Result<Vec<LeaseInfo>, LeaseError> {
         Ok(self.query(Request::Leases).await?)
+    }
+
+    /// The held leases whose names start with `prefix`, by name. Other leases add no cost.
+    #[doc(hidden)]
+    pub async fn leases_with_prefix(&self, prefix: &str) -> Result<Vec<LeaseInfo>, LeaseError> {
+        match self
+            .query(Request::LeasesWithPrefix(prefix.to_owned()))
+            .await
+        {
+            // Release 0.1.1 does not know the request.
+            Err(CatalogError::Refused(it)) if it.check == Check::Invalid => {
+                let mut leases = self.leases().await?;
+                leases.retain(|it| it.name.starts_with(prefix));
+                Ok(leases)
+            }
+            result => Ok(result?),
+        }
     }
 
     async fn lease_command(

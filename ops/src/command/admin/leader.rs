@@ -7,7 +7,7 @@ use ringwood_net::client::{Client, TransferError};
 
 use super::{Ask, Flags, change_json, failure, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name, parse_name};
 use crate::cli::signals;
 use crate::remote::connect;
 use crate::remote::survey::Survey;
@@ -24,7 +24,7 @@ enum Subcommand {
     /// Make a node the leader of a log, until the next election or 'leader balance'
     Transfer {
         /// The log
-        #[arg(value_parser = parse_name)]
+        #[arg(value_parser = parse_log_name)]
         log: String,
         /// One of its voters
         #[arg(value_parser = parse_name, required_unless_present = "to")]

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_size, show_size};
 use crate::remote::connect;
@@ -32,7 +32,7 @@ Examples:
     /// Show a log's settings, offsets and replicas
     Describe {
         /// The log
-        #[arg(value_parser = parse_name)]
+        #[arg(value_parser = parse_log_name)]
         name: String,
     },
     /// Change the retention or the number of replicas of logs
@@ -40,7 +40,7 @@ Examples:
     /// Delete logs and all their records
     Delete {
         /// The logs
-        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_log_name)]
         names: Vec<String>,
         #[command(flatten)]
         flags: Flags,
@@ -50,7 +50,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
     /// The logs
-    #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+    #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_log_name)]
     names: Vec<String>,
     /// Number of replicas, 1 to 7 [default for a new log: 3, as soon as there are 3 members]
     #[arg(long, value_name = "N")]

@@ -16,7 +16,7 @@ use tokio::io::Stdin;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output};
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
@@ -58,7 +58,7 @@ Examples:
 )]
 pub(crate) struct Args {
     /// Log to append to
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: String,
 
     /// Generate N records instead of reading stdin

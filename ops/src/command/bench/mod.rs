@@ -42,7 +42,7 @@ use ringwood_net::ring::SpinMode;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output};
 use crate::cli::refusal;
 use crate::cli::signals;
@@ -173,7 +173,7 @@ pub(crate) struct Args {
         default_value = "log-0",
         value_delimiter = ','
     )]
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_log_name)]
     log: Vec<String>,
 
     /// Append to N logs, log-0 to log-(N-1); missing ones are created

@@ -7,7 +7,7 @@ use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::signals;
 use crate::remote::connect;
 
@@ -25,7 +25,7 @@ const BATCH_COUNT: usize = 100;
 )]
 pub(super) struct Args {
     /// Log to read
-    #[arg(long, default_value = "log-0", value_parser = parse_name)]
+    #[arg(long, default_value = "log-0", value_parser = parse_log_name)]
     log: String,
 
     /// Reads of each kind, 100 to 10000000

@@ -25,7 +25,7 @@ use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::finding::{self, Finding, State};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output;
 use crate::cli::signals::Stop;
 use crate::cli::units::show_duration;
@@ -88,7 +88,7 @@ struct Perf {
     slo: Option<Objective>,
 
     /// Log for the test records, even if it is not empty [default: log-0, if empty]
-    #[arg(long, value_parser = parse_name)]
+    #[arg(long, value_parser = parse_log_name)]
     log: Option<String>,
 
     /// Appends per second, 1 to 100000

@@ -1,0 +1,82 @@
+//! The settings of Kafka topics: text pairs that the catalog stores with a log, and does not interpret.
+
+use std::collections::BTreeMap;
+
+use super::{Catalog, Check, Refusal};
+use crate::id::GroupId;
+use crate::topology::Level;
+
+/// Settings of one log. Kafka has about 40.
+const COUNT_MAX: usize = 64;
+/// Bytes in the settings of one log.
+const LOG_SIZE_MAX: usize = 16 << 10;
+/// Bytes in the settings of all logs. Every node rewrites them with each change to the topology.
+const CLUSTER_SIZE_MAX: usize = 4 << 20;
+/// The JSON punctuation of one pair, which counts toward both sizes.
+const PAIR_OVERHEAD: usize = 6;
+
+/// Values by name.
+pub(super) type Settings = BTreeMap<String, String>;
+/// New values by name. `None` removes a setting.
+pub type SettingChanges = BTreeMap<String, Option<String>>;
+
+pub(super) fn changed(mut settings: Settings, changes: &SettingChanges) -> Settings {
+    for (name, value) in changes {
+        match value {
+            Some(value) => settings.insert(name.clone(), value.clone()),
+            None => settings.remove(name),
+        };
+    }
+    settings
+}
+
+fn size(settings: &Settings) -> usize {
+    let pairs = settings.iter();
+    pairs
+        .map(|(name, value)| name.len() + value.len() + PAIR_OVERHEAD)
+        .sum()
+}
+
+impl Catalog {
+    /// Refuses a feature, named in the plural, that release 0.1.1 would not apply.
+    pub(super) fn require_level_2(&self, feature: &str) -> Result<(), Refusal> {
+        if self.topology.level >= Level::V2 {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            Check::NotUpgraded,
+            format!("{feature} need feature level 2"),
+            "upgrade every node, then run 'ringwood cluster upgrade'",
+        ))
+    }
+
+    /// Checks the new settings of a log, which need not exist yet.
+    pub(super) fn check_settings(
+        &self,
+        group: GroupId,
+        settings: &Settings,
+    ) -> Result<(), Refusal> {
+        if settings.is_empty() {
+            return Ok(());
+        }
+        self.require_level_2("topic settings")?;
+        let (count, own_size) = (settings.len(), size(settings));
+        if count > COUNT_MAX || own_size > LOG_SIZE_MAX {
+            let reason = format!(
+                "the topic would have {count} settings of {own_size} bytes, and the limits are {COUNT_MAX} and {LOG_SIZE_MAX}"
+            );
+            let fix = "use fewer or shorter settings";
+            return Err(Refusal::new(Check::Limit, reason, fix));
+        }
+        let others = self.user_logs().filter(|(other, _)| *other != group);
+        let total = own_size + others.map(|(_, log)| size(&log.settings)).sum::<usize>();
+        if total > CLUSTER_SIZE_MAX {
+            let reason = format!(
+                "the settings of all topics would have {total} bytes, and the limit is {CLUSTER_SIZE_MAX}"
+            );
+            let fix = "remove settings or topics that are not needed";
+            return Err(Refusal::new(Check::Limit, reason, fix));
+        }
+        Ok(())
+    }
+}
