@@ -9,6 +9,10 @@ use crate::limits::{EXTENDED_PRODUCER_SIZE_MAX, LOG_PRODUCER_COUNT_MAX};
 use crate::log::ring::Ring;
 use crate::log::segment::SEGMENT_HEAD_SIZE_MAX;
 use crate::raft::Bounds;
+use crate::topology::Log;
+
+/// A log's granularity is no finer than this part of its retention limit. That bounds its files and samples.
+pub(super) const GRANULE_COUNT_MAX: u64 = 1024;
 
 /// Sizes in bytes, and concurrency limits. Nodes use [`Shape::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,22 @@ impl Shape {
             arena_count: self.arena_count.max(log_count.div_ceil(ARENA_LOG_COUNT)),
             ..self
         }
+    }
+
+    /// The size of a log's segments, if its size limit and granularity ask for less than the usual one.
+    pub(super) fn small_segment_size(&self, log: &Log) -> Option<u64> {
+        let size = (log.granularity.bytes?)
+            .max(log.retention?.bytes? / GRANULE_COUNT_MAX)
+            .max(self.segment_write_size as u64 / 2);
+        (size < self.segment_size_max).then_some(size)
+    }
+
+    /// The bytes that one segment write of a log collects.
+    pub(super) fn batch_size(&self, log: &Log) -> usize {
+        let small = self.small_segment_size(log);
+        small.map_or(self.segment_write_size, |size| {
+            self.segment_write_size.min(size as usize)
+        })
     }
 
     /// The producers that a log of an upgraded cluster remembers. Its checkpoint must fit in a flush.

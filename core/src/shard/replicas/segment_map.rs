@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::id::{Index, Offset, Term, UnixSeconds};
-use crate::limits::SEGMENT_INDEX_COUNT_MAX;
+use crate::limits::{SECTOR_SIZE, SEGMENT_INDEX_COUNT_MAX};
 use crate::log::Base;
 use crate::log::footer::{FooterBuilder, SegmentPoint};
 use crate::log::segment::SegmentHeader;
@@ -191,6 +191,19 @@ impl SegmentMap {
             kept = Some(next.header.first_offset);
         }
         kept
+    }
+
+    /// The start of the fewest newest segments that hold `bytes` of blocks; `None` if all hold less. It does
+    /// not count a file's head or final padding, which are a large part of a small one.
+    pub(crate) fn start_of_newest(&self, bytes: u64) -> Option<Offset> {
+        let mut size = 0;
+        let file = self.files.iter().rev().find(|file| {
+            size += file
+                .size
+                .saturating_sub(file.begin().position + SECTOR_SIZE as u64);
+            size >= bytes
+        });
+        file.map(|file| file.header.first_offset)
     }
 
     pub(crate) fn size(&self) -> u64 {

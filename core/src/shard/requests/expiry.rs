@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use crate::id::{Nanos, Offset};
 
-/// Samples kept per retention period. A record expires at most this fraction of the period late.
-const SAMPLE_COUNT: u64 = 64;
+/// Samples kept per retention period, unless the log asks for a finer granularity.
+pub(super) const SAMPLE_COUNT: u64 = 64;
 
 /// When a log reached which offset.
 #[derive(Debug, Default)]
@@ -20,9 +20,9 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Notes the committed `end`, and returns the offset below which all records are `seconds` old.
-    pub(super) fn advance(&mut self, now: Nanos, end: Offset, seconds: u64) -> Offset {
-        let age = Nanos(seconds.saturating_mul(1_000_000_000));
+    /// Notes the committed `end`, and returns the offset below which all records have reached `age`.
+    /// One sample is kept per `step`, so a record expires at most that late.
+    pub(super) fn advance(&mut self, now: Nanos, end: Offset, age: Nanos, step: Nanos) -> Offset {
         while let Some((_, offset)) = self.samples.pop_front_if(|(at, _)| now.since(*at) >= age) {
             self.expired = offset;
         }
@@ -32,7 +32,7 @@ impl Expiry {
                 .back()
                 .map_or(self.expired, |(_, offset)| *offset)
         {
-            let step = (age.0 / SAMPLE_COUNT).max(1);
+            let step = step.0.max(1);
             self.samples
                 .pop_back_if(|(at, _)| at.0 / step == now.0 / step);
             self.samples.push_back((now, end));
@@ -52,7 +52,11 @@ mod tests {
             // One record per second, then none.
             for second in 0..5_000_u64 {
                 let now = Nanos::from_millis(second * 1_000);
-                let expired = expiry.advance(now, Offset(second.min(3_000)), age).0;
+                let period = Nanos(age.saturating_mul(1_000_000_000));
+                let step = Nanos(period.0 / SAMPLE_COUNT);
+                let expired = expiry
+                    .advance(now, Offset(second.min(3_000)), period, step)
+                    .0;
                 let older_than = |age: u64| second.saturating_sub(age).min(3_000);
                 assert!(expired <= older_than(age), "{age} s at {second}");
                 assert!(expired >= older_than(age.saturating_add(age / SAMPLE_COUNT)));

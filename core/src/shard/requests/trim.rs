@@ -2,6 +2,7 @@
 //! from the new start, and `storage` deletes the segments below it.
 
 use super::Requests;
+use super::expiry::SAMPLE_COUNT;
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId, UnixSeconds};
@@ -9,6 +10,7 @@ use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
 use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
+use crate::shard::shape::GRANULE_COUNT_MAX;
 use crate::shard::{Retention, Shortage};
 use crate::topology::CATALOG;
 
@@ -17,6 +19,8 @@ const RETENTION_PAUSE: Nanos = Nanos::from_millis(1_000);
 
 /// A log that is retained by age starts a new segment about this often per retention period.
 const ROLL_COUNT: u64 = 4;
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A client that waits for its trim to be committed.
 #[derive(Clone, Copy, Debug)]
@@ -159,19 +163,32 @@ impl Requests<'_> {
             let Some(retention) = group.log().retention.or(own.copied()) else {
                 continue;
             };
-            let kept = group.segments().kept_from(&retention, self.cx.date);
-            let mut kept = kept.unwrap_or_default();
+            let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some();
+            let mut by_segment = retention;
+            let exact = by_segment.bytes.take_if(|_| has_small_segments);
+            let kept = group.segments().kept_from(&by_segment, self.cx.date);
+            let mut kept = kept
+                .max(exact.and_then(|bytes| kept_closely(group, bytes)))
+                .unwrap_or_default();
             if let (Some(bytes), Some(Shortage::Space)) = (retention.bytes, self.storage.shortage())
             {
                 kept = kept.max(kept_with_journal(group, bytes).unwrap_or_default());
             }
             if let Some(seconds) = retention.seconds {
                 let end = group.end_offset();
-                let is_roll_due = needs_roll(group, seconds, self.cx.date);
+                let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
+                let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
+                    millis
+                        .saturating_mul(1_000_000)
+                        .max(age.0 / GRANULE_COUNT_MAX)
+                });
+                let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
+                let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
                 self.storage().set_roll_due(slot, is_roll_due);
                 // Followers sample too, so that a new leader knows the ages.
                 let expiry = &mut self.requests.logs[slot].expiry;
-                kept = kept.max(expiry.advance(now, end, seconds));
+                let step = Nanos(granule.min(age.0 / SAMPLE_COUNT));
+                kept = kept.max(expiry.advance(now, end, age, step));
             }
             let group = &self.replicas.groups[slot];
             if kept > group.trims().latest() && group.raft().is_leader() {
@@ -180,6 +197,29 @@ impl Requests<'_> {
             }
         }
     }
+}
+
+/// The start that keeps the newest `bytes` of blocks. It is exact among the blocks whose headers are in
+/// memory, and otherwise the start of a segment.
+fn kept_closely(group: &Group, bytes: u64) -> Option<Offset> {
+    let (tail, newest) = (group.tail(), group.end_offset().0.checked_sub(1)?);
+    let mut base = tail.base().index;
+    // Later blocks are trims, which must not push out more records.
+    let last = tail.index_of_offset(Offset(newest)).unwrap_or(base);
+    if tail.size_between(base, last) < bytes {
+        let rest = bytes - tail.size_between(group.segmented(), last);
+        return group.segments().start_of_newest(rest);
+    }
+    // A binary search for the last base with enough bytes after it.
+    let mut end = last.next();
+    while base.next() < end {
+        let middle = Index(base.0.midpoint(end.0));
+        match tail.size_between(middle, last) >= bytes {
+            true => base = middle,
+            false => end = middle,
+        }
+    }
+    Some(tail.base_at(base)?.next_offset)
 }
 
 /// The start that keeps the newest `bytes`, counting records that are only in the journal. A full
@@ -202,11 +242,11 @@ fn kept_with_journal(group: &Group, bytes: u64) -> Option<Offset> {
 /// Whether retention by age needs a new segment. Its header durably dates all earlier records, and
 /// lets the previous file be deleted. In a quiet log, the no-op of the election that follows a
 /// restart starts that segment.
-fn needs_roll(group: &Group, seconds: u64, date: UnixSeconds) -> bool {
+fn needs_roll(group: &Group, roll_seconds: u64, date: UnixSeconds) -> bool {
     let last = group.segments().last().map(|last| last.header);
     let (dated_end, made_at) =
         last.map_or((Offset(0), 0), |last| (last.first_offset, last.made_at.0));
-    date.0.saturating_sub(made_at) > seconds / ROLL_COUNT
+    date.0.saturating_sub(made_at) > roll_seconds
         && group.end_offset() > dated_end.max(group.trims().start())
         && group.unsegmented_size() > 0
 }

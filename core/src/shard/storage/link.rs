@@ -93,6 +93,7 @@ impl Storage<'_> {
         let is_allowed = self.cx.topology.has_catalog()
             && file >= links.first_file
             && !self.storage.writers[slot].is_roll_due
+            && self.cx.shape.small_segment_size(group.log()).is_none()
             && !repairs.is_repairing_journal(slot);
         let uncommitted = group.tail().entry(group.raft().commit().next());
         let is_committing = uncommitted.is_some_and(|entry| entry.place.lsn < end)

@@ -145,7 +145,11 @@ impl Storage<'_> {
             panic!("no batch is open")
         };
         let committed = group.raft().commit().min(group.raft().durable());
-        let size_max = self.cx.shape.segment_write_size - batch.size;
+        let size_max = self
+            .cx
+            .shape
+            .batch_size(group.log())
+            .saturating_sub(batch.size);
         let job = Job::new(&self.cx.shape, Want::Index(next), committed, size_max);
         if let Some(result) = self.reader().read_blocks(slot, Purpose::Batch, job) {
             self.on_batch_read(slot, result, repairs);
@@ -189,7 +193,7 @@ impl Storage<'_> {
         batch.size += slices.iter().map(Bytes::len).sum::<usize>();
         batch.slices.extend(slices);
         batch.through = last;
-        let is_small = batch.size < self.cx.shape.segment_write_size / 2;
+        let is_small = batch.size < self.cx.shape.batch_size(group.log()) / 2;
         self.storage.writers[slot].lost_until = None;
         let committed = group.raft().commit().min(group.raft().durable());
         if last < committed && is_small {
@@ -202,14 +206,16 @@ impl Storage<'_> {
 
     /// Appends the batch to the active segment, or seals that and starts a new one.
     fn place_batch(&mut self, slot: Slot) {
-        let segments = self.replicas.groups[slot].segments();
+        let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
         let stage = std::mem::replace(&mut self.storage.writers[slot].stage, Stage::Idle);
         let Stage::Batching(batch) = stage else {
             panic!("no batch is open")
         };
-        let last = segments.last();
-        let is_full =
-            |file: &SegmentFile| file.size + batch.size as u64 > self.cx.shape.segment_size_max;
+        let last = group.segments().last();
+        let size_max = shape
+            .small_segment_size(group.log())
+            .unwrap_or(shape.segment_size_max);
+        let is_full = |file: &SegmentFile| file.size + batch.size as u64 > size_max;
         if last.is_some_and(|last| is_full(last) || self.storage.writers[slot].is_roll_due) {
             self.seal_segment(slot, Content::Batch(batch));
         } else {
