@@ -331,7 +331,8 @@ impl Catalog {
                 self.refresh_leading();
             }
             Action::Lease(command) => {
-                outcome = Outcome::Lease(self.leases.apply_at(self.topology.level, command))
+                let has_reserve = self.topology.level >= Level::V2;
+                outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),

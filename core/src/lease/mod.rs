@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::timing::{DRIFT_PERCENT_MAX, Expiries, Tenure};
 use crate::limits::NODE_COUNT_MAX;
-use crate::topology::Level;
 
 /// The shortest TTL. A renewal needs a few disk writes.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
@@ -34,7 +33,7 @@ pub const TEXT_SIZE_MAX: usize = 255;
 pub const CLAIM_COUNT_MAX: usize = 100_000;
 /// Starts the names of the Kafka listeners' leases.
 pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
-/// Further claims that only those leases may use, from [`Level::V2`] on. A listener has an address and is a
+/// Further claims that only those leases may use, from feature level 2 on. A listener has an address and is a
 /// candidate for coordinator, and claims from before its restart may not have expired.
 const KAFKA_CLAIM_COUNT: usize = 4 * NODE_COUNT_MAX;
 /// Claims in one renewal or expiry, which must fit in a record.
@@ -288,12 +287,13 @@ impl Leases {
 
     /// Applies a committed command at the latest feature level.
     pub fn apply(&mut self, command: Command) -> Answer {
-        self.apply_at(Level::LATEST, command)
+        self.apply_with(true, command)
     }
 
-    pub(crate) fn apply_at(&mut self, level: Level, command: Command) -> Answer {
+    /// `has_reserve` allows the claims of [`KAFKA_CLAIM_COUNT`].
+    pub(crate) fn apply_with(&mut self, has_reserve: bool, command: Command) -> Answer {
         self.sequence += 1;
-        let count_max = match level >= Level::V2 && command.is_for_listener() {
+        let count_max = match has_reserve && command.is_for_listener() {
             true => CLAIM_COUNT_MAX + KAFKA_CLAIM_COUNT,
             false => CLAIM_COUNT_MAX,
         };
