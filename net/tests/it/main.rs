@@ -1,24 +1,24 @@
 //! Black-box tests of running nodes, through their network ports.
 
-mod broken;
+mod connections;
 mod cycles;
 mod descriptors;
 mod directories;
 mod faults;
 mod file_system;
-mod frozen;
 mod fuse;
 mod fuse_disk;
-mod hostile;
 mod killed;
 mod load;
-mod loops;
+mod loop_devices;
 mod partition;
+mod paused;
 mod power;
 mod processes;
-mod repaired;
+mod repair;
 mod skip;
+mod slow_links;
 mod smoke;
 mod tails;
-mod trimmed;
+mod trim;
 mod wire;
