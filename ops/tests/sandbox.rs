@@ -1,7 +1,8 @@
 //! Nodes in a sandbox that forbids io_uring, as container runtimes do. Seccomp filters also inject and
 //! observe other system calls here.
 
-use std::os::unix::process::CommandExt;
+#[path = "../../net/tests/it/skip.rs"]
+mod skip;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -14,12 +15,9 @@ use seccompiler::{
     SeccompRule,
 };
 
-/// Tells this binary, started again, which errno its sandbox answers with.
-const ERRNO: &str = "RINGWOOD_TEST_SANDBOX_ERRNO";
-/// And what to run, words apart by spaces.
-const WORDS: &str = "RINGWOOD_TEST_SANDBOX_WORDS";
+use crate::skip::skip;
 
-/// `io_uring_setup`, the same on every architecture.
+/// System call numbers. Those of io_uring are the same on every architecture.
 const IO_URING_SETUP: i64 = 425;
 const IO_URING_ENTER: i64 = 426;
 const SYNCFS: i64 = if cfg!(target_arch = "x86_64") {
@@ -38,41 +36,25 @@ fn deny(call: i64, rules: Vec<SeccompRule>, errno: u32) {
         [(call, rules)].into_iter().collect(),
         SeccompAction::Allow,
         SeccompAction::Errno(errno),
-        std::env::consts::ARCH.try_into().expect("a known machine"),
+        std::env::consts::ARCH.try_into().unwrap(),
     );
-    let program: BpfProgram = filter
-        .expect("a filter")
-        .try_into()
-        .expect("a short program");
-    seccompiler::apply_filter(&program).expect("a process may bind itself");
+    let program: BpfProgram = filter.unwrap().try_into().unwrap();
+    seccompiler::apply_filter(&program).unwrap();
 }
 
-/// Not a test of its own: puts on a filter that cannot be taken off, and becomes the binary.
-#[test]
-fn run_in_a_sandbox_if_told() {
-    let (Ok(errno), Ok(words)) = (std::env::var(ERRNO), std::env::var(WORDS)) else {
-        return;
-    };
-    let errno = errno.parse().expect("a number");
-    deny(IO_URING_SETUP, Vec::new(), errno);
-    let error = Command::new(env!("CARGO_BIN_EXE_ringwood"))
-        .args(words.split(' '))
-        .exec();
-    panic!("the binary was not started: {error}");
-}
-
-fn run_in_a_sandbox(words: &str, errno: u32) -> Output {
-    Command::new(std::env::current_exe().expect("this binary"))
-        .args(["--exact", "run_in_a_sandbox_if_told", "--nocapture"])
-        .env(ERRNO, errno.to_string())
-        .env(WORDS, words)
-        .output()
-        .expect("a process")
+/// Runs the binary with `io_uring_setup` failing with `errno`. It inherits the spawning thread's filter.
+fn run_in_a_sandbox(args: &str, errno: u32) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ringwood"));
+    command.args(args.split(' '));
+    isolated(move || {
+        deny(IO_URING_SETUP, Vec::new(), errno);
+        command.output().unwrap()
+    })
 }
 
 #[test]
 fn a_node_that_must_use_io_uring_names_the_sandbox() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let dir = home.path().join("node");
     let made = Command::new(env!("CARGO_BIN_EXE_ringwood"))
         .arg("init")
@@ -80,55 +62,52 @@ fn a_node_that_must_use_io_uring_names_the_sandbox() {
         .args(["--cluster", "c", "--node", "n1"])
         .args(["--voters", "n1=127.0.0.1:7499", "--logs", "log-0"])
         .output()
-        .expect("a process");
+        .unwrap();
     assert!(made.status.success(), "{made:?}");
     for (errno, cause) in [
         (EPERM, "io_uring is forbidden here"),
         (ENOSYS, "this kernel has no io_uring"),
     ] {
-        let words = format!(
+        let args = format!(
             "serve {} --listen 127.0.0.1:0 --io-backend io_uring",
             dir.display()
         );
-        let output = run_in_a_sandbox(&words, errno);
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(5), "{told}");
-        assert!(told.contains(&format!("error: {cause}")), "{told}");
-        let fix = told.lines().find(|line| line.starts_with("  fix: "));
+        let output = run_in_a_sandbox(&args, errno);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(5), "{text}");
+        assert!(text.contains(&format!("error: {cause}")), "{text}");
+        let fix = text.lines().find(|line| line.starts_with("  fix: "));
         assert!(
             fix.is_some_and(|fix| fix.contains("seccomp") && fix.contains("io_uring_setup")),
-            "{told}"
+            "{text}"
         );
     }
 }
 
 #[test]
-fn a_doctor_names_the_sandbox_its_cause_and_its_fix() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let words = format!("doctor --dir {}", home.path().display());
-    let output = run_in_a_sandbox(&words, EPERM);
-    let told = String::from_utf8_lossy(&output.stdout);
+fn doctor_reports_denied_io_uring_with_a_fix() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let args = format!("doctor --dir {}", home.path().display());
+    let output = run_in_a_sandbox(&args, EPERM);
+    let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let after = |start: &str| {
-        let mut lines = told.lines().skip_while(|line| !line.starts_with(start));
+        let mut lines = text.lines().skip_while(|line| !line.starts_with(start));
         lines.next();
         lines.next().map(str::to_owned).unwrap_or_default()
     };
     let fix = after("io_uring warn: io_uring is forbidden here (denied by a seccomp filter");
     assert!(
         fix.contains("fix: ") && fix.contains("io_uring_setup"),
-        "{told}"
+        "{text}"
     );
-    assert!(!told.contains("disk BAD"), "{told}");
-    assert_eq!(
-        std::fs::read_dir(home.path()).expect("a directory").count(),
-        0
-    );
+    assert!(!text.contains("disk BAD"), "{text}");
+    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
 }
 
-/// Runs `test` on a thread that takes its filters with it.
-fn isolated(test: fn()) {
-    std::thread::spawn(test).join().expect("the test passes");
+/// Runs `work` on a new thread, because a seccomp filter cannot be removed from a thread.
+fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    std::thread::spawn(work).join().unwrap()
 }
 
 #[test]
@@ -146,17 +125,16 @@ fn a_filter_on_io_uring_enter_alone_is_found_at_setup() {
 #[test]
 fn waiting_on_the_ring_is_not_accounted_as_iowait() {
     const NO_IOWAIT: u64 = 1 << 7;
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("Linux");
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let version: Vec<u32> = release
         .split(['.', '-'])
         .map_while(|part| part.parse().ok())
         .collect();
     if version < vec![6, 15] {
-        println!("skipped: IORING_ENTER_NO_IOWAIT needs Linux 6.15");
-        return;
+        return skip("needs Linux 6.15, for IORING_ENTER_NO_IOWAIT");
     }
     if let Err(error) = Ring::new(&RingOptions::default()) {
-        return println!("skipped: {error}");
+        return skip(format!("needs io_uring: {error}"));
     }
     isolated(|| {
         let lacks_flag = SeccompCondition::new(
@@ -165,7 +143,7 @@ fn waiting_on_the_ring_is_not_accounted_as_iowait() {
             SeccompCmpOp::MaskedEq(NO_IOWAIT),
             0,
         );
-        let rule = SeccompRule::new(vec![lacks_flag.expect("a condition")]).expect("a rule");
+        let rule = SeccompRule::new(vec![lacks_flag.unwrap()]).unwrap();
         deny(IO_URING_ENTER, vec![rule], EPERM);
         let mut ring = Ring::new(&RingOptions::default()).expect("the flag is set");
         let waited = ring.submit_and_wait(Some(Duration::from_millis(20)), &mut Vec::new());
@@ -176,8 +154,8 @@ fn waiting_on_the_ring_is_not_accounted_as_iowait() {
 #[test]
 fn a_syncfs_error_fails_a_write_only_if_its_own_sync_fails() {
     isolated(|| {
-        let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let directory = Directory::open(home.path(), Access::Direct).expect("it exists");
+        let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let directory = Directory::open(home.path(), Access::Direct).unwrap();
         let write = |group| SegmentWrite {
             write: SegmentWriteId(0),
             group: GroupId(group),
@@ -188,7 +166,7 @@ fn a_syncfs_error_fails_a_write_only_if_its_own_sync_fails() {
         };
         let durable_count = || {
             let stored = directory.store_together((0..70).map(write).collect());
-            stored.synced.expect("no error concerns all writes");
+            stored.synced.unwrap();
             stored
                 .writes
                 .iter()
@@ -197,7 +175,7 @@ fn a_syncfs_error_fails_a_write_only_if_its_own_sync_fails() {
         };
         deny(SYNCFS, Vec::new(), EIO);
         assert_eq!(durable_count(), 70);
-        directory.sync_names().expect("a node starts");
+        directory.sync_names().unwrap();
         deny(FSYNC, Vec::new(), EIO);
         assert_eq!(durable_count(), 0);
     });

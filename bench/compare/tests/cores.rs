@@ -5,17 +5,17 @@ use std::process::Command;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_cores");
 
 #[test]
-fn every_core_commits_what_it_is_given() {
+fn every_raft_core_commits_all_records() {
     let output = Command::new(PROGRAM)
         .args(["--records", "200", "--output", "json"])
         .env("PATH", "/nowhere")
         .output()
-        .expect("it runs");
+        .unwrap();
     let hints = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{hints}");
     assert!(hints.contains("  fix: apt-get install valgrind"), "{hints}");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let cores = report["cores"].as_array().expect("rows");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let cores = report["cores"].as_array().unwrap();
     assert_eq!(cores.len(), 6, "{report}");
     for row in cores {
         assert!(row["allocations"].is_f64(), "{row}");

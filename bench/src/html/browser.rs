@@ -26,15 +26,15 @@ const QUIET: [&str; 9] = [
 
 /// Loads `page`. Stdout has the DOM after scripts have run, and stderr the console messages.
 fn browse(name: &str, page: &str) -> Output {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().unwrap();
     let path = home.path().join("page.html");
-    std::fs::write(&path, page).expect("it takes a page");
+    std::fs::write(&path, page).unwrap();
     let output = Command::new(name)
         .args(QUIET)
         .arg(format!("--user-data-dir={}", home.path().display()))
         .arg(format!("file://{}", path.display()))
         .output();
-    output.expect("it has started before")
+    output.unwrap()
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn a_browser_draws_every_plot_and_fetches_nothing() {
         crate::skip::skip(format!("needs one of {NAMES:?}"));
         return;
     };
-    let server = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = server.local_addr().expect("it has one");
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
     let hostile = format!(
         "</script><img src='http://{address}/'><script>fetch('http://{address}/')</script>"
     );
@@ -56,15 +56,18 @@ fn a_browser_draws_every_plot_and_fetches_nothing() {
     let plot_count = page.matches("<figure class=\"plot\">").count();
 
     let Output { stdout, stderr, .. } = browse(name, &page);
-    let (drawn, said) = (
+    let (drawn, console) = (
         String::from_utf8_lossy(&stdout),
         String::from_utf8_lossy(&stderr),
     );
-    assert!(!said.contains("CONSOLE"), "{said}");
-    assert_eq!(drawn.matches("<canvas").count(), plot_count, "{said}");
+    assert!(!console.contains("CONSOLE"), "{console}");
+    assert_eq!(drawn.matches("<canvas").count(), plot_count, "{console}");
     assert!(!drawn.contains("<img"), "a name became an element");
-    assert!(!drawn.contains("<details open"), "tables are folded last");
-    server.set_nonblocking(true).expect("a socket");
-    let asked = server.accept().map_err(|error| error.kind());
-    assert_eq!(asked.map(|(_, from)| from), Err(ErrorKind::WouldBlock));
+    assert!(
+        !drawn.contains("<details open"),
+        "the script did not collapse the tables"
+    );
+    server.set_nonblocking(true).unwrap();
+    let request = server.accept().map_err(|error| error.kind());
+    assert_eq!(request.map(|(_, from)| from), Err(ErrorKind::WouldBlock));
 }

@@ -17,9 +17,9 @@ struct Element<'a> {
 /// Parses all elements, and asserts that they are properly nested.
 fn elements(page: &str) -> Vec<Element<'_>> {
     let (mut elements, mut open) = (Vec::new(), Vec::new());
-    let mut rest = page.strip_prefix("<!doctype html>").expect("a page");
+    let mut rest = page.strip_prefix("<!doctype html>").unwrap();
     while let Some((_, tag)) = rest.split_once('<') {
-        let (tag, after) = tag.split_once('>').expect("a tag ends");
+        let (tag, after) = tag.split_once('>').unwrap();
         rest = after;
         if let Some(name) = tag.strip_prefix('/') {
             assert_eq!(open.pop(), Some(name), "before {rest:.80}");
@@ -29,7 +29,7 @@ fn elements(page: &str) -> Vec<Element<'_>> {
         let mut text = "";
         if ["script", "style"].contains(&name) {
             // As in a browser, the first end tag closes the element, even within a string.
-            let end = rest.find(&format!("</{name}")).expect("it ends");
+            let end = rest.find(&format!("</{name}")).unwrap();
             (text, rest) = rest.split_at(end);
         }
         if !["meta", "br"].contains(&name) {
@@ -50,19 +50,19 @@ fn plots(elements: &[Element<'_>]) -> Vec<Value> {
     let data = elements.iter().filter(|element| {
         (element.name, element.attributes) == ("script", "type=\"application/json\"")
     });
-    data.map(|data| serde_json::from_str(data.text).expect("JSON"))
+    data.map(|data| serde_json::from_str(data.text).unwrap())
         .collect()
 }
 
 #[test]
-fn a_page_has_every_part_and_brings_all_that_it_needs() {
+fn the_page_has_every_section_and_no_external_resources() {
     let page = Html(&sample("log-0")).to_string();
     let elements = elements(&page);
     let count = |name| elements.iter().filter(|one| one.name == name).count();
     let headings: Vec<_> = page
         .split("<h2>")
         .skip(1)
-        .map(|part| part.split("</h2>").next().expect("it ends"))
+        .map(|part| part.split("</h2>").next().unwrap())
         .collect();
     assert_eq!(
         headings,
@@ -84,8 +84,8 @@ fn a_page_has_every_part_and_brings_all_that_it_needs() {
     assert_eq!(hiccups["name"], "hiccups during closed loop, 1 in flight");
     assert!(hiccups["us"][10].as_f64() > Some(10_000.0), "{hiccups}");
     for plot in &plots {
-        let points = plot["points"].as_array().expect("a list").len();
-        let curves = plot["curves"].as_array().expect("a list");
+        let points = plot["points"].as_array().unwrap().len();
+        let curves = plot["curves"].as_array().unwrap();
         let is_whole = |curve: &Value| curve["us"].as_array().map(Vec::len) == Some(points);
         assert!(points > 1 && curves.iter().all(is_whole), "{plot:#}");
     }
@@ -104,7 +104,7 @@ fn a_page_has_every_part_and_brings_all_that_it_needs() {
 }
 
 #[test]
-fn a_text_is_a_text_whatever_it_says() {
+fn markup_in_names_is_escaped() {
     let shape = |text: &str| {
         let page = Html(&sample(text)).to_string();
         let elements = elements(&page);
@@ -120,7 +120,7 @@ fn a_text_is_a_text_whatever_it_says() {
 }
 
 #[test]
-fn a_page_of_nothing_is_a_page() {
+fn empty_findings_give_a_valid_page() {
     let page = Html(&Findings::default()).to_string();
     assert_eq!(plots(&elements(&page)), [Value::Null; 0]);
 }

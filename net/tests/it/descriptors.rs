@@ -2,13 +2,14 @@
 //! damaged, and recover when descriptors are available again.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode, RefusedReason};
 use ringwood_net::{Layout, VoterAddress, init};
 use rustix::process::{Pid, Resource, Rlimit};
 
-use crate::processes::{Processes, free_addresses, make_homes};
+use crate::processes::{Processes, free_addresses, init_cluster};
+use crate::support::{TIMEOUT, tempdir, wait_for};
 use crate::wire::{Answer, Wire};
 
 const OLD: u32 = 1;
@@ -16,7 +17,7 @@ const NEW: u32 = 2;
 static RECORD: [u8; 500_000] = [7; 500_000];
 
 /// Starts a single node with two logs. Also returns its address.
-fn alone(dir: &Path) -> (Processes, String) {
+fn single_node(dir: &Path) -> (Processes, String) {
     let address = free_addresses(1)[0].to_string();
     let voter = VoterAddress {
         name: "node-1".into(),
@@ -29,27 +30,12 @@ fn alone(dir: &Path) -> (Processes, String) {
         logs: vec!["old".into(), "new".into()],
     };
     let home = dir.join("node-1");
-    init(&home, &layout).expect("a new directory");
+    init(&home, &layout).unwrap();
     (Processes::start(vec![home]), address)
 }
 
-fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        let patience = Duration::from_secs(30);
-        assert!(begun.elapsed() < patience, "no {what} in {patience:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn greeted(address: &str) -> Wire {
-    wait_for("greeting", || {
-        std::net::TcpStream::connect(address).ok()?;
-        Wire::try_greet(address)
-    })
+fn connect(address: &str) -> Wire {
+    wait_for("a handshake", || Wire::try_greet(address))
 }
 
 /// Appends a record, retrying until it is committed.
@@ -57,7 +43,7 @@ fn append(wire: &mut Wire, group: u32, sequence: u64) {
     wait_for("append", || {
         wire.append(group, 5, sequence, &[&RECORD]);
         let Answer::Append(reply) = wire.receive() else {
-            panic!("an append has an answer");
+            panic!("expected an append reply");
         };
         (reply.outcome == Outcome::Committed.code()).then_some(())
     });
@@ -77,19 +63,19 @@ fn segment_size(dir: &Path, group: u32) -> u64 {
 }
 
 /// Sets the node's soft limit on open files, and returns the previous one.
-fn limit(nodes: &Processes, current: Option<u64>) -> Option<u64> {
+fn set_limit(nodes: &Processes, current: Option<u64>) -> Option<u64> {
     let process = Pid::from_child(&nodes.children[0]);
     let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
     let limit = Rlimit { current, maximum };
     let before = rustix::process::prlimit(Some(process), Resource::Nofile, limit);
-    before.expect("our own child").current
+    before.unwrap().current
 }
 
 #[test]
 fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (mut nodes, address) = alone(dir.path());
-    let mut wire = greeted(&address);
+    let dir = tempdir();
+    let (mut nodes, address) = single_node(dir.path());
+    let mut wire = connect(&address);
     for sequence in 0..12 {
         append(&mut wire, OLD, sequence);
     }
@@ -101,30 +87,30 @@ fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
     append(&mut wire, OLD, 12);
     nodes.kill(0);
     nodes.restart(0);
-    let mut wire = greeted(&address);
-    let mut other = greeted(&address);
-    let before = limit(&nodes, Some(0));
+    let mut wire = connect(&address);
+    let mut other = connect(&address);
+    let before = set_limit(&nodes, Some(0));
     // The new log's segment cannot be created, even after the node closes other logs' cached files.
     for sequence in 0..12 {
         append(&mut wire, NEW, sequence);
     }
-    let told = "no file descriptor left: segments cannot grow; close connections or raise the \
+    let expected = "no file descriptor left: segments cannot grow; close connections or raise the \
                 open-file limit";
-    wait_for("alarm", || (alarms(&mut wire) == [told]).then_some(()));
+    wait_for("alarm", || (alarms(&mut wire) == [expected]).then_some(()));
     // A read that has to reopen a file waits, instead of reporting damage.
     other.fetch(OLD, 0, ReadMode::Linearizable);
     assert!(other.is_silent_for(Duration::from_millis(300)));
     assert_eq!(segment_size(dir.path(), NEW), 0);
-    limit(&nodes, before);
-    other.set_patience(Duration::from_secs(10));
+    set_limit(&nodes, before);
+    other.set_timeout(TIMEOUT);
     let Answer::Fetch(reply, found) = other.receive() else {
-        panic!("a fetch has an answer");
+        panic!("expected a fetch reply");
     };
     assert_eq!(reply.outcome, FetchOutcome::Ok.code());
     assert_eq!(found.records[0], (0, RECORD.to_vec()));
-    wait_for("healing", || {
-        let is_whole = alarms(&mut wire).is_empty() && segment_size(dir.path(), NEW) > 1 << 20;
-        is_whole.then_some(())
+    wait_for("recovery", || {
+        let has_recovered = alarms(&mut wire).is_empty() && segment_size(dir.path(), NEW) > 1 << 20;
+        has_recovered.then_some(())
     });
     assert_eq!(wire.status().damage_found, 0);
 }
@@ -133,13 +119,13 @@ fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
 #[test]
 fn clients_leave_descriptors_to_voters() {
     const LIMIT: usize = 200;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let dir = tempdir();
     let homes = ["node-1", "node-2"].map(|name| dir.path().join(name));
-    let endpoints = make_homes(&homes);
+    let endpoints = init_cluster(&homes);
     let [first, second] = homes;
     let nodes = Processes::start(vec![first]);
-    let mut wires = vec![greeted(&endpoints[0])];
-    limit(&nodes, Some(LIMIT as u64));
+    let mut wires = vec![connect(&endpoints[0])];
+    set_limit(&nodes, Some(LIMIT as u64));
     wires.extend((0..LIMIT).map(|_| Wire::greet(&endpoints[0])));
     // Keep all client sockets open, including the refused ones.
     let (early, late) = wires.split_at_mut(LIMIT / 2);
@@ -151,12 +137,12 @@ fn clients_leave_descriptors_to_voters() {
     );
     for wire in late {
         let Answer::Refused(refused) = wire.receive() else {
-            panic!("there is no room for it");
+            panic!("a client beyond the limit was not refused");
         };
         assert_eq!(refused.reason, RefusedReason::Overloaded.code());
     }
     let _other = Processes::start(vec![second]);
-    let mut other = greeted(&endpoints[1]);
+    let mut other = connect(&endpoints[1]);
     wait_for("append", || {
         let is_committed = |wire: &mut Wire| {
             wire.append(OLD, 5, 0, &[b"by both"]);

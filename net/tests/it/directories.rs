@@ -1,63 +1,53 @@
-//! A voter comes back with a directory that is not the one it went with: whoever knew it says no, to
-//! both of them, and yes again to the right one.
+//! A voter restarts with the wrong directory: a new one, an old backup, or another node's files.
+//! It is refused until it has its own directory again.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, VoterAddress};
 
+use crate::support::{eventually, tempdir};
 use crate::wire::Wire;
 
-/// The one whose directory is changed.
+/// The position of the node whose directory is replaced.
 const THIRD: usize = 2;
 
 fn alarms(cluster: &Cluster, position: usize) -> Vec<String> {
-    let node = cluster.nodes()[position].as_ref().expect("it runs");
+    let node = cluster.nodes()[position].as_ref().unwrap();
     let status = Wire::greet(&node.address().to_string()).status();
-    let text = |alarm: &Vec<u8>| String::from_utf8(alarm.clone()).expect("text");
+    let text = |alarm: &Vec<u8>| String::from_utf8(alarm.clone()).unwrap();
     status.alarms.iter().map(text).collect()
 }
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(20),
-            "not {what} in 20 s"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// Each of the others refuses the third node for `cause`, and it knows by the reason's word.
-fn expect_refused(cluster: &Cluster, cause: &str, reason: &str) {
+/// Waits until both peers refuse the third node for `cause`, and the third node reports `reason`.
+fn await_refusal(cluster: &Cluster, cause: &str, reason: &str) {
     for position in [0, 1] {
-        until(cause, || {
+        eventually(cause, || {
             let alarms = alarms(cluster, position);
             alarms
                 .iter()
                 .any(|alarm| alarm.contains("refuses node-3") && alarm.contains(cause))
         });
     }
-    until(reason, || {
-        let told = |name: &str| format!("{name} refuses this node: {reason}");
+    eventually(reason, || {
+        let prefix = |name: &str| format!("{name} refuses this node: {reason}");
         let alarms = alarms(cluster, THIRD);
         ["node-1", "node-2"]
             .iter()
-            .all(|name| alarms.iter().any(|alarm| alarm.starts_with(&told(name))))
+            .all(|name| alarms.iter().any(|alarm| alarm.starts_with(&prefix(name))))
     });
 }
 
-fn expect_well(cluster: &Cluster) {
-    until("well", || {
+fn await_no_alarms(cluster: &Cluster) {
+    eventually("all alarms to clear", || {
         (0..3).all(|position| alarms(cluster, position).is_empty())
     });
 }
 
-/// As `init` would make it for the same node of the same cluster.
-fn make_anew(dir: &Path, old: &Path) {
-    let identity = Identity::read(old).expect("a node's");
+/// Initialises an empty directory with the same cluster and node names as `old`.
+fn reinitialise(dir: &Path, old: &Path) {
+    let identity = Identity::read(old).unwrap();
     let voter = |voter: &ringwood_core::shard::Voter| VoterAddress {
         name: voter.name.clone(),
         address: voter.address.clone(),
@@ -68,127 +58,117 @@ fn make_anew(dir: &Path, old: &Path) {
         voters: identity.voters.iter().map(voter).collect(),
         logs: identity.logs.iter().map(|log| log.name.clone()).collect(),
     };
-    ringwood_net::init(dir, &layout).expect("a new directory");
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("it is there") {
-        let entry = entry.expect("readable");
-        let (path, copied) = (entry.path(), to.join(entry.file_name()));
-        if path.is_dir() {
-            copy(&path, &copied);
-        } else {
-            std::fs::copy(&path, &copied).expect("there is room");
-        }
-    }
+    ringwood_net::init(dir, &layout).unwrap();
 }
 
 #[test]
-fn a_directory_that_is_not_the_voters_own_is_refused_by_those_who_knew_it() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster");
-    expect_well(&cluster);
+fn peers_refuse_a_voter_with_an_emptied_stale_or_copied_directory() {
+    let dir = tempdir();
+    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    await_no_alarms(&cluster);
     let home = dir.path().join("node-3");
     let (aside, backup) = (dir.path().join("aside"), dir.path().join("backup"));
 
-    // Emptied, and made anew under the same name.
-    cluster.stop_node(THIRD).expect("it ran");
-    std::fs::rename(&home, &aside).expect("one file system");
-    make_anew(&home, &aside);
-    cluster.start_node(THIRD).expect("it starts");
-    let third = cluster.nodes()[THIRD].as_ref().expect("it was started");
-    until("stopped", || !third.is_running());
-    let why = third.exclusion().expect("it knows why");
-    assert!(why.contains("wrong_incarnation"), "{why}");
-    until("named by a peer", || {
+    // The directory is lost, and initialised again under the same name.
+    cluster.stop_node(THIRD).unwrap();
+    std::fs::rename(&home, &aside).unwrap();
+    reinitialise(&home, &aside);
+    cluster.start_node(THIRD).unwrap();
+    let third = cluster.nodes()[THIRD].as_ref().unwrap();
+    eventually("the node to stop", || !third.is_running());
+    let reason = third.exclusion().unwrap();
+    assert!(reason.contains("wrong_incarnation"), "{reason}");
+    eventually("a peer's alarm", || {
         let mut alarms = [0, 1].into_iter().flat_map(|at| alarms(&cluster, at));
         alarms.any(|alarm| alarm.contains("refuses node-3") && alarm.contains("emptied"))
     });
-    cluster.stop_node(THIRD).expect_err("it stopped by itself");
-    let error = cluster.start_node(THIRD).expect_err("it remembers");
+    cluster.stop_node(THIRD).unwrap_err();
+    let error = cluster.start_node(THIRD).unwrap_err();
     assert!(error.to_string().contains("member replace"), "{error}");
-    std::fs::remove_dir_all(&home).expect("it is there");
-    std::fs::rename(&aside, &home).expect("one file system");
+    std::fs::remove_dir_all(&home).unwrap();
+    std::fs::rename(&aside, &home).unwrap();
 
-    // A node that is stopped may be told to forget whom it knew, and takes the next that comes.
-    cluster.stop_node(0).expect("it ran");
+    // `unpin` makes a stopped node forget a peer's directory, and accept the next one that it meets.
+    cluster.stop_node(0).unwrap();
     let first = dir.path().join("node-1");
-    assert!(ringwood_net::unpin(&first, "node-3").expect("it is stopped"));
-    assert!(!ringwood_net::unpin(&first, "node-3").expect("it is stopped"));
-    let stranger = ringwood_net::unpin(&first, "node-9").expect_err("not a voter");
-    assert!(stranger.to_string().contains("not a voter"), "{stranger}");
+    assert!(ringwood_net::unpin(&first, "node-3").unwrap());
+    assert!(!ringwood_net::unpin(&first, "node-3").unwrap());
+    let unknown = ringwood_net::unpin(&first, "node-9").unwrap_err();
+    assert!(unknown.to_string().contains("not a voter"), "{unknown}");
     let running = ringwood_net::unpin(&dir.path().join("node-2"), "node-3");
-    assert!(running.expect_err("it runs").to_string().contains("in use"));
-    cluster.start_node(0).expect("it starts");
+    assert!(running.unwrap_err().to_string().contains("in use"));
+    cluster.start_node(0).unwrap();
 
-    // The right one again; then back from a backup of before.
-    copy(&home, &backup);
-    cluster.start_node(THIRD).expect("it starts");
-    expect_well(&cluster);
-    cluster.stop_node(THIRD).expect("it ran");
-    cluster.start_node(THIRD).expect("it starts");
-    expect_well(&cluster);
-    cluster.stop_node(THIRD).expect("it ran");
-    std::fs::rename(&home, &aside).expect("one file system");
-    std::fs::rename(&backup, &home).expect("one file system");
-    cluster.start_node(THIRD).expect("it starts");
-    expect_refused(&cluster, "outdated", "stale_directory");
-    // Started once more it is as old as the right one, and still another.
-    cluster.stop_node(THIRD).expect("it ran");
-    cluster.start_node(THIRD).expect("it starts");
-    expect_refused(&cluster, "started separately", "copied_directory");
-    cluster.stop_node(THIRD).expect("it ran");
-    std::fs::remove_dir_all(&home).expect("it is there");
-    std::fs::rename(&aside, &home).expect("one file system");
-    cluster.start_node(THIRD).expect("it starts");
-    expect_well(&cluster);
+    // The original directory is accepted again. A backup that misses its last two starts is not.
+    let copied = Command::new("cp").arg("-a").args([&home, &backup]).status();
+    assert!(copied.unwrap().success());
+    cluster.start_node(THIRD).unwrap();
+    await_no_alarms(&cluster);
+    cluster.stop_node(THIRD).unwrap();
+    cluster.start_node(THIRD).unwrap();
+    await_no_alarms(&cluster);
+    cluster.stop_node(THIRD).unwrap();
+    std::fs::rename(&home, &aside).unwrap();
+    std::fs::rename(&backup, &home).unwrap();
+    cluster.start_node(THIRD).unwrap();
+    await_refusal(&cluster, "outdated", "stale_directory");
+    // After another start, the backup has as many starts as the original, but not the same ones.
+    cluster.stop_node(THIRD).unwrap();
+    cluster.start_node(THIRD).unwrap();
+    await_refusal(&cluster, "started separately", "copied_directory");
+    cluster.stop_node(THIRD).unwrap();
+    std::fs::remove_dir_all(&home).unwrap();
+    std::fs::rename(&aside, &home).unwrap();
+    cluster.start_node(THIRD).unwrap();
+    await_no_alarms(&cluster);
 }
 
 #[test]
-fn files_of_another_node_are_refused_at_the_start() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster");
-    // Each start writes one of the two sectors of pins: of a file that was written once nobody can tell
-    // whether a first write was torn.
+fn another_nodes_files_are_refused_at_startup() {
+    let dir = tempdir();
+    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    // Each start writes one of the pins file's two sectors. Until both are written, a foreign file
+    // cannot be distinguished from a torn first write.
     for node in [1, THIRD] {
-        cluster.stop_node(node).expect("it ran");
-        cluster.start_node(node).expect("it starts");
+        cluster.stop_node(node).unwrap();
+        cluster.start_node(node).unwrap();
     }
-    cluster.stop_node(1).expect("it ran");
-    cluster.stop_node(THIRD).expect("it ran");
+    cluster.stop_node(1).unwrap();
+    cluster.stop_node(THIRD).unwrap();
     let pins = |name: &str| dir.path().join(name).join("pins");
-    let own = std::fs::read(pins("node-3")).expect("it is there");
-    std::fs::copy(pins("node-2"), pins("node-3")).expect("it is there");
-    let error = cluster.start_node(THIRD).expect_err("another's");
+    let own = std::fs::read(pins("node-3")).unwrap();
+    std::fs::copy(pins("node-2"), pins("node-3")).unwrap();
+    let error = cluster.start_node(THIRD).unwrap_err();
     assert!(
         error
             .to_string()
             .starts_with("the pins file is damaged or belongs to another node"),
         "{error}"
     );
-    // Cut short it is refused, too; with one of the two sectors damaged it starts.
-    std::fs::write(pins("node-3"), &own[..4096]).expect("writable");
-    let error = cluster.start_node(THIRD).expect_err("cut short");
+    // A truncated file is refused too. A file with one corrupt sector is accepted.
+    std::fs::write(pins("node-3"), &own[..4096]).unwrap();
+    let error = cluster.start_node(THIRD).unwrap_err();
     assert!(error.to_string().contains("pins has 4096 bytes"), "{error}");
     let mut damaged = own;
     damaged[100] ^= 1;
-    std::fs::write(pins("node-3"), &damaged).expect("writable");
-    cluster.start_node(THIRD).expect("the other sector tells");
-    cluster.stop_node(THIRD).expect("it ran");
-    // Its journal, then its name, are another's.
+    std::fs::write(pins("node-3"), &damaged).unwrap();
+    cluster
+        .start_node(THIRD)
+        .expect("the second sector is valid");
+    cluster.stop_node(THIRD).unwrap();
+    // The node also refuses another node's journal and identity file.
     for (file, cause) in [
         ("journal-0", "belongs to another node"),
         ("node.toml", "belongs to node"),
     ] {
         let path = |name: &str| dir.path().join(name).join(file);
-        let own = std::fs::read(path("node-3")).expect("it is there");
-        std::fs::copy(path("node-2"), path("node-3")).expect("it is there");
+        let own = std::fs::read(path("node-3")).unwrap();
+        std::fs::copy(path("node-2"), path("node-3")).unwrap();
         let error = cluster.start_node(THIRD).expect_err(file);
         assert!(error.to_string().contains(cause), "{error}");
-        std::fs::write(path("node-3"), own).expect("writable");
+        std::fs::write(path("node-3"), own).unwrap();
     }
-    cluster.start_node(THIRD).expect("all is its own again");
-    cluster.start_node(1).expect("it starts");
-    expect_well(&cluster);
+    cluster.start_node(THIRD).unwrap();
+    cluster.start_node(1).unwrap();
+    await_no_alarms(&cluster);
 }

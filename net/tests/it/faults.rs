@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::processes::dice;
+use crate::processes::random_below;
 
 /// The kind of a disk request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum Request {
     /// Create a file or directory.
     Make,
     /// Write bytes, with or without a sync.
@@ -31,17 +31,17 @@ pub(crate) enum Asked {
 /// One request that fails, once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
-    pub(crate) asked: Asked,
+    pub(crate) request: Request,
     /// The name prefix of the file or directory to match.
-    pub(crate) of: &'static str,
+    pub(crate) prefix: &'static str,
     /// Number of matching requests that succeed first.
-    pub(crate) good_count: u32,
-    pub(crate) fate: Fate,
+    pub(crate) skip_count: u32,
+    pub(crate) effect: Effect,
 }
 
 /// What happens to the failing request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum Effect {
     /// The request fails with this errno.
     Fails(i32),
     /// The process gets SIGKILL during the request, which is then randomly applied or not.
@@ -58,10 +58,10 @@ pub(crate) enum Kept {
 
 /// Which syncs report success without making anything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lie {
+pub(crate) enum IgnoredSyncs {
     None,
     /// Syncs of files and directories with this name prefix.
-    About(&'static str),
+    Of(&'static str),
 }
 
 /// An open file handle.
@@ -96,7 +96,7 @@ enum Undo {
 }
 
 impl Undo {
-    fn back(self) -> io::Result<()> {
+    fn revert(self) -> io::Result<()> {
         match self {
             Self::Write {
                 opened,
@@ -127,32 +127,34 @@ impl Undo {
         }
     }
 
-    fn is_write_to(&self, of: u64) -> bool {
-        matches!(self, Self::Write { opened, .. } if opened.number == of)
+    fn is_write_to(&self, inode: u64) -> bool {
+        matches!(self, Self::Write { opened, .. } if opened.number == inode)
     }
 }
 
 /// A request's kind and file position, recorded for the failed request and later ones on that file.
-pub(crate) type AskedAfter = (Asked, Option<u64>);
+pub(crate) type Access = (Request, Option<u64>);
 
 struct State {
     draw: Box<dyn FnMut(u32) -> u32 + Send>,
     failure: Option<Failure>,
-    failed: Option<(u64, AskedAfter)>,
-    asked_after: Vec<AskedAfter>,
+    failed: Option<(u64, Access)>,
+    later_requests: Vec<Access>,
     delay_ms: Range<u32>,
     is_stalled: bool,
     /// Writes and syncs block on files with this name prefix.
     stalled: Option<&'static str>,
+    /// Whether a request has blocked on such a file.
+    has_blocked: bool,
     is_full: bool,
     /// A name prefix and a position: reads that cover that byte of a matching file fail.
-    bad: Option<(&'static str, u64)>,
-    lie: Lie,
+    unreadable: Option<(&'static str, u64)>,
+    ignored_syncs: IgnoredSyncs,
     has_power: bool,
     undo: Vec<Undo>,
     sync_count: u64,
     /// Number of syncs that were ignored.
-    lie_count: u64,
+    ignored_sync_count: u64,
 }
 
 /// The faults and the undo log of one disk. No fault is active at first.
@@ -163,9 +165,9 @@ pub(crate) struct Faults {
     changed: Condvar,
 }
 
-fn is_named(path: &Path, beginning: &str) -> bool {
-    let name = path.file_name().expect("no root is asked for");
-    name.to_string_lossy().starts_with(beginning)
+fn has_prefix(path: &Path, prefix: &str) -> bool {
+    let name = path.file_name().unwrap();
+    name.to_string_lossy().starts_with(prefix)
 }
 
 fn errno(number: i32) -> io::Error {
@@ -174,32 +176,32 @@ fn errno(number: i32) -> io::Error {
 
 impl State {
     /// Injects the configured failure if this request matches it.
-    fn judge(
+    fn inject(
         &mut self,
-        asked: Asked,
+        request: Request,
         (number, path): (u64, &Path),
         at: Option<u64>,
     ) -> io::Result<()> {
         if self.failed.is_some_and(|(failed, _)| failed == number) {
-            self.asked_after.push((asked, at));
+            self.later_requests.push((request, at));
         }
         let Some(failure) = &mut self.failure else {
             return Ok(());
         };
-        if failure.asked != asked || !is_named(path, failure.of) {
+        if failure.request != request || !has_prefix(path, failure.prefix) {
             return Ok(());
         }
-        if failure.good_count > 0 {
-            failure.good_count -= 1;
+        if failure.skip_count > 0 {
+            failure.skip_count -= 1;
             return Ok(());
         }
-        let fate = failure.fate;
+        let effect = failure.effect;
         self.failure = None;
-        self.failed = Some((number, (asked, at)));
-        match fate {
-            Fate::Fails(number) => Err(errno(number)),
-            Fate::Kills(pid) => {
-                kill_process(pid, Signal::KILL).expect("it asks");
+        self.failed = Some((number, (request, at)));
+        match effect {
+            Effect::Fails(number) => Err(errno(number)),
+            Effect::Kills(pid) => {
+                kill_process(pid, Signal::KILL).unwrap();
                 match (self.draw)(2) {
                     0 => Ok(()),
                     _ => Err(errno(libc::EIO)),
@@ -208,19 +210,19 @@ impl State {
         }
     }
 
-    fn is_lie(&mut self, path: &Path) -> bool {
+    fn ignores_sync(&mut self, path: &Path) -> bool {
         self.sync_count += 1;
-        let is_lie = match self.lie {
-            Lie::None => false,
-            Lie::About(beginning) => is_named(path, beginning),
+        let ignores_sync = match self.ignored_syncs {
+            IgnoredSyncs::None => false,
+            IgnoredSyncs::Of(prefix) => has_prefix(path, prefix),
         };
-        self.lie_count += u64::from(is_lie);
-        is_lie
+        self.ignored_sync_count += u64::from(ignores_sync);
+        ignores_sync
     }
 
     fn sync(&mut self, opened: &Opened, at: Option<u64>) -> io::Result<()> {
-        self.judge(Asked::Sync, (opened.number, &opened.path), at)?;
-        if !self.is_lie(&opened.path) {
+        self.inject(Request::Sync, (opened.number, &opened.path), at)?;
+        if !self.ignores_sync(&opened.path) {
             self.undo.retain(|undo| !undo.is_write_to(opened.number));
         }
         Ok(())
@@ -232,56 +234,59 @@ impl Faults {
         Self {
             aside,
             state: Mutex::new(State {
-                draw: Box::new(dice()),
+                draw: Box::new(random_below()),
                 failure: None,
                 failed: None,
-                asked_after: Vec::new(),
+                later_requests: Vec::new(),
                 delay_ms: 0..0,
                 is_stalled: false,
                 stalled: None,
+                has_blocked: false,
                 is_full: false,
-                bad: None,
-                lie: Lie::None,
+                unreadable: None,
+                ignored_syncs: IgnoredSyncs::None,
                 has_power: true,
                 undo: Vec::new(),
                 sync_count: 0,
-                lie_count: 0,
+                ignored_sync_count: 0,
             }),
             changed: Condvar::new(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics with it")
+        self.state.lock().unwrap()
     }
 
     /// Waits out any delay or stall, and returns the locked state. Fails if the power is off.
-    fn awake(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn admit(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         if !state.delay_ms.is_empty() {
             let Range { start, end } = state.delay_ms;
-            let drawn = start + (state.draw)(end - start);
+            let delay = start + (state.draw)(end - start);
             drop(state);
-            std::thread::sleep(Duration::from_millis(u64::from(drawn)));
+            std::thread::sleep(Duration::from_millis(u64::from(delay)));
             state = self.state();
         }
         let is_waiting = |state: &mut State| state.is_stalled && state.has_power;
         let state = self.changed.wait_while(state, is_waiting);
-        let state = state.expect("nobody panics with it");
+        let state = state.unwrap();
         match state.has_power {
             true => Ok(state),
             false => Err(errno(libc::EIO)),
         }
     }
 
-    /// Like `awake`, but also waits while this particular file is stalled.
-    fn awake_for(&self, opened: &Opened) -> io::Result<MutexGuard<'_, State>> {
+    /// Like `admit`, but also waits while this particular file is stalled.
+    fn admit_for(&self, opened: &Opened) -> io::Result<MutexGuard<'_, State>> {
         let is_waiting = |state: &mut State| {
             let stalled = state.stalled.filter(|_| state.has_power);
-            stalled.is_some_and(|beginning| is_named(&opened.path, beginning))
+            let blocks = stalled.is_some_and(|prefix| has_prefix(&opened.path, prefix));
+            state.has_blocked |= blocks;
+            blocks
         };
-        let state = self.changed.wait_while(self.awake()?, is_waiting);
-        Ok(state.expect("nobody panics with it"))
+        let state = self.changed.wait_while(self.admit()?, is_waiting);
+        Ok(state.unwrap())
     }
 }
 
@@ -294,14 +299,18 @@ impl Faults {
         bytes: &[u8],
         is_durable: bool,
     ) -> io::Result<()> {
-        let mut state = self.awake_for(opened)?;
-        state.judge(Asked::Write, (opened.number, &opened.path), Some(position))?;
+        let mut state = self.admit_for(opened)?;
+        state.inject(
+            Request::Write,
+            (opened.number, &opened.path),
+            Some(position),
+        )?;
         let size = opened.file.metadata()?.len();
         if state.is_full && position + bytes.len() as u64 > size {
             return Err(errno(libc::ENOSPC));
         }
-        let there = size.saturating_sub(position).min(bytes.len() as u64);
-        let mut before = vec![0; there as usize];
+        let existing = size.saturating_sub(position).min(bytes.len() as u64);
+        let mut before = vec![0; existing as usize];
         opened.file.read_exact_at(&mut before, position)?;
         state.undo.push(Undo::Write {
             opened: opened.clone(),
@@ -317,13 +326,13 @@ impl Faults {
     }
 
     pub(crate) fn sync(&self, opened: &Opened) -> io::Result<()> {
-        self.awake_for(opened)?.sync(opened, None)
+        self.admit_for(opened)?.sync(opened, None)
     }
 
     pub(crate) fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.awake()?;
-        state.judge(Asked::Sync, (0, path), None)?;
-        if !state.is_lie(path) {
+        let mut state = self.admit()?;
+        state.inject(Request::Sync, (0, path), None)?;
+        if !state.ignores_sync(path) {
             state.undo.retain(|undo| !undo.is_name_in(path));
         }
         Ok(())
@@ -335,8 +344,8 @@ impl Faults {
         path: &Path,
         make: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut state = self.awake()?;
-        state.judge(Asked::Make, (0, path), None)?;
+        let mut state = self.admit()?;
+        state.inject(Request::Make, (0, path), None)?;
         if state.is_full {
             return Err(errno(libc::ENOSPC));
         }
@@ -346,27 +355,27 @@ impl Faults {
         Ok(made)
     }
 
-    pub(crate) fn cut(&self, opened: &Opened, size: u64) -> io::Result<()> {
-        let mut state = self.awake()?;
+    pub(crate) fn truncate(&self, opened: &Opened, size: u64) -> io::Result<()> {
+        let mut state = self.admit()?;
         let before = opened.file.metadata()?.len();
         if state.is_full && size > before {
             return Err(errno(libc::ENOSPC));
         }
-        let mut gone = vec![0; before.saturating_sub(size) as usize];
-        opened.file.read_exact_at(&mut gone, size.min(before))?;
+        let mut removed = vec![0; before.saturating_sub(size) as usize];
+        opened.file.read_exact_at(&mut removed, size.min(before))?;
         state.undo.push(Undo::Write {
             opened: opened.clone(),
             position: size.min(before),
-            before: gone,
+            before: removed,
             size: before,
         });
         opened.file.set_len(size)
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.awake()?;
+        let mut state = self.admit()?;
         let kept = match to.exists() {
-            true => Some(self.keep(&state, to)?),
+            true => Some(self.set_aside(&state, to)?),
             false => None,
         };
         std::fs::rename(from, to)?;
@@ -376,14 +385,14 @@ impl Faults {
     }
 
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.awake()?;
-        let kept = self.keep(&state, path)?;
+        let mut state = self.admit()?;
+        let kept = self.set_aside(&state, path)?;
         let path = path.to_owned();
         state.undo.push(Undo::Remove { path, kept });
         Ok(())
     }
 
-    fn keep(&self, state: &State, path: &Path) -> io::Result<PathBuf> {
+    fn set_aside(&self, state: &State, path: &Path) -> io::Result<PathBuf> {
         // The name is unique: between two syncs, the undo log only grows until a power cut reverts
         // it all.
         let name = format!("{}-{}", state.sync_count, state.undo.len());
@@ -394,17 +403,17 @@ impl Faults {
 
     /// Fails if the power is off or the range includes the unreadable byte.
     pub(crate) fn read(&self, opened: &Opened, bytes: &Range<u64>) -> io::Result<()> {
-        self.look()?;
-        let is_met =
-            |(beginning, at): (&str, u64)| is_named(&opened.path, beginning) && bytes.contains(&at);
-        match self.state().bad.is_some_and(is_met) {
+        self.check_power()?;
+        let is_hit =
+            |(prefix, at): (&str, u64)| has_prefix(&opened.path, prefix) && bytes.contains(&at);
+        match self.state().unreadable.is_some_and(is_hit) {
             true => Err(errno(libc::EIO)),
             false => Ok(()),
         }
     }
 
     /// Fails if the power is off. Delays and stalls do not affect reads and lookups.
-    pub(crate) fn look(&self) -> io::Result<()> {
+    pub(crate) fn check_power(&self) -> io::Result<()> {
         match self.state().has_power {
             true => Ok(()),
             false => Err(errno(libc::EIO)),
@@ -423,15 +432,15 @@ impl Faults {
     pub(crate) fn fail(&self, failure: Failure) {
         self.set(|state| {
             (state.failure, state.failed) = (Some(failure), None);
-            state.asked_after.clear();
+            state.later_requests.clear();
         });
     }
 
     /// The request that failed, if any, and all later requests on the same file.
-    pub(crate) fn failed(&self) -> Option<(AskedAfter, Vec<AskedAfter>)> {
+    pub(crate) fn failed(&self) -> Option<(Access, Vec<Access>)> {
         let state = self.state();
         let (_, failed) = state.failed?;
-        Some((failed, state.asked_after.clone()))
+        Some((failed, state.later_requests.clone()))
     }
 
     /// Delays every change by a random number of milliseconds in `delay_ms`.
@@ -445,8 +454,13 @@ impl Faults {
     }
 
     /// Blocks writes and syncs only on files with this name prefix.
-    pub(crate) fn stall_files(&self, beginning: Option<&'static str>) {
-        self.set(|state| state.stalled = beginning);
+    pub(crate) fn stall_files(&self, prefix: Option<&'static str>) {
+        self.set(|state| state.stalled = prefix);
+    }
+
+    /// Whether `stall_files` has blocked a request.
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.state().has_blocked
     }
 
     /// While set, growing or creating a file fails with `ENOSPC`.
@@ -455,21 +469,21 @@ impl Faults {
     }
 
     /// Makes position `byte` unreadable in files with this name prefix.
-    pub(crate) fn spoil(&self, beginning: &'static str, byte: u64) {
-        self.set(|state| state.bad = Some((beginning, byte)));
+    pub(crate) fn make_unreadable(&self, prefix: &'static str, byte: u64) {
+        self.set(|state| state.unreadable = Some((prefix, byte)));
     }
 
-    pub(crate) fn lie(&self, lie: Lie) {
-        self.set(|state| state.lie = lie);
+    pub(crate) fn ignore_syncs(&self, ignored_syncs: IgnoredSyncs) {
+        self.set(|state| state.ignored_syncs = ignored_syncs);
     }
 
-    pub(crate) fn lie_count(&self) -> u64 {
-        self.state().lie_count
+    pub(crate) fn ignored_sync_count(&self) -> u64 {
+        self.state().ignored_sync_count
     }
 
     /// Whether all writes to files with this name prefix are durable.
-    pub(crate) fn is_synced(&self, beginning: &str) -> bool {
-        let is_in = |undo: &Undo| matches!(undo, Undo::Write { opened, .. } if is_named(&opened.path, beginning));
+    pub(crate) fn is_synced(&self, prefix: &str) -> bool {
+        let is_in = |undo: &Undo| matches!(undo, Undo::Write { opened, .. } if has_prefix(&opened.path, prefix));
         !self.state().undo.iter().any(is_in)
     }
 
@@ -484,7 +498,7 @@ impl Faults {
             let is_kept = is_write && kept == Kept::Some && (state.draw)(2) == 0;
             if !is_kept {
                 lost_count += 1;
-                undo.back().expect("a disk that the test owns");
+                undo.revert().unwrap();
             }
         }
         drop(state);
@@ -496,8 +510,8 @@ impl Faults {
     pub(crate) fn restore_power(&self) {
         self.set(|state| {
             (state.has_power, state.is_stalled, state.is_full) = (true, false, false);
-            (state.stalled, state.bad) = (None, None);
-            (state.lie, state.failure, state.delay_ms) = (Lie::None, None, 0..0);
+            (state.stalled, state.unreadable) = (None, None);
+            (state.ignored_syncs, state.failure, state.delay_ms) = (IgnoredSyncs::None, None, 0..0);
         });
     }
 }

@@ -1,5 +1,5 @@
-//! File systems of a test's own, that can be filled, frozen, and deprived of power. They need root
-//! and loop devices; elsewhere they say so and prove nothing.
+//! Private ext4 file systems that a test can fill, freeze, or shut down as in a power cut. They
+//! need root and loop devices.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// The journal, and room for all that it holds a second time.
+/// Enough for the journal, and for segments that hold a copy of all its data.
 const SIZE: u64 = 640 << 20;
 
-/// An ext4 in a file, mounted.
+/// A mounted ext4 image.
 pub(crate) struct FileSystem {
     image: PathBuf,
     mount: PathBuf,
@@ -23,11 +23,16 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let why = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(format!("{program} {}: {}", arguments.join(" "), why.trim()))
+    let cause = String::from_utf8_lossy(&output.stderr).into_owned();
+    Err(format!(
+        "{program} {}: {}",
+        arguments.join(" "),
+        cause.trim()
+    ))
 }
 
-/// Patient: what a node that just ended held may be let go a moment later. Whether it is done.
+/// Unmounts `at`, and returns whether that worked. Retries, because the kernel closes the files of a
+/// killed node asynchronously.
 pub(crate) fn unmount(at: &Path) -> bool {
     let at = at.display().to_string();
     let mut tries = 0..50;
@@ -41,7 +46,7 @@ pub(crate) fn unmount(at: &Path) -> bool {
 }
 
 impl FileSystem {
-    /// Makes one for the node of this number, whose directory it will be.
+    /// Creates and mounts a file system, and makes `dir/node-NUMBER` a link to a directory on it.
     fn make(dir: &Path, number: usize, size: u64) -> Result<Self, String> {
         let image = dir.join(format!("image-{number}"));
         let mount = dir.join(format!("mount-{number}"));
@@ -49,8 +54,8 @@ impl FileSystem {
         let file = std::fs::File::create(&image).map_err(io)?;
         file.set_len(size).map_err(io)?;
         std::fs::create_dir(&mount).map_err(io)?;
-        let shown = image.display().to_string();
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", &shown])?;
+        let path = image.display().to_string();
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", &path])?;
         let file_system = Self { image, mount };
         file_system.mount()?;
         let home = file_system.mount.join("home");
@@ -67,8 +72,8 @@ impl FileSystem {
         )
     }
 
-    /// Nothing that it has not on its disk comes there any more, its own journal included, and
-    /// whatever is asked of it fails. What this machine lacks for that is the error.
+    /// Discards all unsynced data, including ext4's own journal, and makes later requests fail.
+    /// Returns an error if this machine cannot do that.
     pub(crate) fn cut_power(&self) -> Result<(), String> {
         // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
         let script = "open(F, '<', $ARGV[0]) or die $!; $how = pack('L', 2); \
@@ -76,10 +81,10 @@ impl FileSystem {
         run("perl", &["-e", script, &self.mount.display().to_string()])
     }
 
-    /// Brings it back as its disk has it. Nobody uses it any more.
+    /// Remounts the file system after `cut_power`. All its files must be closed.
     pub(crate) fn restore_power(&self) {
         self.unmount();
-        self.mount().expect("it was mounted before");
+        self.mount().unwrap();
     }
 
     fn unmount(&self) {
@@ -89,20 +94,20 @@ impl FileSystem {
     pub(crate) fn freeze(&self, is_frozen: bool) {
         let flag = if is_frozen { "-f" } else { "-u" };
         let at = self.mount.display().to_string();
-        run("fsfreeze", &[flag, &at]).expect("it is root's");
+        run("fsfreeze", &[flag, &at]).unwrap();
     }
 
-    /// Takes all the room that is left.
+    /// Uses up all free space, and returns the file that holds it.
     pub(crate) fn fill(&self) -> PathBuf {
         let path = self.mount.join("filling");
         let file = std::fs::File::options()
             .create(true)
             .append(true)
             .open(&path);
-        let mut file = file.expect("it is root's");
+        let mut file = file.unwrap();
         // Allocating is faster than writing.
         for size in [16 << 20, 1 << 20] {
-            let end = || file.metadata().expect("it is open").len();
+            let end = || file.metadata().unwrap().len();
             while fallocate(&file, FallocateFlags::empty(), end(), size).is_ok() {}
         }
         for size in [1 << 20, 4096] {
@@ -121,7 +126,7 @@ impl Drop for FileSystem {
     }
 }
 
-/// None, with a word to whoever reads along, where this machine does not let a test do it.
+/// Mounts one file system per node. Skips the test and returns `None` if this machine cannot.
 pub(crate) fn file_systems(dir: &Path, count: usize) -> Option<Vec<FileSystem>> {
     file_systems_of_size(dir, count, SIZE)
 }
@@ -130,10 +135,8 @@ pub(crate) fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Optio
     let made = (1..=count).map(|number| FileSystem::make(dir, number, size));
     match made.collect() {
         Ok(file_systems) => Some(file_systems),
-        Err(why) => {
-            // Bypasses the harness, which hides the output of passing tests.
-            let text = format!("skipped: cannot mount a file system: {why}\n");
-            let _ = std::io::stderr().write_all(text.as_bytes());
+        Err(cause) => {
+            crate::skip::skip(format!("needs to mount a file system: {cause}"));
             None
         }
     }

@@ -43,30 +43,30 @@ pub(crate) struct FuseDisk {
 }
 
 impl FuseDisk {
-    /// Mounts a disk under `dir`. Prints the reason and returns `None` if FUSE is unavailable.
+    /// Mounts a disk under `dir`. Skips the test and returns `None` if FUSE is unavailable.
     pub(crate) fn mount(dir: &Path) -> Option<Self> {
-        let [behind, aside, at] = ["behind", "aside", "fuse"].map(|name| dir.join(name));
-        for path in [&behind, &aside, &at] {
-            std::fs::create_dir(path).expect("a directory");
+        let [backing, aside, at] = ["backing", "undo", "fuse"].map(|name| dir.join(name));
+        for path in [&backing, &aside, &at] {
+            std::fs::create_dir(path).unwrap();
         }
         let faults = Arc::new(Faults::new(aside));
-        let shown = Shown {
+        let handler = Handler {
             faults: Arc::clone(&faults),
-            names: Mutex::new(Names::new(behind)),
+            inodes: Mutex::new(Inodes::new(backing)),
             opened: Mutex::default(),
             next_handle: AtomicU64::new(1),
         };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("faults".into())];
         config.n_threads = Some(THREAD_COUNT);
-        match fuser::spawn_mount(shown, &at, &config) {
+        match fuser::spawn_mount(handler, &at, &config) {
             Ok(session) => Some(Self {
                 faults,
                 at,
                 session: Some(session),
             }),
-            Err(why) => {
-                println!("skipped: no FUSE here: {why}");
+            Err(cause) => {
+                crate::skip::skip(format!("needs FUSE: {cause}"));
                 None
             }
         }
@@ -85,25 +85,25 @@ impl Drop for FuseDisk {
         if unmount(&self.at)
             && let Some(session) = self.session.take()
         {
-            session.join().expect("it ends as it should");
+            session.join().unwrap();
         }
     }
 }
 
 /// Maps paths to inode numbers and back.
-struct Names {
+struct Inodes {
     paths: BTreeMap<u64, PathBuf>,
     numbers: BTreeMap<PathBuf, u64>,
 }
 
-impl Names {
+impl Inodes {
     fn new(root: PathBuf) -> Self {
-        let mut names = Self {
+        let mut inodes = Self {
             paths: BTreeMap::new(),
             numbers: BTreeMap::new(),
         };
-        assert_eq!(names.number(&root), INodeNo::ROOT.0);
-        names
+        assert_eq!(inodes.number(&root), INodeNo::ROOT.0);
+        inodes
     }
 
     fn number(&mut self, path: &Path) -> u64 {
@@ -130,17 +130,17 @@ impl Names {
 }
 
 /// The handler of the kernel's FUSE requests.
-struct Shown {
+struct Handler {
     faults: Arc<Faults>,
-    names: Mutex<Names>,
+    inodes: Mutex<Inodes>,
     opened: Mutex<BTreeMap<u64, Arc<Opened>>>,
     next_handle: AtomicU64,
 }
 
-impl Shown {
+impl Handler {
     fn path(&self, number: INodeNo) -> io::Result<PathBuf> {
-        let names = self.names.lock().expect("nobody panics with it");
-        let path = names.paths.get(&number.0).cloned();
+        let inodes = self.inodes.lock().unwrap();
+        let path = inodes.paths.get(&number.0).cloned();
         path.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOENT))
     }
 
@@ -149,41 +149,41 @@ impl Shown {
     }
 
     fn number(&self, path: &Path) -> u64 {
-        let mut names = self.names.lock().expect("nobody panics with it");
-        names.number(path)
+        let mut inodes = self.inodes.lock().unwrap();
+        inodes.number(path)
     }
 
     fn opened(&self, handle: FileHandle) -> io::Result<Arc<Opened>> {
-        let opened = self.opened.lock().expect("nobody panics with it");
+        let opened = self.opened.lock().unwrap();
         let opened = opened.get(&handle.0).map(Arc::clone);
         opened.ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
     }
 
     /// Any open handle for this inode, even if the file was unlinked.
-    fn open_one(&self, number: INodeNo) -> Option<Arc<Opened>> {
-        let opened = self.opened.lock().expect("nobody panics with it");
+    fn any_handle(&self, number: INodeNo) -> Option<Arc<Opened>> {
+        let opened = self.opened.lock().unwrap();
         let mut all = opened.values();
         all.find(|opened| opened.number == number.0).map(Arc::clone)
     }
 
-    fn keep(&self, number: u64, path: PathBuf, file: File) -> FileHandle {
+    fn add_handle(&self, number: u64, path: PathBuf, file: File) -> FileHandle {
         let handle = self.next_handle.fetch_add(1, Ordering::Relaxed);
         let file = Arc::new(file);
         let opened = Arc::new(Opened { number, path, file });
-        let mut all = self.opened.lock().expect("nobody panics with it");
+        let mut all = self.opened.lock().unwrap();
         all.insert(handle, opened);
         FileHandle(handle)
     }
 
     fn look_up(&self, path: &Path) -> io::Result<FileAttr> {
-        self.faults.look()?;
+        self.faults.check_power()?;
         let found = std::fs::symlink_metadata(path)?;
         Ok(attributes(self.number(path), &found))
     }
 
-    fn look_at(&self, number: INodeNo) -> io::Result<FileAttr> {
-        self.faults.look()?;
-        let found = match self.open_one(number) {
+    fn stat(&self, number: INodeNo) -> io::Result<FileAttr> {
+        self.faults.check_power()?;
+        let found = match self.any_handle(number) {
             Some(opened) => opened.file.metadata()?,
             None => std::fs::symlink_metadata(self.path(number)?)?,
         };
@@ -191,10 +191,10 @@ impl Shown {
     }
 
     fn open_file(&self, number: INodeNo) -> io::Result<FileHandle> {
-        self.faults.look()?;
+        self.faults.check_power()?;
         let path = self.path(number)?;
         let file = File::options().read(true).write(true).open(&path)?;
-        Ok(self.keep(number.0, path, file))
+        Ok(self.add_handle(number.0, path, file))
     }
 
     fn create_file(&self, path: PathBuf, mode: u32) -> io::Result<(FileAttr, FileHandle)> {
@@ -205,7 +205,7 @@ impl Shown {
         };
         let file = self.faults.make(&path, make)?;
         let attributes = self.look_up(&path)?;
-        let handle = self.keep(attributes.ino.0, path, file);
+        let handle = self.add_handle(attributes.ino.0, path, file);
         Ok((attributes, handle))
     }
 
@@ -214,23 +214,20 @@ impl Shown {
         self.look_up(path)
     }
 
-    fn cut(&self, number: INodeNo, size: u64) -> io::Result<()> {
-        if let Some(opened) = self.open_one(number) {
-            return self.faults.cut(&opened, size);
+    fn truncate(&self, number: INodeNo, size: u64) -> io::Result<()> {
+        if let Some(opened) = self.any_handle(number) {
+            return self.faults.truncate(&opened, size);
         }
         let path = self.path(number)?;
         let file = Arc::new(File::options().read(true).write(true).open(&path)?);
         let number = number.0;
-        self.faults.cut(&Opened { number, path, file }, size)
+        self.faults.truncate(&Opened { number, path, file }, size)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         std::fs::symlink_metadata(path)?;
         self.faults.remove(path)?;
-        self.names
-            .lock()
-            .expect("nobody panics with it")
-            .forget(path);
+        self.inodes.lock().unwrap().forget(path);
         Ok(())
     }
 
@@ -239,17 +236,17 @@ impl Shown {
             return Err(io::Error::from_raw_os_error(libc::EEXIST));
         }
         self.faults.rename(from, to)?;
-        let mut names = self.names.lock().expect("nobody panics with it");
-        names.rename(from, to);
+        let mut inodes = self.inodes.lock().unwrap();
+        inodes.rename(from, to);
         Ok(())
     }
 
     fn list(&self, number: INodeNo) -> io::Result<Vec<(FileType, std::ffi::OsString)>> {
-        self.faults.look()?;
+        self.faults.check_power()?;
         let mut found = Vec::new();
         for entry in std::fs::read_dir(self.path(number)?)? {
             let entry = entry?;
-            let kind = FileType::from_std(entry.file_type()?).expect("a kind that Unix has");
+            let kind = FileType::from_std(entry.file_type()?).unwrap();
             found.push((kind, entry.file_name()));
         }
         found.sort_by(|(_, one), (_, other)| one.cmp(other));
@@ -267,7 +264,7 @@ fn attributes(number: u64, found: &Metadata) -> FileAttr {
         mtime: time(found.modified()),
         ctime: time(found.modified()),
         crtime: time(found.modified()),
-        kind: FileType::from_std(found.file_type()).expect("a kind that Unix has"),
+        kind: FileType::from_std(found.file_type()).unwrap(),
         perm: (found.permissions().mode() & 0o7777) as u16,
         nlink: found.nlink() as u32,
         uid: found.uid(),
@@ -279,7 +276,7 @@ fn attributes(number: u64, found: &Metadata) -> FileAttr {
 }
 
 /// Replies with `$done` on success, or else with the error's errno.
-macro_rules! answer {
+macro_rules! reply_with {
     ($reply:ident, $result:expr, |$found:pat_param| $done:expr) => {
         match $result {
             Ok($found) => $done,
@@ -288,19 +285,19 @@ macro_rules! answer {
     };
 }
 
-impl Filesystem for Shown {
+impl Filesystem for Handler {
     /// Enables asynchronous direct I/O, so that io_uring submissions do not block. Writes that
     /// extend a file still block, which is a limitation of the kernel's FUSE.
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let refused = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
-        refused.map_err(|_| io::Error::other("no asynchronous writes"))
+        refused.map_err(|_| io::Error::other("the kernel lacks FUSE_ASYNC_DIO"))
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let found = self
             .child(parent, name)
             .and_then(|path| self.look_up(&path));
-        answer!(reply, found, |found| reply.entry(
+        reply_with!(reply, found, |found| reply.entry(
             &TTL,
             &found,
             Generation(0)
@@ -308,7 +305,7 @@ impl Filesystem for Shown {
     }
 
     fn getattr(&self, _: &Request, at: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        answer!(reply, self.look_at(at), |found| reply.attr(&TTL, &found));
+        reply_with!(reply, self.stat(at), |found| reply.attr(&TTL, &found));
     }
 
     fn setattr(
@@ -329,9 +326,9 @@ impl Filesystem for Shown {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let cut = size.map_or(Ok(()), |size| self.cut(at, size));
-        let found = cut.and_then(|()| self.look_at(at));
-        answer!(reply, found, |found| reply.attr(&TTL, &found));
+        let truncate = size.map_or(Ok(()), |size| self.truncate(at, size));
+        let found = truncate.and_then(|()| self.stat(at));
+        reply_with!(reply, found, |found| reply.attr(&TTL, &found));
     }
 
     fn mkdir(
@@ -345,12 +342,12 @@ impl Filesystem for Shown {
     ) {
         let made = self.child(parent, name);
         let made = made.and_then(|path| self.make_directory(&path));
-        answer!(reply, made, |made| reply.entry(&TTL, &made, Generation(0)));
+        reply_with!(reply, made, |made| reply.entry(&TTL, &made, Generation(0)));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let removed = self.child(parent, name).and_then(|path| self.remove(&path));
-        answer!(reply, removed, |()| reply.ok());
+        reply_with!(reply, removed, |()| reply.ok());
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -360,7 +357,7 @@ impl Filesystem for Shown {
                     None => self.remove(&path),
                     Some(_) => Err(io::Error::from_raw_os_error(libc::ENOTEMPTY)),
                 });
-        answer!(reply, removed, |()| reply.ok());
+        reply_with!(reply, removed, |()| reply.ok());
     }
 
     fn rename(
@@ -377,11 +374,11 @@ impl Filesystem for Shown {
             let (from, to) = (self.child(parent, name)?, self.child(newparent, newname)?);
             self.rename_file(&from, &to, flags)
         })();
-        answer!(reply, renamed, |()| reply.ok());
+        reply_with!(reply, renamed, |()| reply.ok());
     }
 
     fn open(&self, _: &Request, at: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        answer!(reply, self.open_file(at), |handle| reply
+        reply_with!(reply, self.open_file(at), |handle| reply
             .opened(handle, DIRECT));
     }
 
@@ -397,7 +394,7 @@ impl Filesystem for Shown {
     ) {
         let made = self.child(parent, name);
         let made = made.and_then(|path| self.create_file(path, mode));
-        answer!(reply, made, |(made, handle)| reply.created(
+        reply_with!(reply, made, |(made, handle)| reply.created(
             &TTL,
             &made,
             Generation(0),
@@ -426,7 +423,7 @@ impl Filesystem for Shown {
             bytes.truncate(count);
             Ok::<_, io::Error>(bytes)
         })();
-        answer!(reply, read, |bytes| reply.data(&bytes));
+        reply_with!(reply, read, |bytes| reply.data(&bytes));
     }
 
     fn write(
@@ -444,7 +441,7 @@ impl Filesystem for Shown {
         let is_durable = flags.0 & libc::O_DSYNC != 0;
         let written = self.opened(handle);
         let written = written.and_then(|at| self.faults.write(&at, offset, data, is_durable));
-        answer!(reply, written, |()| reply.written(data.len() as u32));
+        reply_with!(reply, written, |()| reply.written(data.len() as u32));
     }
 
     fn release(
@@ -457,20 +454,20 @@ impl Filesystem for Shown {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let mut opened = self.opened.lock().expect("nobody panics with it");
+        let mut opened = self.opened.lock().unwrap();
         opened.remove(&handle.0);
         reply.ok();
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
         let synced = self.opened(handle).and_then(|at| self.faults.sync(&at));
-        answer!(reply, synced, |()| reply.ok());
+        reply_with!(reply, synced, |()| reply.ok());
     }
 
     fn fsyncdir(&self, _: &Request, at: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let synced = self.path(at);
         let synced = synced.and_then(|path| self.faults.sync_directory(&path));
-        answer!(reply, synced, |()| reply.ok());
+        reply_with!(reply, synced, |()| reply.ok());
     }
 
     fn readdir(
@@ -481,7 +478,7 @@ impl Filesystem for Shown {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        answer!(reply, self.list(at), |found| {
+        reply_with!(reply, self.list(at), |found| {
             for ((kind, name), next) in found.into_iter().zip(1..).skip(offset as usize) {
                 // The inode number is a placeholder; the kernel gets the real one from `lookup`.
                 if reply.add(INodeNo(u64::MAX), next, kind, name) {

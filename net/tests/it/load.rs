@@ -11,6 +11,7 @@ use ringwood_net::client::{Client, Outcome, Pending};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::support::{TIMEOUT, eventually};
 use crate::wire::{Answer, Wire};
 
 const PRODUCER_COUNT: usize = 3;
@@ -33,18 +34,18 @@ pub(crate) struct Load {
     runtime: Runtime,
     shared: Arc<Shared>,
     producers: Vec<JoinHandle<Vec<Outcome>>>,
-    begun: Instant,
+    started: Instant,
 }
 
 /// The totals of a finished load.
-pub(crate) struct Sum {
+pub(crate) struct Totals {
     pub(crate) acknowledged_count: usize,
     pub(crate) record_count: usize,
     /// Acknowledged records per second, averaged over the whole run including outages.
     pub(crate) rate: f64,
 }
 
-impl std::fmt::Display for Sum {
+impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self {
             acknowledged_count,
@@ -67,7 +68,7 @@ impl Load {
     /// Starts producers that each keep one append in flight and sleep for `pause` after sending it.
     /// A zero `pause` means full speed.
     pub(crate) fn paced(endpoints: Vec<String>, pause: Duration) -> Self {
-        let runtime = Runtime::new().expect("a runtime");
+        let runtime = Runtime::new().unwrap();
         let shared = Arc::new(Shared::default());
         let producers = (0..PRODUCER_COUNT).map(|producer| {
             let (endpoints, shared) = (endpoints.clone(), Arc::clone(&shared));
@@ -90,20 +91,14 @@ impl Load {
             endpoints,
             runtime,
             shared,
-            begun: Instant::now(),
+            started: Instant::now(),
         }
     }
 
     /// Waits for 200 more acknowledgements, so that the next fault hits a working cluster.
     pub(crate) fn wait_for_progress(&self) {
-        let (before, begun) = (self.acknowledged_count(), Instant::now());
-        while self.acknowledged_count() < before + 200 {
-            assert!(
-                begun.elapsed() < Duration::from_secs(60),
-                "nothing is acknowledged any more"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let target = self.acknowledged_count() + 200;
+        eventually("acknowledgements", || self.acknowledged_count() >= target);
     }
 
     /// Number of appends acknowledged so far.
@@ -118,15 +113,15 @@ impl Load {
 
     /// Stops the producers and checks every replica against their outcomes. All nodes must be
     /// running.
-    pub(crate) fn judge(self) -> Sum {
+    pub(crate) fn check(self) -> Totals {
         let acknowledged_count = self.acknowledged_count();
-        let rate = acknowledged_count as f64 / self.begun.elapsed().as_secs_f64();
+        let rate = acknowledged_count as f64 / self.started.elapsed().as_secs_f64();
         self.shared.stop.store(true, Ordering::Relaxed);
         let end = |producer| self.runtime.block_on(producer);
         let outcomes: Vec<Vec<Outcome>> = self
             .producers
             .into_iter()
-            .map(|producer| end(producer).expect("a producer does not panic"))
+            .map(|producer| end(producer).unwrap())
             .collect();
 
         let acknowledged: Vec<(usize, u64, u64)> = outcomes
@@ -143,14 +138,14 @@ impl Load {
             .collect();
         assert!(
             acknowledged.len() > 1_000,
-            "the load was real: {}",
+            "only {} appends were acknowledged",
             acknowledged.len()
         );
         let end = acknowledged
             .iter()
             .map(|(_, _, offset)| offset + 1)
             .max()
-            .expect("some");
+            .unwrap();
         let (first_bytes, records) = read_all(&self.endpoints[0], end);
 
         for (producer, number, offset) in &acknowledged {
@@ -164,10 +159,10 @@ impl Load {
         let mut next: BTreeMap<String, u64> = BTreeMap::new();
         for record in &records {
             let text = String::from_utf8_lossy(record).into_owned();
-            let (producer, number) = text.rsplit_once(" record ").expect("as it was made");
-            let number: u64 = number.parse().expect("as it was made");
+            let (producer, number) = text.rsplit_once(" record ").unwrap();
+            let number: u64 = number.parse().unwrap();
             let least = next.entry(producer.to_owned()).or_default();
-            assert!(number >= *least, "{text}: doubled or out of order");
+            assert!(number >= *least, "{text}: duplicated or out of order");
             *least = number + 1;
         }
         for endpoint in &self.endpoints[1..] {
@@ -175,11 +170,11 @@ impl Load {
             let common = bytes.len().min(first_bytes.len());
             assert!(
                 bytes[..common] == first_bytes[..common],
-                "{endpoint} holds other bytes"
+                "the replica at {endpoint} differs"
             );
             assert!(others[..end as usize] == records[..end as usize]);
         }
-        Sum {
+        Totals {
             acknowledged_count: acknowledged.len(),
             record_count: records.len(),
             rate,
@@ -204,7 +199,7 @@ async fn produce(
     let in_flight = if pause.is_zero() { IN_FLIGHT } else { 1 };
     while !shared.stop.load(Ordering::Relaxed) {
         if pending.len() >= in_flight {
-            let outcome = pending.pop_front().expect("it is full").await;
+            let outcome = pending.pop_front().unwrap().await;
             if let Outcome::Committed { offset, .. } = outcome {
                 shared.end.fetch_max(offset + 1, Ordering::SeqCst);
                 shared.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -229,27 +224,24 @@ async fn produce(
 
 /// Reads one node's committed log up to at least `end`. Returns the raw blocks and the records.
 fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut wire = Wire::greet(endpoint);
     let (mut bytes, mut records) = (Vec::new(), Vec::new());
     while (records.len() as u64) < end {
         wire.fetch(GROUP, records.len() as u64, ReadMode::AnyReplica);
         let Answer::Fetch(reply, found) = wire.receive() else {
-            panic!("a fetch is answered")
+            panic!("expected a fetch reply")
         };
         // On a lagging replica, the offset is briefly past the end.
         if reply.outcome != 1 || found.records.is_empty() {
-            assert!(
-                begun.elapsed() < Duration::from_secs(60),
-                "{endpoint} lags: {reply:?}"
-            );
+            assert!(started.elapsed() < TIMEOUT, "{endpoint} lags: {reply:?}");
             std::thread::sleep(Duration::from_millis(20));
             continue;
         }
         assert_eq!(
             found.records[0].0,
             records.len() as u64,
-            "reads go on where they ended"
+            "the reply starts at the wrong offset"
         );
         records.extend(found.records.into_iter().map(|(_, record)| record));
         bytes.extend(found.bytes);

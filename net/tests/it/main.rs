@@ -19,6 +19,7 @@ mod repair;
 mod skip;
 mod slow_links;
 mod smoke;
+mod support;
 mod tails;
 mod trim;
 mod wire;

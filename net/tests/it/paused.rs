@@ -1,38 +1,32 @@
 //! Pauses a real node process, as SIGSTOP or a VM migration would. The pause must not count against
 //! the timeouts of clients that sent their data in time.
 
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::Append;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::log::block::write_record;
 use ringwood_net::{Layout, VoterAddress, init};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::processes::{Processes, free_addresses};
+use crate::support::{eventually, tempdir, wait_for};
 use crate::wire::{Answer, Wire};
 
 /// Longer than the timeout for receiving one frame.
-const FREEZE: Duration = Duration::from_secs(12);
+const PAUSE: Duration = Duration::from_secs(12);
 /// Size of the record that the pause interrupts. It exceeds the socket buffers.
 const RECORD_SIZE: usize = 1 << 20;
 /// Bytes of the append sent before the pause. The rest follows in pieces, `PIECE_PAUSE` apart.
 const BEFORE_SIZE: usize = 64 << 10;
 const PIECE_SIZE: usize = 128 << 10;
 const PIECE_PAUSE: Duration = Duration::from_millis(50);
-const STRANGER_COUNT: usize = 400;
+/// Connections that send their handshake during the pause.
+const WAITING_COUNT: usize = 400;
 /// Fits in the listen backlog, but twice this exceeds the limit on connections awaiting a
 /// handshake.
-const CROWD_COUNT: usize = 900;
-
-fn signal(process: u32, name: &str) {
-    let status = Command::new("kill")
-        .args([name, &process.to_string()])
-        .status()
-        .expect("a signal is sent");
-    assert!(status.success());
-}
+const BURST_COUNT: usize = 900;
 
 fn hello() -> Hello {
     Hello {
@@ -44,15 +38,15 @@ fn hello() -> Hello {
 }
 
 /// One node in a process of its own.
-struct Frozen {
+struct SingleNode {
     processes: Processes,
     address: String,
     _home: tempfile::TempDir,
 }
 
-impl Frozen {
+impl SingleNode {
     fn start() -> Self {
-        let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let home = tempdir();
         let address = free_addresses(1).remove(0).to_string();
         let layout = Layout {
             cluster: "frozen".into(),
@@ -64,7 +58,7 @@ impl Frozen {
             logs: vec!["log-0".into()],
         };
         let dir = home.path().join("node-1");
-        init(&dir, &layout).expect("a new directory");
+        init(&dir, &layout).unwrap();
         Self {
             processes: Processes::start(vec![dir]),
             address,
@@ -72,44 +66,46 @@ impl Frozen {
         }
     }
 
-    fn process(&self) -> u32 {
-        self.processes.children[0].id()
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.processes.children[0])
+    }
+
+    /// Returns once the process has stopped.
+    fn pause(&self) {
+        kill_process(self.pid(), Signal::STOP).unwrap();
+        waitpid(Some(self.pid()), WaitOptions::UNTRACED).unwrap();
+    }
+
+    fn resume(&self) {
+        kill_process(self.pid(), Signal::CONT).unwrap();
     }
 
     /// Waits until the node listens and leads, and returns a client connection.
     fn leader(&self) -> Wire {
-        let begun = Instant::now();
-        while std::net::TcpStream::connect(&self.address).is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(20), "it starts");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let mut wire = Wire::greet(&self.address);
-        while wire.status().groups[0].state != 1 {
-            assert!(begun.elapsed() < Duration::from_secs(20), "it leads");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let mut wire = wait_for("a handshake", || Wire::try_greet(&self.address));
+        eventually("a leader", || wire.status().groups[0].state == 1);
         wire
     }
 }
 
 /// Opens `count` connections without sending a handshake.
-fn strangers(address: &str, count: usize) -> Vec<Wire> {
+fn open_connections(address: &str, count: usize) -> Vec<Wire> {
     (0..count).map(|_| Wire::connect(address)).collect()
 }
 
-fn assert_welcome(strangers: Vec<Wire>) {
-    for mut stranger in strangers {
-        let answer = stranger.receive();
+fn assert_welcome(wires: Vec<Wire>) {
+    for mut wire in wires {
+        let answer = wire.receive();
         assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
     }
 }
 
 #[test]
 fn a_process_pause_does_not_time_out_clients() {
-    let frozen = Frozen::start();
-    let (process, address) = (frozen.process(), &frozen.address);
-    let mut writer = frozen.leader();
-    let mut strangers = strangers(address, STRANGER_COUNT);
+    let node = SingleNode::start();
+    let address = &node.address;
+    let mut writer = node.leader();
+    let mut waiting = open_connections(address, WAITING_COUNT);
     let mut payload = Vec::new();
     write_record(&mut payload, &vec![7; RECORD_SIZE]);
     let append = Append {
@@ -121,41 +117,42 @@ fn a_process_pause_does_not_time_out_clients() {
     };
     let frame = writer.frame(&append, &payload);
     writer.send_bytes(&frame[..BEFORE_SIZE]);
-    std::thread::sleep(Duration::from_millis(200));
+    // A round trip on a later connection, so that the node has accepted the others and read the bytes.
+    Wire::greet(address).status();
 
-    signal(process, "-STOP");
-    for stranger in &mut strangers {
-        stranger.send(&hello());
+    node.pause();
+    for wire in &mut waiting {
+        wire.send(&hello());
     }
-    std::thread::sleep(FREEZE);
-    signal(process, "-CONT");
+    std::thread::sleep(PAUSE);
+    node.resume();
     for piece in frame[BEFORE_SIZE..].chunks(PIECE_SIZE) {
         writer.send_bytes(piece);
         std::thread::sleep(PIECE_PAUSE);
     }
     let answer = writer.receive();
     let Answer::Append(reply) = answer else {
-        panic!("the append is whole by now")
+        panic!("expected an append reply: {answer:?}")
     };
     assert_eq!((reply.outcome, reply.offset), (1, 0));
-    assert_welcome(strangers);
+    assert_welcome(waiting);
 }
 
 /// Models all clients of a dead node failing over to this one while it is paused.
 #[test]
 fn a_burst_of_connections_during_a_pause_is_accepted() {
-    let frozen = Frozen::start();
-    let (process, address) = (frozen.process(), &frozen.address);
-    let _leader = frozen.leader();
-    let mut first = strangers(address, CROWD_COUNT);
-    signal(process, "-STOP");
+    let node = SingleNode::start();
+    let address = &node.address;
+    let _leader = node.leader();
+    let mut first = open_connections(address, BURST_COUNT);
+    node.pause();
     // Connect before the others send, so that the node handles its listener first when it resumes.
-    let _silent = strangers(address, 1);
+    let _silent = open_connections(address, 1);
     first.iter_mut().for_each(|wire| wire.send(&hello()));
-    let mut second = strangers(address, CROWD_COUNT);
+    let mut second = open_connections(address, BURST_COUNT);
     second.iter_mut().for_each(|wire| wire.send(&hello()));
-    std::thread::sleep(Duration::from_millis(200));
-    signal(process, "-CONT");
+
+    node.resume();
     assert_welcome(first);
     assert_welcome(second);
 }

@@ -12,24 +12,26 @@ use ringwood_net::ring::AlignedBuffer;
 use crate::cycles::cycle_count;
 use crate::file_system::file_systems;
 use crate::load::Load;
-use crate::processes::{Processes, dice, make_homes};
+use crate::processes::{Processes, init_cluster, random_below};
+use crate::skip::skip;
+use crate::support::tempdir;
 
 /// Default number of power-cut cycles. `POWER_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 5;
 
 #[test]
 fn nothing_acknowledged_is_lost_to_power_cuts() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let home = tempdir();
     let Some(file_systems) = file_systems(home.path(), 3) else {
         return;
     };
     let dirs: Vec<_> = (1..=3)
         .map(|number| home.path().join(format!("node-{number}")))
         .collect();
-    let endpoints = make_homes(&dirs);
+    let endpoints = init_cluster(&dirs);
     let mut processes = Processes::start(dirs);
     let load = Load::start(endpoints);
-    let mut draw = dice();
+    let mut draw = random_below();
     let cycle_count = cycle_count("POWER_CYCLES", CYCLE_COUNT);
     let mut cut_count = 0;
     for cycle in 0..cycle_count {
@@ -39,15 +41,14 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
         let victim_count = [1, 1, 2, 1, 3][cycle % 5];
         let victims: Vec<usize> = (0..victim_count).map(|more| (first + more) % 3).collect();
         for victim in &victims {
-            if let Err(why) = file_systems[*victim].cut_power() {
-                assert_eq!(cut_count, 0, "{why}");
-                crate::skip::skip(format!("cannot shut down a file system: {why}"));
-                return;
+            if let Err(cause) = file_systems[*victim].cut_power() {
+                assert_eq!(cut_count, 0, "{cause}");
+                return skip(format!("needs to shut down a file system: {cause}"));
             }
             cut_count += 1;
         }
         for victim in &victims {
-            processes.end(*victim);
+            processes.kill_if_running(*victim);
             file_systems[*victim].restore_power();
         }
         for victim in victims {
@@ -55,9 +56,10 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
         }
     }
     load.wait_for_progress();
-    let sum = load.judge();
-    println!("{cycle_count} cycles, {cut_count} cuts of power, {sum}");
-    assert!(sum.acknowledged_count > 1_000, "the load was real: {sum}");
+    println!(
+        "{cycle_count} cycles, {cut_count} power cuts, {}",
+        load.check()
+    );
 }
 
 /// One write for each of 200 logs: a sector filled with `byte`, at `position` of the first segment.
@@ -79,28 +81,27 @@ fn sectors(position: u64, byte: u8) -> Vec<SegmentWrite> {
 
 #[test]
 fn segment_writes_that_share_one_sync_survive_a_power_cut() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let home = tempdir();
     let Some(file_systems) = file_systems(home.path(), 1) else {
         return;
     };
     let home = home.path().join("node-1");
     let cuts = [(0, 1), (4096, 2), (4096, 3)];
     for (cycle, (position, byte)) in cuts.into_iter().enumerate() {
-        let directory = Directory::open(&home, Access::Direct).expect("it is there");
+        let directory = Directory::open(&home, Access::Direct).unwrap();
         let stored = directory.store_together(sectors(position, byte));
-        stored.synced.expect("there is room");
+        stored.synced.unwrap();
         assert!(stored.writes.iter().all(|write| write.result.is_ok()));
-        if let Err(why) = file_systems[0].cut_power() {
-            assert_eq!(cycle, 0, "{why}");
-            crate::skip::skip(format!("cannot shut down a file system: {why}"));
-            return;
+        if let Err(cause) = file_systems[0].cut_power() {
+            assert_eq!(cycle, 0, "{cause}");
+            return skip(format!("needs to shut down a file system: {cause}"));
         }
         drop((stored.writes, directory));
         file_systems[0].restore_power();
-        let directory = Directory::open(&home, Access::Direct).expect("it is there");
+        let directory = Directory::open(&home, Access::Direct).unwrap();
         for group in 0..200 {
             let found = std::fs::read(directory.segment_path(GroupId(group), 0));
-            let found = found.expect("its name is stored too");
+            let found = found.expect("the directory entry is durable");
             let mut expected = vec![1; 4096];
             expected.resize(4096 * (1 + usize::from(cycle > 0)), byte);
             assert!(

@@ -6,21 +6,20 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use ringwood_net::{Layout, Node, VoterAddress, init};
 
+use crate::support::wait_for;
+
 /// The environment variable that gives a child process its node directory.
 const SERVE: &str = "RINGWOOD_TEST_SERVE";
 
-/// Not a test: the entry point of the child processes.
 #[test]
-fn serve_if_told() {
-    let Ok(dir) = std::env::var(SERVE) else {
-        return;
-    };
+#[ignore = "not a test: the entry point of the child processes"]
+fn child_main() {
+    let dir = std::env::var(SERVE).expect("only `Processes` runs this");
     // A disk fault may prevent startup or stop the node. The parent decides whether that was
     // expected.
     let ended = match Node::builder(dir).start() {
@@ -37,69 +36,67 @@ fn serve_if_told() {
 pub(crate) struct Processes {
     dirs: Vec<PathBuf>,
     /// Each node's stderr, across all its restarts.
-    said: Vec<File>,
+    stderr: Vec<File>,
     pub(crate) children: Vec<Child>,
 }
 
 impl Processes {
-    fn spawn(dir: &Path, said: &File) -> Child {
-        Command::new(std::env::current_exe().expect("this binary"))
-            .args(["--exact", "processes::serve_if_told", "--nocapture"])
+    fn spawn(dir: &Path, stderr: &File) -> Child {
+        Command::new(std::env::current_exe().unwrap())
+            .args([
+                "--exact",
+                "processes::child_main",
+                "--ignored",
+                "--nocapture",
+            ])
             .env(SERVE, dir)
             .stdout(Stdio::null())
-            .stderr(said.try_clone().expect("a descriptor"))
+            .stderr(stderr.try_clone().unwrap())
             .spawn()
-            .expect("a process")
+            .unwrap()
     }
 
     pub(crate) fn start(dirs: Vec<PathBuf>) -> Self {
-        let said = dirs.iter().map(|_| tempfile::tempfile().expect("a file"));
-        let said: Vec<File> = said.collect();
-        let children = dirs.iter().zip(&said);
-        let children = children.map(|(dir, said)| Self::spawn(dir, said)).collect();
+        let stderr = dirs.iter().map(|_| tempfile::tempfile().unwrap());
+        let stderr: Vec<File> = stderr.collect();
+        let children = dirs.iter().zip(&stderr);
+        let children = children
+            .map(|(dir, stderr)| Self::spawn(dir, stderr))
+            .collect();
         Self {
             dirs,
-            said,
+            stderr,
             children,
         }
     }
 
     /// Kills a node. Panics if it has already exited, because that means it failed on its own.
     pub(crate) fn kill(&mut self, position: usize) {
-        let ended = self.children[position].try_wait().expect("our child");
+        let ended = self.children[position].try_wait().unwrap();
         assert_eq!(ended, None, "node {position} ended before it was killed");
-        self.end(position);
+        self.kill_if_running(position);
     }
 
-    /// Kills a node, whether it runs or not.
-    pub(crate) fn end(&mut self, position: usize) {
-        self.children[position].kill().expect("it runs");
-        self.children[position]
-            .wait()
-            .expect("it is this process's child");
+    /// Kills a node, unless it has exited already.
+    pub(crate) fn kill_if_running(&mut self, position: usize) {
+        self.children[position].kill().unwrap();
+        self.children[position].wait().unwrap();
     }
 
     pub(crate) fn restart(&mut self, position: usize) {
-        self.children[position] = Self::spawn(&self.dirs[position], &self.said[position]);
+        self.children[position] = Self::spawn(&self.dirs[position], &self.stderr[position]);
     }
 
-    /// Waits for a node to exit by itself. Returns its exit code and the time waited.
-    pub(crate) fn wait_for_end(&mut self, position: usize) -> (Option<i32>, Duration) {
-        let begun = Instant::now();
-        loop {
-            if let Some(status) = self.children[position].try_wait().expect("our child") {
-                return (status.code(), begun.elapsed());
-            }
-            let patience = Duration::from_secs(30);
-            assert!(begun.elapsed() < patience, "node {position} does not end");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+    /// Waits for a node to exit by itself, and returns its exit code.
+    pub(crate) fn wait_for_exit(&mut self, position: usize) -> Option<i32> {
+        let child = &mut self.children[position];
+        wait_for("the node's exit", || child.try_wait().unwrap()).code()
     }
 
-    pub(crate) fn said(&self, position: usize) -> String {
-        let mut said = vec![0; 1 << 20];
-        let size = self.said[position].read_at(&mut said, 0).expect("readable");
-        String::from_utf8_lossy(&said[..size]).into_owned()
+    pub(crate) fn stderr(&self, position: usize) -> String {
+        let mut stderr = vec![0; 1 << 20];
+        let size = self.stderr[position].read_at(&mut stderr, 0).unwrap();
+        String::from_utf8_lossy(&stderr[..size]).into_owned()
     }
 }
 
@@ -107,7 +104,7 @@ impl Drop for Processes {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for position in 0..self.dirs.len() {
-                eprintln!("node {position} said:\n{}", self.said(position));
+                eprintln!("stderr of node {position}:\n{}", self.stderr(position));
             }
         }
         for child in &mut self.children {
@@ -120,16 +117,16 @@ impl Drop for Processes {
 /// Addresses that were free a moment ago.
 pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
     let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port"))
+        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap())
         .collect();
     listeners
         .iter()
-        .map(|listener| listener.local_addr().expect("bound"))
+        .map(|listener| listener.local_addr().unwrap())
         .collect()
 }
 
 /// Initialises `dirs` as the nodes of one cluster, and returns their addresses.
-pub(crate) fn make_homes(dirs: &[PathBuf]) -> Vec<String> {
+pub(crate) fn init_cluster(dirs: &[PathBuf]) -> Vec<String> {
     let addresses = free_addresses(dirs.len());
     let voters: Vec<VoterAddress> = (1..)
         .zip(&addresses)
@@ -145,14 +142,14 @@ pub(crate) fn make_homes(dirs: &[PathBuf]) -> Vec<String> {
             voters: voters.clone(),
             logs: vec!["log-0".into()],
         };
-        init(dir, &layout).expect("a new directory");
+        init(dir, &layout).unwrap();
     }
     addresses.iter().map(ToString::to_string).collect()
 }
 
 /// Returns a generator of random numbers below a bound. The seed differs between runs, because the
 /// checked invariants must hold for any timing.
-pub(crate) fn dice() -> impl FnMut(u32) -> u32 {
+pub(crate) fn random_below() -> impl FnMut(u32) -> u32 {
     let mut rng = SplitMix64::seed_from_u64(std::process::id().into());
     move |bound| rng.next_u32() % bound
 }

@@ -8,10 +8,12 @@ use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome, Status};
 use ringwood_net::{Cluster, ClusterOptions};
 
+use crate::support::{TIMEOUT, eventually, tempdir};
+
 const RECORD_SIZE: usize = 200_000;
 const RECORD_COUNT: u64 = 60;
 /// The position of the node whose files are corrupted.
-const BAD: usize = 1;
+const CORRUPTED: usize = 1;
 
 fn record(number: u64) -> Vec<u8> {
     (0..RECORD_SIZE)
@@ -21,8 +23,8 @@ fn record(number: u64) -> Vec<u8> {
 
 /// The segments of a node's directory.
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    let log = std::fs::read_dir(dir.join("log-1")).expect("the log has segments");
-    let mut files: Vec<PathBuf> = log.map(|entry| entry.expect("readable").path()).collect();
+    let log = std::fs::read_dir(dir.join("log-1")).unwrap();
+    let mut files: Vec<PathBuf> = log.map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files
 }
@@ -33,10 +35,10 @@ async fn read_all(client: &Client) {
     while at < RECORD_COUNT {
         let wait = Duration::ZERO;
         let fetched = client.fetch("log-0", at, 1 << 20, wait, ReadMode::AnyReplica);
-        let fetched = fetched.await.expect("somebody has it");
+        let fetched = fetched.await.unwrap();
         for found in fetched.records {
             assert_eq!(found.offset, at);
-            assert!(found.bytes == record(at), "record {at} is another");
+            assert!(found.bytes == record(at), "record {at} differs");
             at += 1;
         }
     }
@@ -45,68 +47,70 @@ async fn read_all(client: &Client) {
 /// Requests a scrub, waits until `node` has finished it and repaired all damage, and returns its
 /// status.
 async fn scrub(client: &Client, node: &str) -> Status {
-    let account = |reports: Vec<ringwood_net::client::NodeReport>| {
+    let status_in = |reports: Vec<ringwood_net::client::NodeReport>| {
         let report = reports.into_iter().find(|report| report.name == node);
-        *report.expect("it is known").result.expect("it answers")
+        *report.unwrap().result.unwrap()
     };
-    let before = account(client.scrub().await).scrub_passes;
-    let begun = Instant::now();
+    let before = status_in(client.scrub().await).scrub_passes;
+    let started = Instant::now();
     loop {
-        let status = account(client.status().await);
+        let status = status_in(client.status().await);
         let is_over = status.scrub_passes > before;
         if is_over && status.damage_found == status.damage_healed {
             return status;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{status:?}");
+        assert!(started.elapsed() < TIMEOUT, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[test]
 fn corrupt_segments_are_repaired_from_peers() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let mut cluster =
-        Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster starts");
+    let dir = tempdir();
+    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
     let endpoints: Vec<String> = cluster
         .nodes()
         .iter()
         .flatten()
         .map(|node| node.address().to_string())
         .collect();
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let client = runtime
         .block_on(Client::builder().endpoints(endpoints).connect())
-        .expect("it runs");
+        .unwrap();
     runtime.block_on(async {
         for number in 0..RECORD_COUNT {
             let outcome = client.enqueue("log-0", record(number)).await.await;
             assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         }
     });
-    let name = format!("node-{}", BAD + 1);
-    let (segment, begun) = (format!("{name}/log-1/segment-00000000"), Instant::now());
-    while std::fs::metadata(dir.path().join(&segment)).map_or(0, |it| it.len()) < 9_000_000 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "no segment");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    cluster.stop_node(BAD).expect("it ran");
+    let name = format!("node-{}", CORRUPTED + 1);
+    let segment = dir.path().join(format!("{name}/log-1/segment-00000000"));
+    eventually("the segment", || {
+        std::fs::metadata(&segment).is_ok_and(|it| it.len() >= 9_000_000)
+    });
+    cluster.stop_node(CORRUPTED).unwrap();
     for file in segments(&dir.path().join(&name)) {
-        let mut bytes = std::fs::read(&file).expect("readable");
+        let mut bytes = std::fs::read(&file).unwrap();
         // Corrupt a block, not the header, which the node would already check at startup.
         let at = bytes.len() / 2;
         bytes[at] ^= 1;
-        std::fs::write(&file, bytes).expect("writable");
+        std::fs::write(&file, bytes).unwrap();
     }
-    cluster.start_node(BAD).expect("it starts again");
+    cluster.start_node(CORRUPTED).unwrap();
     runtime.block_on(async {
         read_all(&client).await;
         let status = scrub(&client, &name).await;
-        assert!(status.damage_found > 0, "what was spoilt is found");
+        assert!(status.damage_found > 0, "the scrub missed the corruption");
         assert!(status.alarms.is_empty(), "{:?}", status.alarms);
         let found = status.damage_found;
         read_all(&client).await;
-        assert_eq!(scrub(&client, &name).await.damage_found, found, "once");
+        assert_eq!(
+            scrub(&client, &name).await.damage_found,
+            found,
+            "the second scrub found more"
+        );
         client.close().await;
     });
-    cluster.stop().expect("it ran");
+    cluster.stop().unwrap();
 }

@@ -12,6 +12,7 @@ use ringwood_net::client::{Client, Outcome};
 use ringwood_net::{Layout, Node, VoterAddress, init};
 
 use crate::processes::free_addresses;
+use crate::support::{TIMEOUT, tempdir};
 use crate::wire::{Answer, Wire};
 
 const RECORD_SIZE: usize = 1_000_000;
@@ -20,44 +21,44 @@ const RECORD_COUNT: u64 = 10;
 
 /// The simulated link to the third node.
 #[derive(Debug)]
-struct Way {
+struct Link {
     /// Each connection is closed after this many bytes.
     break_size: usize,
     /// Transmission time per byte. All connections share this bandwidth.
-    byte_span: Duration,
+    time_per_byte: Duration,
     traffic: Mutex<Traffic>,
 }
 
 #[derive(Debug)]
 struct Traffic {
-    passed_size: usize,
+    forwarded_size: usize,
     free_at: Instant,
 }
 
-impl Way {
-    fn new(break_size: usize, byte_span: Duration) -> Arc<Self> {
+impl Link {
+    fn new(break_size: usize, time_per_byte: Duration) -> Arc<Self> {
         let traffic = Mutex::new(Traffic {
-            passed_size: 0,
+            forwarded_size: 0,
             free_at: Instant::now(),
         });
         Arc::new(Self {
             break_size,
-            byte_span,
+            time_per_byte,
             traffic,
         })
     }
 
-    fn passed_size(&self) -> usize {
-        self.traffic.lock().expect("nobody panics").passed_size
+    fn forwarded_size(&self) -> usize {
+        self.traffic.lock().unwrap().forwarded_size
     }
 
     /// Sleeps for the time that `size` bytes take on the link, queued behind other connections'
     /// data.
-    fn carry(&self, size: usize) {
-        let mut traffic = self.traffic.lock().expect("nobody panics");
-        traffic.passed_size += size;
+    fn transmit(&self, size: usize) {
+        let mut traffic = self.traffic.lock().unwrap();
+        traffic.forwarded_size += size;
         let begin = traffic.free_at.max(Instant::now());
-        traffic.free_at = begin + self.byte_span * size as u32;
+        traffic.free_at = begin + self.time_per_byte * size as u32;
         let end = traffic.free_at;
         drop(traffic);
         thread::sleep(end.saturating_duration_since(Instant::now()));
@@ -69,20 +70,20 @@ fn record(number: u64) -> Vec<u8> {
     (0..RECORD_SIZE).map(byte).collect()
 }
 
-/// Starts a TCP proxy to `target` over `way`, and returns its address.
-fn relay(way: Arc<Way>, target: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let address = listener.local_addr().expect("bound");
+/// Starts a TCP proxy to `target` over `link`, and returns its address.
+fn proxy(link: Arc<Link>, target: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let address = listener.local_addr().unwrap();
     thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            if let Ok(called) = TcpStream::connect(target) {
-                let back = (called.try_clone(), caller.try_clone());
-                let way = way.clone();
+        for client in listener.incoming().flatten() {
+            if let Ok(server) = TcpStream::connect(target) {
+                let back = (server.try_clone(), client.try_clone());
+                let link = link.clone();
                 thread::spawn(move || {
-                    pass(caller, called, way.break_size, |size| way.carry(size));
+                    forward(client, server, link.break_size, |size| link.transmit(size));
                 });
-                if let (Ok(called), Ok(caller)) = back {
-                    thread::spawn(move || pass(called, caller, usize::MAX, |_| {}));
+                if let (Ok(server), Ok(client)) = back {
+                    thread::spawn(move || forward(server, client, usize::MAX, |_| {}));
                 }
             }
         }
@@ -91,32 +92,32 @@ fn relay(way: Arc<Way>, target: SocketAddr) -> SocketAddr {
 }
 
 /// Forwards at most `left` bytes, then shuts down both sockets.
-fn pass(mut from: TcpStream, mut to: TcpStream, mut left: usize, carry: impl Fn(usize)) {
+fn forward(mut from: TcpStream, mut to: TcpStream, mut left: usize, transmit: impl Fn(usize)) {
     let mut piece = vec![0; 16 << 10];
-    let mut pass_one = || -> io::Result<bool> {
+    let mut forward_one = || -> io::Result<bool> {
         let size = from.read(&mut piece)?.min(left);
-        carry(size);
+        transmit(size);
         to.write_all(&piece[..size])?;
         left -= size;
         Ok(size > 0)
     };
-    while pass_one().is_ok_and(|is_open| is_open) {}
+    while forward_one().is_ok_and(|is_open| is_open) {}
     for side in [from, to] {
         let _ = side.shutdown(Shutdown::Both);
     }
 }
 
-/// Starts the third node with an empty log, and waits until it has caught up over `way`.
-async fn catch_up_over(way: &Arc<Way>) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+/// Starts the third node with an empty log, and waits until it has caught up over `link`.
+async fn catch_up_over(link: &Arc<Link>) {
+    let dir = tempdir();
     let addresses = free_addresses(3);
-    let way_to_third = relay(way.clone(), addresses[2]);
+    let link_to_third = proxy(link.clone(), addresses[2]);
     let home = |number: usize| dir.path().join(format!("node-{number}"));
     for number in 1..=3 {
         let voter = |(other, address): (usize, &SocketAddr)| VoterAddress {
             name: format!("node-{other}"),
             address: match (number, other) {
-                (1 | 2, 3) => way_to_third.to_string(),
+                (1 | 2, 3) => link_to_third.to_string(),
                 _ => address.to_string(),
             },
         };
@@ -126,13 +127,13 @@ async fn catch_up_over(way: &Arc<Way>) {
             voters: (1..).zip(&addresses).map(voter).collect(),
             logs: vec!["log-0".into()],
         };
-        init(&home(number), &layout).expect("a new directory");
+        init(&home(number), &layout).unwrap();
     }
-    let start = |number| Node::builder(home(number)).start().expect("it starts");
+    let start = |number| Node::builder(home(number)).start().unwrap();
     let others = [start(1), start(2)];
     let endpoints = addresses[..2].iter().map(ToString::to_string);
     let client = Client::builder().endpoints(endpoints).connect();
-    let client = client.await.expect("two of three run");
+    let client = client.await.unwrap();
     for number in 0..RECORD_COUNT {
         let outcome = client.enqueue("log-0", record(number)).await.await;
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
@@ -140,17 +141,17 @@ async fn catch_up_over(way: &Arc<Way>) {
 
     let third = start(3);
     let mut wire = Wire::greet(&addresses[2].to_string());
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut at = 0;
     while at < RECORD_COUNT {
-        let passed_size = way.passed_size();
+        let forwarded_size = link.forwarded_size();
         assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "only {at} came, of {passed_size} bytes"
+            started.elapsed() < TIMEOUT,
+            "only {at} records arrived, after {forwarded_size} bytes"
         );
         wire.fetch(1, at, ReadMode::AnyReplica);
         let Answer::Fetch(_, found) = wire.receive() else {
-            panic!("a fetch is answered")
+            panic!("expected a fetch reply")
         };
         for (offset, bytes) in found.records {
             assert!(offset == at && bytes == record(at), "record {at}");
@@ -160,26 +161,29 @@ async fn catch_up_over(way: &Arc<Way>) {
     }
     eprintln!(
         "caught up in {:?}, with {} bytes",
-        begun.elapsed(),
-        way.passed_size()
+        started.elapsed(),
+        link.forwarded_size()
     );
     client.close().await;
     for node in others.into_iter().chain([third]) {
-        node.stop().expect("it ran");
+        node.stop().unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_block_is_replicated_over_connections_that_break_mid_block() {
-    let way = Way::new(300_000, Duration::ZERO);
-    catch_up_over(&way).await;
+    let link = Link::new(300_000, Duration::ZERO);
+    catch_up_over(&link).await;
 }
 
 #[tokio::test]
 async fn a_slow_link_causes_little_retransmission() {
-    let way = Way::new(usize::MAX, Duration::from_nanos(500));
-    catch_up_over(&way).await;
-    let passed_size = way.passed_size();
+    let link = Link::new(usize::MAX, Duration::from_nanos(500));
+    catch_up_over(&link).await;
+    let forwarded_size = link.forwarded_size();
     let record_size = RECORD_SIZE * RECORD_COUNT as usize;
-    assert!(passed_size < record_size * 3 / 2, "{passed_size} bytes");
+    assert!(
+        forwarded_size < record_size * 3 / 2,
+        "{forwarded_size} bytes"
+    );
 }

@@ -1,18 +1,16 @@
 //! Three nodes in one process: append, read back, stop the leader, continue, and restart all nodes.
 
-use std::time::{Duration, Instant};
-
 use ringwood_core::frame::code::{Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
 
+use crate::support::{tempdir, wait_for};
 use crate::wire::{Answer, Wire};
 
 const GROUP: u32 = 1;
 
 /// Waits until `GROUP` has a leader, and returns its position and endpoint.
 fn leader(cluster: &Cluster) -> (usize, String) {
-    let begun = Instant::now();
-    loop {
+    wait_for("a leader", || {
         for (position, node) in cluster.nodes().iter().enumerate() {
             let Some(node) = node else { continue };
             let endpoint = node.address().to_string();
@@ -21,37 +19,28 @@ fn leader(cluster: &Cluster) -> (usize, String) {
                 .groups
                 .iter()
                 .find(|group| group.group == GROUP)
-                .expect("a log");
+                .unwrap();
             if group.leader == status.node && group.state == 1 {
-                return (position, endpoint);
+                return Some((position, endpoint));
             }
         }
-        assert!(
-            begun.elapsed() < Duration::from_secs(20),
-            "no leader in 20 s"
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        None
+    })
 }
 
 /// Appends one record, retrying across leader changes, and returns its offset.
 fn append(cluster: &Cluster, producer: u64, sequence: u64, record: &[u8]) -> u64 {
-    let begun = Instant::now();
-    loop {
+    wait_for("a commit", || {
         let (_, endpoint) = leader(cluster);
         let mut wire = Wire::greet(&endpoint);
         wire.append(GROUP, producer, sequence, &[record]);
-        if let Answer::Append(reply) = wire.receive()
-            && reply.outcome == Outcome::Committed.code()
-        {
-            return reply.offset;
+        match wire.receive() {
+            Answer::Append(reply) if reply.outcome == Outcome::Committed.code() => {
+                Some(reply.offset)
+            }
+            _ => None,
         }
-        assert!(
-            begun.elapsed() < Duration::from_secs(20),
-            "not committed in 20 s"
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    })
 }
 
 fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
@@ -61,7 +50,7 @@ fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
     loop {
         wire.fetch(GROUP, all.len() as u64, ReadMode::Linearizable);
         let Answer::Fetch(reply, found) = wire.receive() else {
-            panic!("a fetch is answered")
+            panic!("expected a fetch reply")
         };
         assert_eq!(reply.outcome, 1, "{reply:?}");
         for (offset, record) in found.records {
@@ -76,9 +65,8 @@ fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
 
 #[test]
 fn records_survive_leader_loss_and_a_full_restart() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let mut cluster =
-        Cluster::start(dir.path(), ClusterOptions::default()).expect("a cluster starts");
+    let dir = tempdir();
+    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
     assert_eq!(append(&cluster, 5, 0, b"one"), 0);
     assert_eq!(append(&cluster, 5, 1, b"two"), 1);
     assert_eq!(
@@ -87,21 +75,21 @@ fn records_survive_leader_loss_and_a_full_restart() {
         "a retry gets the first offset"
     );
     let (first_leader, _) = leader(&cluster);
-    cluster.stop_node(first_leader).expect("it ran");
+    cluster.stop_node(first_leader).unwrap();
     assert_eq!(
         append(&cluster, 5, 1, b"two"),
         1,
-        "also from the next leader"
+        "the next leader also recognises the retry"
     );
     assert_eq!(append(&cluster, 5, 2, b"three"), 2);
-    cluster.start_node(first_leader).expect("it starts again");
+    cluster.start_node(first_leader).unwrap();
     assert_eq!(
         read(&cluster),
         [b"one".to_vec(), b"two".to_vec(), b"three".to_vec()]
     );
-    cluster.stop().expect("it ran");
+    cluster.stop().unwrap();
     let options = ClusterOptions::default();
-    let cluster = Cluster::start(dir.path(), options).expect("it starts again");
+    let cluster = Cluster::start(dir.path(), options).unwrap();
     assert_eq!(append(&cluster, 5, 3, b"four"), 3);
     assert_eq!(read(&cluster).len(), 4);
 }
@@ -109,19 +97,19 @@ fn records_survive_leader_loss_and_a_full_restart() {
 /// A node that recreated its journal would forget its votes and the records that it acknowledged.
 #[test]
 fn a_lost_journal_is_not_recreated() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let dir = tempdir();
     let options = || ClusterOptions {
         node_count: 1,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options()).expect("a cluster starts");
+    let cluster = Cluster::start(dir.path(), options()).unwrap();
     assert_eq!(append(&cluster, 5, 0, b"kept"), 0);
-    cluster.stop().expect("it ran");
+    cluster.stop().unwrap();
     let journal = dir.path().join("node-1").join("journal-0");
-    std::fs::remove_file(&journal).expect("the journal's first file");
-    let refused = Cluster::start(dir.path(), options()).expect_err("a node without its journal");
+    std::fs::remove_file(&journal).unwrap();
+    let refused = Cluster::start(dir.path(), options()).unwrap_err();
     assert!(refused.to_string().contains("journal-0"), "{refused}");
-    assert!(!journal.exists(), "and nothing was made in its place");
+    assert!(!journal.exists(), "the journal was recreated");
     // The node must also refuse to start when all journal files are removed.
     for name in [
         "journal-1",
@@ -130,9 +118,9 @@ fn a_lost_journal_is_not_recreated() {
         "journal.made",
         "journal.persist",
     ] {
-        std::fs::remove_file(dir.path().join("node-1").join(name)).expect("it was there");
+        std::fs::remove_file(dir.path().join("node-1").join(name)).unwrap();
     }
-    let refused = Cluster::start(dir.path(), options()).expect_err("a node without its journal");
+    let refused = Cluster::start(dir.path(), options()).unwrap_err();
     assert!(refused.to_string().contains("journal-0"), "{refused}");
-    assert!(!journal.exists(), "and nothing was made in its place");
+    assert!(!journal.exists(), "the journal was recreated");
 }

@@ -1,11 +1,11 @@
 //! Tailing logs, including more logs than fit in a node's reply queue for one client.
 
-use std::time::Duration;
-
 use ringwood_net::client::{Client, FetchError, Outcome};
 use ringwood_net::{Cluster, ClusterOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::support::{TIMEOUT, tempdir};
 
 /// One reply per log adds up to three times the limit on bytes queued for a client.
 const LOG_COUNT: usize = 24;
@@ -17,15 +17,15 @@ fn name(number: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_client_tails_many_logs_with_large_backlogs() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let dir = tempdir();
     let options = ClusterOptions {
         node_count: 1,
         logs: (0..LOG_COUNT).map(name).collect(),
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options).expect("a cluster starts");
+    let cluster = Cluster::start(dir.path(), options).unwrap();
     let client = Client::builder().endpoints(cluster.endpoints());
-    let client = client.connect().await.expect("a node answers");
+    let client = client.connect().await.unwrap();
     let record = vec![7; 1 << 20];
     for log in (0..LOG_COUNT).map(name) {
         for number in 0..RECORD_COUNT {
@@ -40,28 +40,28 @@ async fn one_client_tails_many_logs_with_large_backlogs() {
         let mut tail = client.tail(&log, 0);
         readers.spawn(async move {
             for number in 0..RECORD_COUNT {
-                let record = tail.next().await.expect("it is there");
+                let record = tail.next().await.unwrap();
                 assert_eq!((record.offset, record.bytes.len()), (number, 1 << 20));
             }
         });
     }
-    let all = timeout(Duration::from_secs(60), readers.join_all()).await;
-    all.expect("each gets all there is");
+    let all = timeout(TIMEOUT, readers.join_all()).await;
+    all.expect("every tail reaches the end");
     drop(cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_can_start_at_the_end_but_not_beyond_it() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let dir = tempdir();
     let options = ClusterOptions {
         node_count: 1,
         logs: vec![name(0)],
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options).expect("a cluster starts");
+    let cluster = Cluster::start(dir.path(), options).unwrap();
     let log = name(0);
     let client = Client::builder().endpoints(cluster.endpoints());
-    let client = client.connect().await.expect("a node answers");
+    let client = client.connect().await.unwrap();
     let appended = client.append(&log, b"first".to_vec()).await;
     assert_eq!(appended.offset(), Some(0));
     let beyond = client.tail(&log, 2).next().await;
@@ -69,6 +69,6 @@ async fn a_tail_can_start_at_the_end_but_not_beyond_it() {
     let mut tail = client.tail(&log, 1);
     let (next, appended) = tokio::join!(tail.next(), client.append(&log, b"second".to_vec()));
     assert_eq!(appended.offset(), Some(1));
-    assert_eq!(&next.expect("it was appended").bytes[..], b"second");
+    assert_eq!(&next.unwrap().bytes[..], b"second");
     drop(cluster);
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use ringwood_net::client::{Client, FetchError, Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
 
+use crate::support::{TIMEOUT, tempdir};
+
 /// Enough to fill a little more than two 64 MiB segments.
 const RECORD_COUNT: u64 = 140;
 const RECORD_SIZE: usize = 1 << 20;
@@ -25,20 +27,20 @@ fn segments(dir: &Path, node: usize) -> Vec<u32> {
         return Vec::new();
     };
     let number = |name: &str| name.strip_prefix("segment-")?.parse().ok();
-    let names = names.map(|entry| entry.expect("an entry").file_name());
+    let names = names.map(|entry| entry.unwrap().file_name());
     let mut numbers: Vec<u32> = names
-        .filter_map(|name| number(name.to_str().expect("a plain name")))
+        .filter_map(|name| number(name.to_str().unwrap()))
         .collect();
     numbers.sort_unstable();
     numbers
 }
 
-async fn wait_for(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so().await {
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
         assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "not in 60 s: {what}"
+            started.elapsed() < TIMEOUT,
+            "timed out waiting until {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -59,25 +61,25 @@ async fn append(client: &Client, from: u64, to: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let dir = tempdir();
     let options = ClusterOptions::default();
-    let mut cluster = Cluster::start(dir.path(), options).expect("a cluster starts");
+    let mut cluster = Cluster::start(dir.path(), options).unwrap();
     let endpoints = cluster.endpoints();
     let client = Client::builder().endpoints(endpoints.clone());
-    let client = client.append_timeout(Duration::from_secs(60));
-    let client = client.connect().await.expect("it answers");
+    let client = client.append_timeout(TIMEOUT);
+    let client = client.connect().await.unwrap();
     append(&client, 0, 5).await;
-    let (away, address) = (2, endpoints[2].clone());
-    cluster.stop_node(away).expect("it ran");
+    let (stopped, address) = (2, endpoints[2].clone());
+    cluster.stop_node(stopped).unwrap();
     append(&client, 5, RECORD_COUNT).await;
     let start = RECORD_COUNT - 20;
-    wait_for("segments are written", async || {
+    wait_until("segments are written", async || {
         segments(dir.path(), 1).len() >= 2
     })
     .await;
-    assert_eq!(client.trim(LOG, start).await.expect("a leader"), start);
+    assert_eq!(client.trim(LOG, start).await.unwrap(), start);
     for node in [1, 2] {
-        wait_for("the first segment goes", async || {
+        wait_until("the first segment is deleted", async || {
             !segments(dir.path(), node).contains(&0)
         })
         .await;
@@ -88,30 +90,30 @@ async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     let trimmed = FetchError::Trimmed {
         first_offset: start,
     };
-    assert_eq!(refused.expect_err("it is gone"), trimmed);
+    assert_eq!(refused.unwrap_err(), trimmed);
     // The stopped node has the first five records, and the next ones are trimmed everywhere.
-    cluster.start_node(away).expect("it starts again");
-    let alone = Client::builder().endpoints([address]);
-    let alone = alone.connect().await.expect("it answers");
+    cluster.start_node(stopped).unwrap();
+    let observer = Client::builder().endpoints([address]);
+    let observer = observer.connect().await.unwrap();
     let report = async |client: &Client| {
         let reports = client.status().await;
         let status = reports.into_iter().find_map(|report| {
             report
                 .result
                 .ok()
-                .filter(|_| report.name == format!("node-{}", away + 1))
+                .filter(|_| report.name == format!("node-{}", stopped + 1))
         });
         status.and_then(|status| status.groups.into_iter().find(|group| group.group == 1))
     };
-    wait_for("it has what is left", async || {
-        report(&alone)
+    wait_until("the node has the retained records", async || {
+        report(&observer)
             .await
             .is_some_and(|group| group.first_offset == start && group.end_offset == RECORD_COUNT)
     })
     .await;
     append(&client, RECORD_COUNT, RECORD_COUNT + 3).await;
     // The restored node can become leader and serve the retained records.
-    wait_for("it leads", async || {
+    wait_until("the node leads", async || {
         client.transfer_leadership(LOG, "node-3").await.is_ok()
     })
     .await;
@@ -119,13 +121,13 @@ async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
         let fetched = client
             .fetch(LOG, offset, 1, Duration::ZERO, ReadMode::Linearizable)
             .await
-            .expect("it is kept");
+            .unwrap();
         assert!(
             fetched.records[0].bytes == record(offset),
             "record {offset}"
         );
     }
     client.close().await;
-    alone.close().await;
-    cluster.stop().expect("it ran");
+    observer.close().await;
+    cluster.stop().unwrap();
 }

@@ -37,7 +37,7 @@ pub(crate) struct Found {
     pub(crate) records: Vec<(u64, Vec<u8>)>,
 }
 
-/// One connection.
+/// A blocking connection to a node.
 pub(crate) struct Wire {
     socket: TcpStream,
     assembler: Assembler<Vec<u8>>,
@@ -50,14 +50,14 @@ pub(crate) struct Wire {
 impl Wire {
     /// Connects without a handshake.
     pub(crate) fn connect(address: &str) -> Self {
-        Self::over(TcpStream::connect(address).expect("the node listens"))
+        Self::over(TcpStream::connect(address).unwrap())
     }
 
     fn over(socket: TcpStream) -> Self {
         socket
             .set_read_timeout(Some(Duration::from_secs(60)))
-            .expect("a timeout");
-        socket.set_nodelay(true).expect("a socket option");
+            .unwrap();
+        socket.set_nodelay(true).unwrap();
         Self {
             socket,
             assembler: Assembler::new(TagPolicy::Learn),
@@ -70,20 +70,20 @@ impl Wire {
     /// Connects and completes the client handshake.
     pub(crate) fn greet(address: &str) -> Self {
         Self::connect(address)
-            .introduced()
-            .expect("a client is welcome")
+            .handshake()
+            .expect("the node accepts the handshake")
     }
 
     /// Like `greet`, but returns `None` if the node is down or closes the connection. Waits up to
     /// 60 s for a node that is still recovering.
     pub(crate) fn try_greet(address: &str) -> Option<Self> {
         let mut wire = Self::over(TcpStream::connect(address).ok()?);
-        wire.set_patience(Duration::from_secs(60));
-        wire.introduced()
+        wire.set_timeout(Duration::from_secs(60));
+        wire.handshake()
     }
 
     /// Performs the handshake. Returns `None` unless the node replies with `Welcome`.
-    fn introduced(mut self) -> Option<Self> {
+    fn handshake(mut self) -> Option<Self> {
         self.send(&Hello {
             lane: Lane::Client.code(),
             version_min: 1,
@@ -115,20 +115,17 @@ impl Wire {
 
     /// Sends the buffered output in one write.
     pub(crate) fn release(&mut self) {
-        let held = self.held.take().expect("something was held back");
+        let held = self.held.take().unwrap();
         self.send_bytes(&held);
     }
 
-    /// Sets the read timeout.
-    pub(crate) fn set_patience(&mut self, patience: Duration) {
-        self.socket
-            .set_read_timeout(Some(patience))
-            .expect("a timeout");
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.socket.set_read_timeout(Some(timeout)).unwrap();
     }
 
-    /// Whether the node neither sends anything nor closes the connection for `span`.
-    pub(crate) fn is_silent_for(&mut self, span: Duration) -> bool {
-        self.set_patience(span);
+    /// Whether the node neither sends anything nor closes the connection for `duration`.
+    pub(crate) fn is_silent_for(&mut self, duration: Duration) -> bool {
+        self.set_timeout(duration);
         let silent = self.socket.read(&mut [0; 1]);
         silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
@@ -136,7 +133,7 @@ impl Wire {
     /// Reads a frame that `receive` does not decode.
     pub(crate) fn expect_bytes(&mut self, expected: &[u8]) {
         let mut found = vec![0; expected.len()];
-        self.socket.read_exact(&mut found).expect("a frame");
+        self.socket.read_exact(&mut found).unwrap();
         assert_eq!(found, expected);
     }
 
@@ -155,14 +152,14 @@ impl Wire {
 
     pub(crate) fn send_with_payload<B: Body>(&mut self, body: &B, payload: &[u8]) {
         let mut bytes = BytesMut::new();
-        let sum = if payload.is_empty() {
+        let checksum = if payload.is_empty() {
             0
         } else {
             crc32c(payload)
         };
         let claim = PayloadClaim {
             size: payload.len() as u32,
-            sum,
+            sum: checksum,
         };
         self.writer.write_with_payload(body, claim, &mut bytes);
         bytes.put_slice(payload);
@@ -180,22 +177,22 @@ impl Wire {
     pub(crate) fn frame<B: Body>(&mut self, body: &B, payload: &[u8]) -> Vec<u8> {
         self.hold();
         self.send_with_payload(body, payload);
-        self.held.take().expect("held back just now")
+        self.held.take().unwrap()
     }
 
     pub(crate) fn receive(&mut self) -> Answer {
         loop {
-            if let Some(frame) = self.assembler.next().expect("a node sends frames") {
+            if let Some(frame) = self.assembler.next().unwrap() {
                 return match frame.message().expect("a node's frames are well-formed") {
-                    Message::Welcome(body) => Answer::Welcome(Body::owned(body).expect("flat")),
-                    Message::AppendReply(body) => Answer::Append(Body::owned(body).expect("flat")),
-                    Message::Status(body) => Answer::Status(Body::owned(body).expect("flat")),
-                    Message::Refused(body) => Answer::Refused(Body::owned(body).expect("flat")),
+                    Message::Welcome(body) => Answer::Welcome(Body::owned(body).unwrap()),
+                    Message::AppendReply(body) => Answer::Append(Body::owned(body).unwrap()),
+                    Message::Status(body) => Answer::Status(Body::owned(body).unwrap()),
+                    Message::Refused(body) => Answer::Refused(Body::owned(body).unwrap()),
                     Message::FetchReply(body) => {
                         let payload = frame.payload().contiguous();
                         let mut found = Found::default();
                         for block in blocks(&payload) {
-                            let block = block.expect("a node sends sound blocks");
+                            let block = block.expect("the blocks are valid");
                             let records = block.records();
                             found
                                 .records
@@ -206,9 +203,9 @@ impl Wire {
                                 found.bytes.extend_from_slice(block.bytes());
                             }
                         }
-                        Answer::Fetch(Body::owned(body).expect("flat"), found)
+                        Answer::Fetch(Body::owned(body).unwrap(), found)
                     }
-                    other => panic!("a client is not sent {other:?}"),
+                    other => panic!("unexpected message for a client: {other:?}"),
                 };
             }
             self.assembler.take_released().for_each(drop);
@@ -222,7 +219,7 @@ impl Wire {
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
                     return Answer::Closed;
                 }
-                Err(error) => panic!("no answer: {error}"),
+                Err(error) => panic!("no reply: {error}"),
             }
         }
     }
@@ -256,7 +253,7 @@ impl Wire {
     }
 
     pub(crate) fn status(&mut self) -> Status {
-        self.try_status().expect("status has an answer")
+        self.try_status().expect("the node replies")
     }
 
     /// Like `status`, but returns `None` if the node refuses or closes the connection.

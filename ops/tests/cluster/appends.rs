@@ -26,11 +26,7 @@ async fn connect(nodes: &Nodes, append_timeout: Duration) -> Client {
     let builder = Client::builder()
         .endpoints(&nodes.addresses)
         .append_timeout(append_timeout);
-    builder
-        .request_timeout(PATIENCE)
-        .connect()
-        .await
-        .expect("a node answers")
+    builder.request_timeout(PATIENCE).connect().await.unwrap()
 }
 
 #[test]
@@ -147,7 +143,7 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     let mut served = nodes.serve_all(CURRENT, "");
     let client = connect(&nodes, PATIENCE).await;
     // This waits for the upgrade that follows the first election.
-    client.fence("a", 0).await.expect("there is a leader");
+    client.fence("a", 0).await.unwrap();
     let round = async || {
         let (mut pending, mut offsets) = (Vec::new(), Vec::new());
         for (producer, sequence) in (0..10_000)
@@ -164,17 +160,14 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
             );
         }
         for pending in pending {
-            offsets.push(pending.await.expect("it commits").offset);
+            offsets.push(pending.await.unwrap().offset);
         }
         offsets
     };
     let offsets = round().await;
-    // The second segment's head holds all producers.
+    // Fill a segment, so that the producers are restored from the next segment's state snapshot.
     nodes.run(CURRENT, "append a --count 140 --size 512KiB", "");
-    client
-        .transfer_leadership("a", "n1")
-        .await
-        .expect("n1 is up");
+    client.transfer_leadership("a", "n1").await.unwrap();
     drop(served.remove(0));
     assert!(round().await == offsets);
     served.into_iter().for_each(Served::end);
@@ -183,14 +176,14 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     assert!(round().await == offsets);
     assert_eq!(client.end_offset("a").await, Ok(20_154));
     assert_eq!(client.next_sequence("a", 0, 0).await, Ok(16));
-    let stranger = Batch::new(["z"]).sequenced(10_000, 0, 9);
+    let unknown = Batch::new(["z"]).sequenced(10_000, 0, 9);
     assert_eq!(
-        client.append_batch("a", stranger.clone()).await,
+        client.append_batch("a", unknown.clone()).await,
         Err(AppendError::UnknownProducer)
     );
     assert_eq!(
         client
-            .append_batch("a", stranger.start_anywhere())
+            .append_batch("a", unknown.start_anywhere())
             .await
             .map(|it| it.offset),
         Ok(20_154)
@@ -241,28 +234,23 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
     }
 
     // The append waits in the socket of a frozen node, which then continues or dies.
-    let hasty = connect(&nodes, Duration::from_millis(500)).await;
+    let impatient = connect(&nodes, Duration::from_millis(500)).await;
     for (signal, count) in [(Signal::CONT, "2"), (Signal::KILL, "0")] {
-        hasty.end_offset("a").await.expect("there is a leader");
+        impatient.end_offset("a").await.unwrap();
         let pid = pid_of(&served[0].0);
-        kill_process(pid, Signal::STOP).expect("it runs");
-        rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED)
-            .expect("it stops");
-        let result = hasty.append_batch("a", Batch::new(["x", "y"])).await;
+        kill_process(pid, Signal::STOP).unwrap();
+        rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
+        let result = impatient.append_batch("a", Batch::new(["x", "y"])).await;
         let Err(AppendError::Unknown(Some(receipt))) = result else {
             panic!("{result:?}")
         };
-        kill_process(pid, signal).expect("it exists");
+        kill_process(pid, signal).unwrap();
         let expected = if signal == Signal::KILL {
             drop(served);
             served = nodes.serve_all(CURRENT, "");
             Resolution::NotCommitted
         } else {
-            client
-                .tail("a", 0)
-                .next_messages()
-                .await
-                .expect("it commits");
+            client.tail("a", 0).next_messages().await.unwrap();
             Resolution::Committed {
                 offset: 0,
                 count: 2,

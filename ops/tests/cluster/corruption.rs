@@ -33,7 +33,7 @@ pub(crate) fn places(file: &Path, kind: &str) -> Vec<u64> {
 /// Flips byte `inner` of the structure that is `part / parts` of the way through the file.
 fn corrupt(file: &Path, kind: &str, part: usize, parts: usize, inner: u64) {
     let places = places(file, kind);
-    assert!(places.len() > parts, "{} has several", file.display());
+    assert!(places.len() > parts, "{} has too few", file.display());
     flip(file, places[places.len() * part / parts] + inner);
 }
 
@@ -72,7 +72,7 @@ fn read_and_scrub(home: &Path, expected: &[u8]) {
 fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     let home = tempdir();
     let expected = lines();
-    let dev = Dev::start(home.path(), &[]);
+    let dev = Dev::start_sparse(home.path(), 3, &[]);
     let appended = dev.feed(&["append", "log-0"], &expected);
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
     assert!(dev.run(&["read", "log-0"]).stdout == expected);
@@ -89,10 +89,7 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
         let journal = bad.join("journal-0");
         let segment = bad.join("log-1/segment-00000000");
         match round {
-            0 => flip(
-                &journal,
-                *places(&journal, "flush").last().expect("many") + 20,
-            ),
+            0 => flip(&journal, *places(&journal, "flush").last().unwrap() + 20),
             1 => corrupt(&journal, "flush", 1, 2, 9),
             2 => corrupt(&journal, "block", 2, 3, 400),
             _ => corrupt(&journal, "hard-state", 1, 2, 18),
@@ -105,12 +102,12 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
         }
         flip(&bad.join("journal.persist"), 4096 * (round as u64 % 2) + 30);
         flip(&bad.join("pins"), 4096 * (round as u64 / 2) + 40);
-        let identity = fs::read_to_string(bad.join("node.toml")).expect("it is text");
+        let identity = fs::read_to_string(bad.join("node.toml")).unwrap();
         for (name, field) in [
             ("node.toml", "incarnation"),
             ("node.toml.copy", "cluster_id"),
         ] {
-            let at = identity.find(field).expect("a field") + 18;
+            let at = identity.find(field).unwrap() + 18;
             flip(&bad.join(name), at as u64);
         }
         document(&["verify"], &bad, 4);
@@ -134,10 +131,10 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     }
     // A deleted segment is rebuilt.
     let segment = node(1).join("log-1/segment-00000000");
-    let size = fs::metadata(&segment).expect("it is there").len();
-    fs::remove_file(&segment).expect("it is there");
+    let size = fs::metadata(&segment).unwrap().len();
+    fs::remove_file(&segment).unwrap();
     read_and_scrub(home.path(), &expected);
-    assert_eq!(fs::metadata(&segment).expect("it is back").len(), size);
+    assert_eq!(fs::metadata(&segment).unwrap().len(), size);
     for number in 1..=3 {
         document(&["verify"], &node(number), 0);
     }

@@ -1,6 +1,6 @@
-//! A node with another history than the others, every sum of it right: the directory of a cluster that
-//! went on otherwise from the same beginning, let in by an operator. The others find it out and go on,
-//! it stops that log, and it stays so until it has another directory.
+//! A node whose log has valid checksums but a different history, because an operator admitted a
+//! directory from a forked copy of the cluster. The node stops that replica until its directory is
+//! replaced, and the other nodes continue.
 
 use std::fs;
 use std::path::Path;
@@ -8,49 +8,36 @@ use std::path::Path;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
+use crate::nodes::{command, succeed};
 use crate::{Dev, feed, ringwood, stderr, tempdir};
 
-/// More than what makes a log write a segment, and so say in a checkpoint what is decided.
+/// Large enough that 2,000 records cause a segment write, whose checkpoint marks them as committed.
 const SIZE: [&str; 2] = ["--size", "4KiB"];
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("room");
-    for entry in fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("a name");
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        if from.is_dir() {
-            copy(&from, &to);
-        } else {
-            fs::copy(&from, &to).expect("room");
-        }
-    }
-}
-
-/// The cluster goes on: it starts, takes so many records, and is killed once all nodes have all of it.
-/// In a stop of its own leaders would step down one by one, and leave blocks that only some have. Gives
-/// the logs' terms.
-fn live(home: &Path, count: u64) -> Vec<u64> {
-    let dev = Dev::start(home, &[]);
+/// Starts the cluster, appends `count` records, and kills it once all nodes have them. Returns the
+/// logs' terms. A clean stop would transfer leadership, and leave blocks that only some nodes have.
+fn append_and_kill(home: &Path, count: u64) -> Vec<u64> {
+    let dev = Dev::start_sparse(home, 3, &[]);
     let count = count.to_string();
     let append = [&["append", "log-0", "--count", &count][..], &SIZE].concat();
     let appended = dev.run(&append);
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
     let status = await_complete(&dev, 3);
     assert_eq!(dev.end(Signal::KILL), None);
-    let logs = status["logs"].as_array().expect("a list");
+    let logs = status["logs"].as_array().unwrap();
     let term = |log: &Value| log["term"].as_str()?.parse().ok();
     let terms: Option<_> = logs.iter().map(term).collect();
     terms.expect("each log has a term")
 }
 
-fn unpin(home: &Path, node: &str, other: &str) {
+fn unpin(home: &Path, node: &str, peer: &str) {
     let dir = home.join(node);
     let mut command = ringwood("");
-    let output = feed(command.arg("unpin").arg(dir).args(["--node", other]), b"");
+    let output = feed(command.arg("unpin").arg(dir).args(["--node", peer]), b"");
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
 }
 
-/// What a replica of log-0 does.
+/// The state of a node's replica of log-0.
 fn state(status: &Value, node: usize) -> &str {
     status["logs"][0]["replicas"][node]["state"]
         .as_str()
@@ -61,7 +48,7 @@ fn alarms(status: &Value, node: usize) -> String {
     status["nodes"][node]["alarms"].to_string()
 }
 
-/// Waits until the third node has stopped, and the others say so.
+/// Waits until the third node has stopped its replica, and another node leads the log.
 fn await_stop(dev: &Dev) {
     let status = dev.status_when(|_, status| {
         let is_stopped = state(status, 2) == "diverged"
@@ -71,19 +58,19 @@ fn await_stop(dev: &Dev) {
     assert_ne!(status["logs"][0]["leader"], "node-3");
 }
 
-/// Waits until the first so many nodes have all of each log, by a leader among them, and the others
-/// are away. Gives what the nodes say then.
+/// Waits until the first `count` nodes have caught up with every log and the others are down.
+/// Returns that status.
 fn await_complete(dev: &Dev, count: usize) -> Value {
     dev.status_when(|_, status| {
-        let logs = status["logs"].as_array().expect("a list");
+        let logs = status["logs"].as_array().unwrap();
         let is_complete = |log: &Value| {
-            let replicas = log["replicas"].as_array().expect("a list");
-            let is_whole = |replica: &Value| {
-                let is_there = replica["state"] == "leader" || replica["state"] == "follower";
-                is_there && replica["lag_bytes"] == "0"
+            let replicas = log["replicas"].as_array().unwrap();
+            let is_caught_up = |replica: &Value| {
+                let is_active = replica["state"] == "leader" || replica["state"] == "follower";
+                is_active && replica["lag_bytes"] == "0"
             };
             replicas.len() == 3
-                && replicas[..count].iter().all(is_whole)
+                && replicas[..count].iter().all(is_caught_up)
                 && replicas[count..]
                     .iter()
                     .all(|replica| replica["state"] == "absent")
@@ -93,47 +80,54 @@ fn await_complete(dev: &Dev, count: usize) -> Value {
 }
 
 #[test]
-fn a_node_with_another_history_stops_that_log_and_the_others_go_on() {
+fn a_diverged_replica_stops_and_the_others_continue() {
     let (home, kept) = (tempdir(), tempdir());
     let (home, kept) = (home.path(), kept.path());
-    live(home, 10);
-    for node in ["node-1", "node-2", "node-3"] {
-        copy(&home.join(node), &kept.join(node));
-    }
-    let others = live(home, 2_000);
-    let other = kept.join("other");
-    fs::rename(home.join("node-3"), &other).expect("the same disk");
+    append_and_kill(home, 10);
+    succeed(
+        command("cp", "-a --sparse=always node-1 node-2 node-3")
+            .arg(kept)
+            .current_dir(home),
+        "",
+    );
+    let fork_terms = append_and_kill(home, 2_000);
+    let fork = kept.join("other");
+    fs::rename(home.join("node-3"), &fork).unwrap();
     for node in ["node-1", "node-2"] {
-        fs::remove_dir_all(home.join(node)).expect("it is there");
-        fs::rename(kept.join(node), home.join(node)).expect("the same disk");
+        fs::remove_dir_all(home.join(node)).unwrap();
+        fs::rename(kept.join(node), home.join(node)).unwrap();
     }
-    fs::rename(kept.join("node-3"), home.join("node-3")).expect("the same disk");
-    // Until all is in later terms than the other's, which so can never lead.
-    let mut terms = live(home, 2_300);
+    fs::rename(kept.join("node-3"), home.join("node-3")).unwrap();
+    // Continue until every term exceeds the fork's, so that the forked node can never lead.
+    let mut terms = append_and_kill(home, 2_300);
     let mut count = 2_310;
-    while terms.iter().zip(&others).any(|(term, other)| term <= other) {
-        terms = live(home, 100);
+    while terms
+        .iter()
+        .zip(&fork_terms)
+        .any(|(term, forked)| term <= forked)
+    {
+        terms = append_and_kill(home, 100);
         count += 100;
     }
 
-    // What no node would do by itself: everybody is told to take the other for what it says it is.
-    fs::remove_dir_all(home.join("node-3")).expect("it is there");
-    fs::rename(&other, home.join("node-3")).expect("the same disk");
-    for (node, other) in [
+    // The nodes would refuse the forked directory, so the operator makes them forget each other.
+    fs::remove_dir_all(home.join("node-3")).unwrap();
+    fs::rename(&fork, home.join("node-3")).unwrap();
+    for (node, peer) in [
         ("node-1", "node-3"),
         ("node-2", "node-3"),
         ("node-3", "node-1"),
         ("node-3", "node-2"),
     ] {
-        unpin(home, node, other);
+        unpin(home, node, peer);
     }
     let dev = Dev::start(home, &[]);
     await_stop(&dev);
     dev.status_when(|exit, status| {
-        let told = format!("{}{}", alarms(status, 0), alarms(status, 1));
+        let text = format!("{}{}", alarms(status, 0), alarms(status, 1));
         exit == Some(4)
-            && (told.contains("differs from the one on node-3")
-                || told.contains("differ from those on node-3"))
+            && (text.contains("differs from the one on node-3")
+                || text.contains("differ from those on node-3"))
     });
     let appended = dev.run(&["append", "log-0", "--count", "10", "--size", "64"]);
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
@@ -143,31 +137,31 @@ fn a_node_with_another_history_stops_that_log_and_the_others_go_on() {
     let lines = read.stdout.iter().filter(|byte| **byte == b'\n');
     assert_eq!(lines.count(), 10, "{}", stderr(&read));
     assert_eq!(dev.end(Signal::TERM), Some(0));
-    for (node, is_said) in [("node-1", false), ("node-3", true)] {
+    for (node, is_diverged) in [("node-1", false), ("node-3", true)] {
         let inspected = feed(ringwood("").arg("inspect").arg(home.join(node)), b"");
         let page = String::from_utf8_lossy(&inspected.stdout).into_owned();
-        assert_eq!(page.contains("log-0: diverged"), is_said, "{page}");
+        assert_eq!(page.contains("log-0: diverged"), is_diverged, "{page}");
     }
 
-    // It has not forgotten.
+    // The replica stays stopped after a restart.
     let dev = Dev::start(home, &["--processes"]);
     await_stop(&dev);
     let (_, status) = dev.status();
-    let cluster = status["cluster"]["name"].as_str().expect("a name");
+    let cluster = status["cluster"]["name"].as_str().unwrap();
 
-    // The way back: another directory, which the others are told to take once they have everything
-    // without the old one.
-    kill_process(dev.nodes[2].2, Signal::KILL).expect("it lives");
+    // To repair the node, replace its directory once the others have caught up without it.
+    kill_process(dev.nodes[2].2, Signal::KILL).unwrap();
     await_complete(&dev, 2);
     dev.end(Signal::TERM);
     let new = home.join("node-3");
-    fs::remove_dir_all(&new).expect("it is there");
+    fs::remove_dir_all(&new).unwrap();
     let voters = "node-1=127.0.0.1:7401,node-2=127.0.0.1:7402,node-3=127.0.0.1:7403";
     let init = ["--cluster", cluster, "--node", "node-3", "--voters", voters];
     let made = feed(ringwood("").arg("init").arg(&new).args(init), b"");
     assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     unpin(home, "node-1", "node-3");
     unpin(home, "node-2", "node-3");
+    crate::nodes::skip_journal_fill(&new);
     let dev = Dev::start(home, &[]);
     let status = dev.await_status(0);
     assert_ne!(state(&status, 2), "diverged");

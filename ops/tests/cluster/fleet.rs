@@ -1,4 +1,4 @@
-//! A cluster of real processes whose members change, and a client that keeps it busy.
+//! A cluster of real processes whose members can change, and a background load for it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the founders `n1`, `n2`, ...
+    /// Initialises and starts the nodes `n1`, `n2`, ...
     pub(crate) fn start(count: usize, init_args: &str) -> Self {
         Self::start_with(CURRENT, count, init_args)
     }
@@ -49,7 +49,7 @@ impl Fleet {
         }
     }
 
-    /// Creates the founders' directories, and starts nothing.
+    /// Like `start`, but starts no node.
     pub(crate) fn init(count: usize, init_args: &str) -> Self {
         let home = tempdir();
         let nodes = Nodes::init(CURRENT, home.path(), count, init_args);
@@ -102,7 +102,7 @@ impl Fleet {
         )
     }
 
-    /// A known name keeps its address.
+    /// Initialises a node that joins the cluster. A name that was used before keeps its address.
     pub(crate) fn register(&mut self, name: &str, args: &str) {
         let address = self
             .addresses
@@ -124,7 +124,7 @@ impl Fleet {
     }
 
     pub(crate) fn kill(&mut self, name: &str) {
-        self.running.remove(name).expect("it runs");
+        self.running.remove(name).unwrap();
     }
 
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
@@ -161,7 +161,7 @@ impl Fleet {
         succeed(&mut self.command(args), stdin)
     }
 
-    /// Makes a change, and waits for it.
+    /// Runs an admin command, and waits for its operation to finish.
     #[track_caller]
     pub(crate) fn change(&self, args: &str) -> String {
         self.run(&format!("{args} --yes --wait --timeout 120s"))
@@ -228,7 +228,7 @@ impl Fleet {
         self.builder().connect().await.unwrap()
     }
 
-    /// Appends numbered records to each log, and reads them back, until the result is finished.
+    /// Appends numbered records to each log, and reads them back, until `Load::finish` is called.
     pub(crate) fn load(&self, logs: &'static [&'static str]) -> Load {
         let (builder, stop) = (self.builder(), Arc::new(AtomicBool::new(false)));
         let stopped = Arc::clone(&stop);

@@ -1,4 +1,5 @@
-//! Full disks stop neither the logs that have a majority with room, nor the commands that free space.
+//! A log keeps working while a majority of its disks have space. Commands that free space work even
+//! when all disks are full.
 
 use rustix::process::Signal;
 
@@ -30,7 +31,7 @@ impl Mounted {
 }
 
 impl Drop for Mounted {
-    /// The disks are unmounted after the nodes have ended, and before the directory is deleted.
+    /// Kills the nodes, then unmounts their disks, before the directory is deleted.
     fn drop(&mut self) {
         self.fleet.running.clear();
         self.disks.clear();
@@ -87,7 +88,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
     });
 
     disks.iter().for_each(|disk| drop(disk.fill()));
-    // Appends stop then, so the third may keep a little room.
+    // Appends stop once two journals are full, so the third may never fill.
     eventually("most journals are full", || {
         for log in ["b", "c", "b", "c"] {
             fleet.succeeds(&format!("{} --timeout 1s", append(log, 7)));
@@ -113,7 +114,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
     fleet.run("lease renew job --holder h");
     fleet.change("log delete b");
     await_removal(fleet, "log-2");
-    // n1 has no room for the blocks before this trim.
+    // n1 must apply this trim although it has no space to catch up to it.
     let end = fleet.json("status")["logs"][0]["end_offset"].clone();
     let end = end.as_str().unwrap();
     fleet.run(&format!("log trim a --before {end} --timeout 60s"));
@@ -122,7 +123,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
 }
 
 #[test]
-fn a_move_to_a_full_newcomer_can_be_cancelled() {
+fn a_move_to_a_new_node_with_a_full_disk_can_be_cancelled() {
     let mut fleet = Fleet::start(1, "--shards 1 --logs a");
     fleet.register("n2", "");
     let Some(mut cluster) = Mounted::new(fleet, &["n2"], 700 << 20) else {
@@ -132,7 +133,7 @@ fn a_move_to_a_full_newcomer_can_be_cancelled() {
     fleet.serve("n2", "");
     fleet.run(&append("a", 220));
     let operation = fleet.json("member replace n1 n2 --yes")["operation"].clone();
-    // The plan had room.
+    // The disk fills only after the plan has passed its check for free space.
     fleet.signal("n2", Signal::STOP);
     disks[0].fill();
     fleet.signal("n2", Signal::CONT);

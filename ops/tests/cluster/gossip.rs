@@ -23,7 +23,7 @@ fn states(view: &Value) -> String {
 
 #[track_caller]
 fn await_json(nodes: &Nodes, verb: &str, condition: impl Fn(&Value) -> bool) {
-    eventually(&format!("'{verb}' shows it"), || {
+    eventually(&format!("'{verb}' meets the condition"), || {
         let output = feed(&mut nodes.client(CURRENT, &format!("{verb} -o json")), b"");
         !output.stdout.is_empty() && condition(&json(&output))
     });
@@ -66,7 +66,7 @@ fn forward_tcp(target: String) -> String {
 }
 
 #[test]
-fn a_crash_a_return_and_a_leave_reach_the_command_line_and_an_embedder() {
+fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
     let embedded = Node::builder(&nodes.dirs[0]).start().unwrap();
@@ -83,14 +83,14 @@ fn a_crash_a_return_and_a_leave_reach_the_command_line_and_an_embedder() {
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap());
     let mut subscription = embedded.watch_members();
     let mut await_third = |state: MemberState| {
-        eventually("the embedder is told", || {
+        eventually("the embedder is notified", || {
             subscription
                 .changes(PATIENCE)
                 .unwrap()
                 .iter()
                 .any(|it| it.name == "n3" && it.state == state)
         });
-        eventually("the watch prints it", || {
+        eventually("the watch prints the state", || {
             states(&serde_json::from_str(&next_line(&mut lines)).unwrap())
                 == format!("alive alive {state}")
         });

@@ -73,7 +73,8 @@ fn a_small_disk_is_reported_avoided_and_never_planned_to_overflow() {
     fleet.run("log create new --replicas 1");
     assert_eq!(fleet.members("replicas"), [3, 0]);
 
-    // The disk fills after the plan. Until then, n2 is kept from storing the catalog.
+    // The disk fills after the plan is made. A directory in place of n2's catalog file holds the move
+    // back until then.
     fleet.change("log delete big");
     let blocker = fleet.dir("n2").join("catalog");
     std::fs::remove_file(&blocker).unwrap();

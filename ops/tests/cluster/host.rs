@@ -6,13 +6,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::Value;
 
 use crate::file_system::unmount;
-use crate::nodes::{CURRENT, Nodes, command, eventually, start, succeed};
+use crate::nodes::{CURRENT, Nodes, command, start, succeed};
 use crate::offline::await_checkpoint;
 use crate::{Served, feed, json, pid_of, tempdir};
 
@@ -20,19 +19,16 @@ use crate::{Served, feed, json, pid_of, tempdir};
 fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    // As when the log collector stops reading.
-    let (_reader, mut blocked) = UnixStream::pair().expect("sockets");
-    blocked.set_nonblocking(true).expect("a socket");
+    // A full socket, as when the log collector stops reading.
+    let (_reader, mut blocked) = UnixStream::pair().unwrap();
+    blocked.set_nonblocking(true).unwrap();
     while blocked.write(&[0; 64]).is_ok() {}
-    blocked.set_nonblocking(false).expect("a socket");
-    let (_, broken) = std::io::pipe().expect("a pipe");
-    let full = File::options()
-        .write(true)
-        .open("/dev/full")
-        .expect("Linux");
+    blocked.set_nonblocking(false).unwrap();
+    let (_, broken) = std::io::pipe().unwrap();
+    let full = File::options().write(true).open("/dev/full").unwrap();
     for stream in [OwnedFd::from(blocked), broken.into(), full.into()] {
         for signal in [Signal::TERM, Signal::HUP] {
-            let copy = || stream.try_clone().expect("a descriptor");
+            let copy = || stream.try_clone().unwrap();
             // The test itself may run under nohup.
             let mut serve = command("env", "--default-signal=HUP");
             serve
@@ -40,18 +36,11 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
                 .arg(&nodes.dirs[0])
                 .stdout(copy())
                 .stderr(copy());
-            let mut node = Served(serve.spawn().expect("it starts"));
+            let mut node = Served(serve.spawn().unwrap());
             nodes.await_health(CURRENT);
             nodes.run(CURRENT, "append a", "record\n");
-            kill_process(pid_of(&node.0), signal).expect("it runs");
-            eventually("it exits", || {
-                node.0.try_wait().expect("our child").is_some()
-            });
-            assert_eq!(
-                node.0.wait().expect("our child").code(),
-                Some(0),
-                "{signal:?}"
-            );
+            kill_process(pid_of(&node.0), signal).unwrap();
+            assert_eq!(node.await_exit(), Some(0), "{signal:?}");
         }
     }
 
@@ -60,8 +49,19 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
             .args([CURRENT, "serve"])
             .arg(&nodes.dirs[0]),
     );
-    kill_process(pid_of(&node.0), Signal::HUP).expect("it runs");
-    std::thread::sleep(Duration::from_millis(500));
+    kill_process(pid_of(&node.0), Signal::HUP).unwrap();
+    // The kernel discards an ignored signal when it is sent, so the test need not wait.
+    let status = fs::read_to_string(format!("/proc/{}/status", node.0.id())).unwrap();
+    let ignored = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigIgn:"))
+        .unwrap();
+    let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
+    assert_ne!(
+        ignored & 1 << (Signal::HUP.as_raw() - 1),
+        0,
+        "SIGHUP is not ignored"
+    );
     assert_eq!(nodes.run(CURRENT, "read a", ""), "record\n".repeat(6));
     node.end();
 }
@@ -69,8 +69,7 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
 #[test]
 fn offline_tools_run_as_root_keep_the_owner_of_the_files() {
     if !geteuid().is_root() {
-        println!("skipped: needs root");
-        return;
+        return crate::skip("needs root");
     }
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
@@ -82,28 +81,28 @@ fn offline_tools_run_as_root_keep_the_owner_of_the_files() {
     served.remove(2).end();
     succeed(command("chown", "-R 65534:65533").arg(dir), "");
 
-    fs::remove_dir_all(dir.join("log-1")).expect("it exists");
-    fs::remove_file(dir.join("lock")).expect("it exists");
+    fs::remove_dir_all(dir.join("log-1")).unwrap();
+    fs::remove_file(dir.join("lock")).unwrap();
     let repair = format!("verify --repair-from {}", nodes.addresses[..2].join(","));
     succeed(command(CURRENT, &repair).arg(dir), "");
-    fs::remove_file(dir.join("pins")).expect("it exists");
+    fs::remove_file(dir.join("pins")).unwrap();
     succeed(command(CURRENT, "unpin --node n1").arg(dir), "");
     assert!(segment.exists());
     let foreign = "! -uid 65534 -o ! -gid 65533".split(' ');
     assert_eq!(succeed(Command::new("find").arg(dir).args(foreign), ""), "");
 }
 
-/// A mount that ends with the test.
+/// A mount point that is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
     /// Runs `script` in `home` to mount something on `home/name`. `None` if this machine cannot.
     fn new(home: &Path, name: &str, script: &str) -> Option<Self> {
         let path = home.join(name);
-        fs::create_dir(&path).expect("a new directory");
+        fs::create_dir(&path).unwrap();
         let output = feed(command("sh", "-ec").arg(script).current_dir(home), b"");
         if !output.status.success() {
-            println!("skipped: cannot mount {name}: {}", crate::stderr(&output));
+            crate::skip(format!("needs to mount {name}: {}", crate::stderr(&output)));
             return None;
         }
         Some(Self(path))
@@ -128,10 +127,10 @@ impl Drop for Mount {
 }
 
 fn finding(report: &Value, check: &str) -> Value {
-    let mut findings = report["findings"].as_array().expect("a list").iter();
+    let mut findings = report["findings"].as_array().unwrap().iter();
     findings
         .find(|finding| finding["check"] == check)
-        .expect("it is checked")
+        .unwrap()
         .clone()
 }
 
@@ -145,8 +144,7 @@ fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
         .to_string()
         .contains("does not support direct I/O")
     {
-        println!("skipped: on this kernel the file system is refused outright");
-        return;
+        return crate::skip("needs Linux 6.6, for direct I/O on this file system");
     }
     assert_eq!(disk["state"], "warn", "{disk}");
     assert!(disk["cause"].to_string().contains(cause), "{disk}");
@@ -157,11 +155,14 @@ fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
             .arg(&nodes.dirs[0])
             .stderr(Stdio::piped()),
     );
-    let mut pipe = node.0.stderr.take().expect("a pipe");
+    let mut pipe = node.0.stderr.take().unwrap();
     node.end();
-    let mut said = String::new();
-    pipe.read_to_string(&mut said).expect("text");
-    assert!(said.contains(" WARN ") && said.contains(cause), "{said}");
+    let mut errors = String::new();
+    pipe.read_to_string(&mut errors).unwrap();
+    assert!(
+        errors.contains(" WARN ") && errors.contains(cause),
+        "{errors}"
+    );
 }
 
 #[test]
@@ -205,7 +206,7 @@ fn a_journal_that_was_copied_on_xfs_survives_a_full_disk() {
         "",
     );
     let mut served = nodes.serve_all(CURRENT, "");
-    let mut filler = File::create(xfs.0.join("filler")).expect("a file");
+    let mut filler = File::create(xfs.0.join("filler")).unwrap();
     while filler.write_all(&[1; 64 << 10]).is_ok() {}
     nodes.run(CURRENT, "append a --count 300 --size 64KiB", "");
     served.remove(0).end();
@@ -223,23 +224,23 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
         limited("doctor -o json --dir").arg(home.path().join("not/yet")),
         "",
     );
-    assert_eq!(fs::read_dir(home.path()).expect("a directory").count(), 0);
-    let report: Value = serde_json::from_str(&report).expect("JSON");
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+    let report: Value = serde_json::from_str(&report).unwrap();
     assert!(report["floor_us"].is_number());
     assert_eq!(finding(&report, "nofile")["finding"], "300 descriptors");
 
     let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
     let mut node = start(limited("serve").arg(&nodes.dirs[0]).stderr(Stdio::piped()));
-    let mut pipe = node.0.stderr.take().expect("a pipe");
+    let mut pipe = node.0.stderr.take().unwrap();
     nodes.run(CURRENT, "append a", "record\n");
     node.end();
-    let mut said = String::new();
-    pipe.read_to_string(&mut said).expect("text");
+    let mut errors = String::new();
+    pipe.read_to_string(&mut errors).unwrap();
     let memlock = finding(&report, "memlock");
     let is_unlimited = memlock["finding"].to_string().contains("unlimited");
     assert_eq!(
         is_unlimited,
-        said.contains("memory: locked"),
-        "{memlock}: {said}"
+        errors.contains("memory: locked"),
+        "{memlock}: {errors}"
     );
 }

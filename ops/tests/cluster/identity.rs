@@ -1,4 +1,5 @@
-//! A request reaches the right cluster, and a node with the wrong history serves nothing.
+//! Clients and nodes detect the wrong cluster or the wrong directory. Forwarded and delayed requests
+//! keep their meaning.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -38,10 +39,10 @@ fn single(home: &Path, name: &str) -> (Served, String) {
 }
 
 #[track_caller]
-fn assert_refused(output: &Output, words: &[&str]) {
-    let said = stderr(output);
-    assert_eq!(output.status.code(), Some(5), "{said}");
-    assert!(words.iter().all(|word| said.contains(word)), "{said}");
+fn assert_refused(output: &Output, args: &[&str]) {
+    let errors = stderr(output);
+    assert_eq!(output.status.code(), Some(5), "{errors}");
+    assert!(args.iter().all(|word| errors.contains(word)), "{errors}");
 }
 
 /// Sends bytes on a new connection, and returns the first reply that `pick` takes.
@@ -67,7 +68,7 @@ fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option
 }
 
 #[test]
-fn endpoints_of_two_clusters_are_outvoted_refused_or_told_apart_by_name() {
+fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
     let _served = nodes.serve_all(CURRENT, "");
@@ -125,7 +126,7 @@ fn endpoints_of_two_clusters_are_outvoted_refused_or_told_apart_by_name() {
 }
 
 #[test]
-fn founders_that_lost_their_disks_stop_for_good_and_the_survivor_does_not() {
+fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a --shards 2");
     let mut served = nodes.serve_all(CURRENT, "");
@@ -153,10 +154,7 @@ fn founders_that_lost_their_disks_stop_for_good_and_the_survivor_does_not() {
         Served(serve(position).spawn().unwrap())
     });
     for mut node in emptied {
-        eventually("the new node stops", || {
-            node.0.try_wait().unwrap().is_some()
-        });
-        assert_eq!(node.0.wait().unwrap().code(), Some(5));
+        assert_eq!(node.await_exit(), Some(5));
     }
     survivor.end();
     assert_refused(

@@ -54,7 +54,7 @@ fn a_lease_excludes_others_across_failovers_until_it_expires() {
         );
         fleet.serve(name, "");
     }
-    eventually("it expires", || {
+    eventually("the lease expires", || {
         fleet.succeeds("lease acquire short --holder b --ttl 1h")
     });
     assert!(asked.elapsed() >= Duration::from_secs(3));
@@ -86,7 +86,7 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
             "job --ttl 1h",
             "echo $RINGWOOD_TOKEN; read line; exit 42",
         ));
-        eventually("it has its place", || {
+        eventually("the candidate is queued", || {
             fleet.column("lease list", "leases", "waiting") == [waiting]
         });
     }
@@ -104,7 +104,7 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
     );
     fleet.fails(127, "elect job -- no-such-program", "cannot run");
 
-    // The pipe ends only when the command has.
+    // The pipe closes only once the command has exited.
     let (killed, mut lines) = candidate(&fleet, "other", "echo up; exec sleep 1000");
     next_line(&mut lines);
     drop(killed);
@@ -122,7 +122,7 @@ const FAMILY: &str = "trap '' TERM; sleep 1000 & \
     echo $PPID $$ $! $(setsid sleep 1000 >/dev/null & echo $!); read line";
 
 #[test]
-fn no_process_of_a_command_runs_beside_the_next_holder() {
+fn no_process_of_a_command_overlaps_with_the_next_holder() {
     let fleet = Fleet::start(1, "--logs a");
     let start = |(number, fault)| {
         let (first, mut lines) = candidate(&fleet, &format!("job{number} --ttl 3s"), FAMILY);
@@ -164,8 +164,7 @@ fn elect_renews_while_stderr_is_blocked_and_reports_a_loss() {
     stderr.set_nonblocking(false).unwrap();
     let mut blocked = fleet.command("elect blocked --ttl 3s -- sleep 4");
     let mut blocked = Served(blocked.stderr(OwnedFd::from(stderr)).spawn().unwrap());
-    eventually("it ends", || blocked.0.try_wait().unwrap().is_some());
-    assert_eq!(blocked.0.wait().unwrap().code(), Some(0));
+    assert_eq!(blocked.await_exit(), Some(0));
 
     let script = "trap 'exit 0' TERM; echo $PPID; sleep 1000 & wait";
     let [(mut polite, _), (mut unwatched, watchdog)] = ["a", "b"].map(|name| {

@@ -34,7 +34,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
         json!({ "bytes": "1073741824", "seconds": "1" })
     );
     fleet.feed("append b", "expires\n");
-    eventually("it expires", || {
+    eventually("the record expires", || {
         fleet.json("log describe b")["first_offset"] == "1"
     });
 

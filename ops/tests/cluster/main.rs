@@ -1,18 +1,19 @@
-//! The verbs against real processes: what goes in comes out, whoever is killed in between, and bad
-//! input gets an answer.
+//! End-to-end tests: the `ringwood` binary against clusters of real processes.
 //!
-//! Few clusters, each with a story: starting one writes its journals out once, which is slow.
+//! Starting a cluster is slow, so most tests check several things on one. `Dev` runs `ringwood dev`.
+//! `nodes::Nodes` runs `init` and `serve` from any release, and `fleet::Fleet` adds membership changes.
 
 mod appends;
+mod bench;
 mod clients;
 mod compat;
 mod corruption;
 #[path = "../../../net/tests/it/cycles.rs"]
 mod cycles;
+mod disk_failure;
 mod diverged;
-mod failing;
 #[path = "../../../net/tests/it/file_system.rs"]
-#[allow(dead_code, reason = "nothing is frozen here")]
+#[allow(dead_code, reason = "the tests of ringwood-net use the rest")]
 mod file_system;
 mod fleet;
 mod full_disk;
@@ -23,7 +24,6 @@ mod identity;
 mod kafka;
 mod leases;
 mod logs;
-mod measured;
 mod members;
 mod misconfigured;
 mod nodes;
@@ -56,7 +56,7 @@ use tempfile::TempDir;
 use crate::nodes::{eventually, reserve_ports};
 use crate::skip::skip;
 
-/// Longer than anything here takes on a busy machine; only a hang gets there.
+/// The timeout of every wait. It is long enough for a busy machine, so only a hang reaches it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// `ringwood dev` on free ports.
@@ -64,38 +64,59 @@ struct Dev {
     process: Child,
     stdout: BufReader<ChildStdout>,
     endpoints: String,
-    /// Node, its address and its process; empty without --processes.
+    /// Each node's name, address and process id. Empty without `--processes`.
     nodes: Vec<(String, String, Pid)>,
 }
 
 impl Dev {
-    fn start(dir: &Path, words: &[&str]) -> Self {
+    fn start(dir: &Path, args: &[&str]) -> Self {
+        Self::start_on(&reserve_ports(), dir, args)
+    }
+
+    /// Like `start`, but first gives new nodes sparse journals. `dev` would write 256 MiB for each.
+    fn start_sparse(dir: &Path, count: u16, args: &[&str]) -> Self {
+        let port = reserve_ports();
+        let first: u16 = port.parse().unwrap();
+        let voters = (1..=count).map(|n| format!("node-{n}=127.0.0.1:{}", first + n - 1));
+        let voters = voters.collect::<Vec<_>>().join(",");
+        for name in (1..=count).map(|number| format!("node-{number}")) {
+            let node = dir.join(&name);
+            if !node.exists() {
+                let init = format!("init --cluster dev --node {name} --voters {voters} --shards 1");
+                nodes::succeed(nodes::command(nodes::CURRENT, &init).arg(&node), "");
+                nodes::skip_journal_fill(&node);
+            }
+        }
+        Self::start_on(&port, dir, args)
+    }
+
+    fn start_on(port: &str, dir: &Path, args: &[&str]) -> Self {
         // The default depends on the machine, and tests name the files of shard 0.
-        let one_shard = (!words.contains(&"--shards")).then_some("--shards=1");
+        let one_shard = (!args.contains(&"--shards")).then_some("--shards=1");
         let mut process = ringwood("")
-            .args(["dev", "--port", &reserve_ports(), "--dir"])
+            .args(["dev", "--port", port, "--dir"])
             .arg(dir)
-            .args(words)
+            .args(args)
             .args(one_shard)
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the binary starts");
-        let mut stdout = BufReader::new(process.stdout.take().expect("a pipe"));
+            .unwrap();
+        let mut stdout = BufReader::new(process.stdout.take().unwrap());
         let line = next_line(&mut stdout);
         let endpoints = line
             .strip_prefix("ready ")
-            .expect("the first line says ready")
+            .expect("the first line is `ready`")
             .to_string();
         let mut nodes = Vec::new();
         loop {
             let line = next_line(&mut stdout);
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [name, address, "pid", pid] => {
-                    let pid = Pid::from_raw(pid.parse().expect("a number")).expect("a process");
+                    let pid = Pid::from_raw(pid.parse().unwrap()).unwrap();
                     nodes.push((name.to_string(), address.to_string(), pid));
                 }
                 ["data", "in", named] => {
-                    assert_eq!(Path::new(named), dir.canonicalize().expect("it exists"));
+                    assert_eq!(Path::new(named), dir.canonicalize().unwrap());
                     break Self {
                         process,
                         stdout,
@@ -108,12 +129,12 @@ impl Dev {
         }
     }
 
-    fn run(&self, words: &[&str]) -> Output {
-        self.feed(words, b"")
+    fn run(&self, args: &[&str]) -> Output {
+        self.feed(args, b"")
     }
 
-    fn feed(&self, words: &[&str], stdin: &[u8]) -> Output {
-        feed(ringwood(&self.endpoints).args(words), stdin)
+    fn feed(&self, args: &[&str], stdin: &[u8]) -> Output {
+        feed(ringwood(&self.endpoints).args(args), stdin)
     }
 
     fn status(&self) -> (Option<i32>, Value) {
@@ -153,16 +174,16 @@ impl Dev {
     }
 
     fn end(mut self, signal: Signal) -> Option<i32> {
-        kill_process(pid_of(&self.process), signal).expect("it lives");
+        kill_process(pid_of(&self.process), signal).unwrap();
         let mut rest = String::new();
         let _ = self.stdout.read_to_string(&mut rest);
-        self.process.wait().expect("our child").code()
+        self.process.wait().unwrap().code()
     }
 }
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // Only after a failed assertion is there anything left to kill; its children go with it.
+        // Needed if the test did not call `end`. The node processes die with their parent.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -183,26 +204,27 @@ fn feed(command: &mut Command, stdin: &[u8]) -> Output {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the binary starts");
-    let mut pipe = process.stdin.take().expect("a pipe");
+        .unwrap();
+    let mut pipe = process.stdin.take().unwrap();
     let stdin = stdin.to_vec();
-    // It may refuse before it has read everything.
+    // The command may exit before it has read all its input.
     let feeder = std::thread::spawn(move || drop(pipe.write_all(&stdin)));
-    let output = process.wait_with_output().expect("our child");
-    feeder.join().expect("feeding does not panic");
+    let output = process.wait_with_output().unwrap();
+    feeder.join().unwrap();
     output
 }
 
 fn next_line(stdout: &mut BufReader<ChildStdout>) -> String {
     let mut line = String::new();
-    stdout.read_line(&mut line).expect("text");
-    assert!(!line.is_empty(), "it ended before it was ready");
+    stdout.read_line(&mut line).unwrap();
+    assert!(!line.is_empty(), "the process closed stdout early");
     line.trim_end().to_string()
 }
 
 fn json(output: &Output) -> Value {
-    let said = String::from_utf8_lossy(&output.stderr);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}; it said {said}"))
+    let errors = String::from_utf8_lossy(&output.stderr);
+    serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}; stderr: {errors}"))
 }
 
 fn stderr(output: &Output) -> String {
@@ -213,7 +235,7 @@ fn pid_of(process: &Child) -> Pid {
     Pid::from_child(process)
 }
 
-/// A node served by hand, on the address that its directory names. It ends with the test.
+/// A child process, usually `ringwood serve`. It is killed on drop.
 struct Served(Child);
 
 impl Served {
@@ -223,17 +245,30 @@ impl Served {
             .arg(dir)
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the binary starts");
-        let mut stdout = BufReader::new(process.stdout.take().expect("a pipe"));
+            .unwrap();
+        let mut stdout = BufReader::new(process.stdout.take().unwrap());
         let line = next_line(&mut stdout);
-        assert!(line.starts_with("ready "), "{} serves", dir.display());
+        assert!(line.starts_with("ready "), "{}: {line}", dir.display());
         Self(process)
     }
 
-    /// Asks it to stop, which it does in peace.
+    /// Waits for the process to exit, and returns its exit code.
+    #[track_caller]
+    fn await_exit(&mut self) -> Option<i32> {
+        let started = Instant::now();
+        loop {
+            if let Some(status) = self.0.try_wait().unwrap() {
+                return status.code();
+            }
+            assert!(started.elapsed() < PATIENCE, "the process does not exit");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Sends SIGTERM, and checks that the process exits with code 0.
     fn end(mut self) {
-        kill_process(pid_of(&self.0), Signal::TERM).expect("it lives");
-        assert_eq!(self.0.wait().expect("our child").code(), Some(0));
+        kill_process(pid_of(&self.0), Signal::TERM).unwrap();
+        assert_eq!(self.await_exit(), Some(0));
     }
 }
 
@@ -244,16 +279,16 @@ impl Drop for Served {
     }
 }
 
-/// Directories on the disk that the build is on: a temporary one might be memory.
+/// A directory on the build's disk. /tmp may be a tmpfs, which a node refuses.
 fn tempdir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
 fn await_death(pid: Pid) {
     eventually("the process exits", || test_kill_process(pid).is_err());
 }
 
-/// A thousand lines, not all of them text, the last one without a newline.
+/// A thousand lines, some with invalid UTF-8. The last has no newline.
 fn thousand_lines() -> Vec<u8> {
     let mut lines = Vec::new();
     for number in 0..999u32 {
@@ -292,14 +327,14 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
     );
     assert_eq!(dev.run(&["read", "log-3"]).stdout, expected);
 
-    // The parent alone is killed: its children must not outlive it.
-    kill_process(pid_of(&dev.process), Signal::KILL).expect("it lives");
+    // Kill only the parent. Its children must not outlive it.
+    kill_process(pid_of(&dev.process), Signal::KILL).unwrap();
     dev.nodes.iter().for_each(|(_, _, pid)| await_death(*pid));
     let gone = dev.run(&["read", "log-3", "--timeout", "2s"]);
     assert_eq!(gone.status.code(), Some(3), "{}", stderr(&gone));
     drop(dev);
 
-    // The same directories serve nodes in one process, on other ports.
+    // Reopen the same directories in one process, on other ports.
     let dev = Dev::start(dir.path(), &[]);
     assert!(dev.nodes.is_empty());
     assert_eq!(
@@ -313,13 +348,13 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
 }
 
 #[test]
-fn nodes_can_be_killed_and_served_again_one_by_one() {
+fn status_follows_nodes_that_are_killed_and_restarted() {
     let dir = tempdir();
     let dev = Dev::start(dir.path(), &["--processes"]);
     let healthy = dev.await_status(0);
     assert_eq!(healthy["schema"], "ringwood.status/v1");
-    assert_eq!(healthy["nodes"].as_array().expect("a list").len(), 3);
-    assert_eq!(healthy["logs"].as_array().expect("a list").len(), 16);
+    assert_eq!(healthy["nodes"].as_array().unwrap().len(), 3);
+    assert_eq!(healthy["logs"].as_array().unwrap().len(), 16);
     assert!(
         healthy["logs"][0]["commit"].is_string(),
         "64-bit numbers are strings"
@@ -328,7 +363,7 @@ fn nodes_can_be_killed_and_served_again_one_by_one() {
     let [first, second, _] = &dev.nodes[..] else {
         panic!("three nodes")
     };
-    kill_process(first.2, Signal::KILL).expect("it lives");
+    kill_process(first.2, Signal::KILL).unwrap();
     await_death(first.2);
     let appended = dev.run(&["append", "log-0", "--count", "100", "--size", "64"]);
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
@@ -336,24 +371,24 @@ fn nodes_can_be_killed_and_served_again_one_by_one() {
     assert_eq!(degraded["nodes"][0]["reachable"], false);
     assert_eq!(degraded["nodes"][0]["incarnation"], Value::Null);
 
-    kill_process(second.2, Signal::KILL).expect("it lives");
+    kill_process(second.2, Signal::KILL).unwrap();
     await_death(second.2);
     let leaderless = dev.await_status(7);
     assert_eq!(leaderless["logs"][0]["leader"], Value::Null);
-    for words in [
+    for args in [
         &["append", "log-0", "--count", "1", "--timeout", "1s"][..],
         &["read", "log-0", "--timeout", "1s"],
     ] {
-        let refused = dev.run(words);
+        let refused = dev.run(args);
         assert_eq!(
             refused.status.code(),
             Some(7),
-            "{words:?}: {}",
+            "{args:?}: {}",
             stderr(&refused)
         );
     }
 
-    // By hand, on the addresses that `dev` gave them.
+    // Restart both with `serve`, on the addresses that `dev` gave them.
     let served = [first, second].map(|(name, ..)| Served::start(&dir.path().join(name)));
     dev.await_status(0);
     let read = dev.run(&["read", "log-0"]);
@@ -362,46 +397,41 @@ fn nodes_can_be_killed_and_served_again_one_by_one() {
         100
     );
 
-    // A directory in use is refused, and goes on being served.
+    // A second `serve` on a directory is refused, and does not disturb the first.
     let twice = feed(
         ringwood("").arg("serve").arg(dir.path().join(&first.0)),
         b"",
     );
     assert_eq!(twice.status.code(), Some(5), "{}", stderr(&twice));
     assert!(stderr(&twice).starts_with("error: "));
-    // So is another node's, and another cluster's.
-    for words in [["--node", "node-3"], ["--voters", "stranger=127.0.0.1:1"]] {
+    // So is a `serve` whose node name or voters do not match the directory.
+    for args in [["--node", "node-3"], ["--voters", "stranger=127.0.0.1:1"]] {
         let other = feed(
             ringwood("")
                 .arg("serve")
                 .arg(dir.path().join(&first.0))
-                .args(words),
+                .args(args),
             b"",
         );
-        assert_eq!(
-            other.status.code(),
-            Some(5),
-            "{words:?}: {}",
-            stderr(&other)
-        );
+        assert_eq!(other.status.code(), Some(5), "{args:?}: {}", stderr(&other));
     }
     served.into_iter().for_each(Served::end);
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
 
 #[test]
-fn bad_input_gets_an_answer_and_good_input_goes_on() {
+fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     let dir = tempdir();
     let dev = Dev::start(dir.path(), &["--nodes", "1"]);
-    let refused = |words: &[&str], stdin: &[u8], said: &str| {
-        let output = dev.feed(words, stdin);
+    let refused = |args: &[&str], stdin: &[u8], cause: &str| {
+        let output = dev.feed(args, stdin);
         let stderr = stderr(&output);
-        assert_eq!(output.status.code(), Some(5), "{words:?}: {stderr}");
+        assert_eq!(output.status.code(), Some(5), "{args:?}: {stderr}");
         assert!(
-            stderr.starts_with("error: ") && stderr.contains(said),
-            "{words:?}: {stderr}"
+            stderr.starts_with("error: ") && stderr.contains(cause),
+            "{args:?}: {stderr}"
         );
-        assert!(stderr.contains("\n  fix: "), "{words:?}: {stderr}");
+        assert!(stderr.contains("\n  fix: "), "{args:?}: {stderr}");
         output
     };
     refused(&["append", "no-such-log"], b"x\n", "has no log no-such-log");
@@ -409,7 +439,7 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
     refused(&["tail", "log-0", "--from", "7"], b"", "past the end");
     refused(&["read", "log-0", "--from", "1"], b"", "past the end");
 
-    // What stands before a line that is no record is in the log, and said to be.
+    // The lines before an oversized one are stored, and counted in the summary.
     let mut lines = b"one\ntwo\n".to_vec();
     lines.resize(lines.len() + (1 << 20) + 1, b'x');
     let cut = refused(
@@ -431,15 +461,15 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
     );
 
     // A port in use and a directory in use.
-    let (_, port) = dev.endpoints.rsplit_once(':').expect("host and port");
+    let (_, port) = dev.endpoints.rsplit_once(':').unwrap();
     let other = tempdir();
-    let other = other.path().to_str().expect("plain text");
+    let other = other.path().to_str().unwrap();
     refused(
         &["dev", "--nodes", "1", "--port", port, "--dir", other],
         b"",
         "in use",
     );
-    let words = [
+    let args = [
         "dev",
         "--nodes",
         "1",
@@ -449,8 +479,8 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
         "--dir",
         other,
     ];
-    refused(&words, b"", "node-1 exited before it was ready");
-    let same = dir.path().to_str().expect("plain text");
+    refused(&args, b"", "node-1 exited before it was ready");
+    let same = dir.path().to_str().unwrap();
     refused(&["dev", "--port", "0", "--dir", same], b"", "");
     refused(
         &["dev", "--nodes", "3", "--dir", same],
@@ -458,23 +488,23 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
         "holds 1 nodes, not 3",
     );
 
-    // Others on the port than we.
-    let mut noise = TcpStream::connect(&dev.endpoints).expect("it listens");
+    // Connections that do not speak Ringwood's protocol.
+    let mut noise = TcpStream::connect(&dev.endpoints).unwrap();
     let _ = noise.write_all(&vec![0xa5; 64 << 10]);
-    let mut http = TcpStream::connect(&dev.endpoints).expect("it listens");
+    let mut http = TcpStream::connect(&dev.endpoints).unwrap();
     http.write_all(b"GET / HTTP/1.1\r\nHost: ringwood\r\n\r\n")
-        .expect("it reads");
-    let silent = TcpStream::connect(&dev.endpoints).expect("it listens");
+        .unwrap();
+    let silent = TcpStream::connect(&dev.endpoints).unwrap();
     for stream in [&mut noise, &mut http] {
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut answer = Vec::new();
-        // Closed or reset, but not left open.
+        // The node must close or reset the connection.
         if let Err(error) = stream.read_to_end(&mut answer) {
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}");
         }
     }
 
-    // A reader that leaves is content; a full disk is an error.
+    // A closed output pipe is not an error, but a full output device is.
     let many = dev.run(&["append", "log-1", "--count", "20000", "--size", "100"]);
     assert_eq!(many.status.code(), Some(0), "{}", stderr(&many));
     let mut read = ringwood(&dev.endpoints)
@@ -482,19 +512,19 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the binary starts");
+        .unwrap();
     drop(read.stdout.take());
-    let left = read.wait_with_output().expect("our child");
+    let left = read.wait_with_output().unwrap();
     assert_eq!((left.status.code(), &left.stderr[..]), (Some(0), &b""[..]));
     let full = std::fs::File::options()
         .write(true)
         .open("/dev/full")
-        .expect("a device");
+        .unwrap();
     let full = ringwood(&dev.endpoints)
         .args(["read", "log-1"])
         .stdout(full)
         .output();
-    assert_eq!(full.expect("our child").status.code(), Some(1));
+    assert_eq!(full.unwrap().status.code(), Some(1));
 
     drop(silent);
     dev.await_status(0);
@@ -502,49 +532,49 @@ fn bad_input_gets_an_answer_and_good_input_goes_on() {
 }
 
 #[test]
-fn what_follows_and_what_waits_ends_with_ctrl_c() {
+fn ctrl_c_ends_tail_and_append() {
     let dir = tempdir();
-    let dev = Dev::start(dir.path(), &["--nodes", "1"]);
-    let spawn = |words: &[&str]| {
+    let dev = Dev::start_sparse(dir.path(), 1, &[]);
+    let spawn = |args: &[&str]| {
         ringwood(&dev.endpoints)
-            .args(words)
+            .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the binary starts")
+            .unwrap()
     };
     let mut tail = spawn(&["tail", "log-0", "--from", "0"]);
-    let mut followed = BufReader::new(tail.stdout.take().expect("a pipe"));
+    let mut followed = BufReader::new(tail.stdout.take().unwrap());
     let mut append = spawn(&["append", "log-0", "-o", "json"]);
-    let mut stdin = append.stdin.take().expect("a pipe");
+    let mut stdin = append.stdin.take().unwrap();
     for number in 0..3 {
-        // Each is appended and followed while stdin stays open.
-        writeln!(stdin, "record {number}").expect("it reads");
+        // Each record reaches `tail` while the stdin of `append` is still open.
+        writeln!(stdin, "record {number}").unwrap();
         assert_eq!(next_line(&mut followed), format!("record {number}"));
     }
-    kill_process(pid_of(&append), Signal::INT).expect("it lives");
-    let append = append.wait_with_output().expect("our child");
+    kill_process(pid_of(&append), Signal::INT).unwrap();
+    let append = append.wait_with_output().unwrap();
     assert_eq!(append.status.code(), Some(130));
     assert_eq!(json(&append)["count"], "3");
-    kill_process(pid_of(&tail), Signal::INT).expect("it lives");
-    assert_eq!(tail.wait().expect("our child").code(), Some(130));
+    kill_process(pid_of(&tail), Signal::INT).unwrap();
+    assert_eq!(tail.wait().unwrap().code(), Some(130));
 
-    // A reader that does not read must not keep Ctrl-C from working.
+    // Ctrl-C must also work while the output pipe is full.
     let many = dev.run(&["append", "log-1", "--count", "20000", "--size", "100"]);
     assert_eq!(many.status.code(), Some(0), "{}", stderr(&many));
     let mut stuck = spawn(&["tail", "log-1", "--from", "0"]);
     let mut some = [0; 1];
-    let pipe = stuck.stdout.as_mut().expect("a pipe");
-    pipe.read_exact(&mut some).expect("it has begun");
-    kill_process(pid_of(&stuck), Signal::INT).expect("it lives");
-    assert_eq!(stuck.wait().expect("our child").code(), Some(130));
+    let pipe = stuck.stdout.as_mut().unwrap();
+    pipe.read_exact(&mut some).unwrap();
+    kill_process(pid_of(&stuck), Signal::INT).unwrap();
+    assert_eq!(stuck.wait().unwrap().code(), Some(130));
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
 
 #[test]
-fn a_log_is_trimmed_and_readers_are_told_where_it_begins() {
+fn a_read_before_the_trim_point_names_the_first_offset() {
     let dir = tempdir();
-    let dev = Dev::start(dir.path(), &["--processes"]);
+    let dev = Dev::start_sparse(dir.path(), 3, &["--processes"]);
     let lines: Vec<u8> = (0..100)
         .flat_map(|n| format!("{n}\n").into_bytes())
         .collect();
@@ -560,7 +590,7 @@ fn a_log_is_trimmed_and_readers_are_told_where_it_begins() {
     let trimmed = dev.run(&["log", "trim", "log-1", "--before", "40", "-o", "json"]);
     assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
     assert_eq!(json(&trimmed)["first_offset"], "40");
-    // Less changes nothing.
+    // A trim to a lower offset changes nothing.
     let again = dev.run(&["log", "trim", "log-1", "--before", "7"]);
     assert_eq!(again.stdout, b"log-1 begins at 40\n");
     let refused = dev.run(&["read", "log-1", "--from", "39"]);

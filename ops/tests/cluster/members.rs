@@ -147,7 +147,7 @@ fn leaders_follow_drains_transfers_and_balancing() {
     fleet.change("node drain n1");
     fleet.change("node drain n2");
     eventually("n3 leads all", || leaders() == ["n3"; 3]);
-    eventually("the watch shows it", || {
+    eventually("the watch shows the drain", || {
         serde_json::from_str::<Value>(&next_line(&mut lines)).unwrap()["nodes"][1]["state"]
             == "drained"
     });
@@ -163,7 +163,7 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     let mut fleet = Fleet::start(3, "--logs a");
     let load = fleet.load(&["a"]);
     fleet.join("n4", "");
-    // It answers, but cannot store the catalog, and so never takes a replica.
+    // n4 is reachable but cannot store the catalog, so it never gets a replica.
     let blocker = fleet.dir("n4").join("catalog");
     std::fs::remove_file(&blocker).unwrap();
     std::fs::create_dir(&blocker).unwrap();
@@ -220,7 +220,7 @@ fn a_node_that_missed_a_replacement_forms_a_quorum_with_the_new_node() {
     assert_eq!(fleet.run("read a"), "one\ntwo\n");
 }
 
-/// `REPLACEMENTS` sets the count.
+/// `REPLACEMENTS` sets the number of nodes that are replaced.
 #[test]
 fn replacements_finish_whichever_process_is_killed() {
     let mut fleet = Fleet::start(3, "--logs a,b,big");
@@ -262,7 +262,7 @@ fn replacements_finish_whichever_process_is_killed() {
     assert!(fleet.run("read big") == big);
 }
 
-/// `NODES` sets the size. A tenth of them is killed.
+/// `NODES` sets the number of nodes. A tenth of them are killed.
 #[test]
 fn a_large_cluster_spreads_its_logs_and_replaces_dead_nodes() {
     let count = setting("NODES", 12);

@@ -1,4 +1,5 @@
-//! Wrong addresses, wrong `init` arguments and typos: each is named, and nothing is lost.
+//! Wrong addresses, wrong `init` arguments and typos. Each gets an error that names it, and no data
+//! is lost.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -25,7 +26,7 @@ struct Forwarder {
 
 struct Route {
     to: String,
-    /// Closes a connection that carries a large write, as if the path could not.
+    /// Whether to close any connection that carries a large write, as a path with a broken MTU would.
     drops_large: bool,
 }
 
@@ -208,7 +209,7 @@ fn a_peer_is_found_once_its_name_resolves_even_among_dead_addresses() {
         .status()
         .is_ok_and(|status| status.success())
     {
-        return eprintln!("skipped: needs a mount namespace for a private /etc/hosts");
+        return crate::skip("needs a mount namespace, for a private /etc/hosts");
     }
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
@@ -299,7 +300,7 @@ fn dev_avoids_a_temporary_directory_in_memory() {
     let mut lines = BufReader::new(served.0.stdout.take().unwrap()).lines();
     let dir = lines
         .find_map(|line| Some(line.ok()?.strip_prefix("  data in ")?.to_owned()))
-        .expect("it starts");
+        .unwrap();
     served.end();
     fs::remove_dir_all(&dir).unwrap();
     assert!(!dir.starts_with("/dev/shm"), "{dir}");

@@ -71,7 +71,7 @@ impl Nodes {
     }
 }
 
-/// Gives a new directory a sparse journal, which saves writing 256 MiB of zeros. `dev` still does.
+/// Gives a new directory a sparse journal, which saves writing 256 MiB of zeros.
 pub(crate) fn skip_journal_fill(dir: &Path) {
     if !dir.join("lock").exists() && !dir.join("journal.made").exists() {
         for slot in 0..4 {
@@ -119,8 +119,8 @@ pub(crate) fn clear_environment(command: &mut Command) {
 
 /// Starts a `serve` command and waits until it is ready.
 pub(crate) fn start(command: &mut Command) -> Served {
-    let mut served = Served(command.stdout(Stdio::piped()).spawn().expect("it starts"));
-    let line = next_line(&mut BufReader::new(served.0.stdout.take().expect("a pipe")));
+    let mut served = Served(command.stdout(Stdio::piped()).spawn().unwrap());
+    let line = next_line(&mut BufReader::new(served.0.stdout.take().unwrap()));
     assert!(line.starts_with("ready "), "{line}");
     served
 }

@@ -1,5 +1,4 @@
-//! `inspect`, `verify` and `dump` on the files of a real node: while it runs, as it left them, and
-//! damaged in all ways.
+//! `inspect`, `verify` and `dump` on the files of a real node: running, stopped and corrupted.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -12,33 +11,33 @@ use serde_json::Value;
 use crate::nodes::eventually;
 use crate::{Dev, feed, json, ringwood, stderr, tempdir};
 
-/// Records of a KiB: enough for three gathered writes, of which the journal has all as well.
+/// Of 1 KiB each: enough for three segment writes, and few enough to stay in the journal too.
 const RECORD_COUNT: u64 = 7_000;
 
-pub(crate) fn run(words: &[&str], path: &Path) -> Output {
-    feed(ringwood("").args(words).arg(path), b"")
+pub(crate) fn run(args: &[&str], path: &Path) -> Output {
+    feed(ringwood("").args(args).arg(path), b"")
 }
 
-/// The document, and that the exit code is this one.
-pub(crate) fn document(words: &[&str], path: &Path, code: i32) -> Value {
-    let output = run(&[words, &["-o", "json"]].concat(), path);
-    let said = stderr(&output);
+/// Runs an offline command, checks its exit code, and returns its JSON document.
+pub(crate) fn document(args: &[&str], path: &Path, code: i32) -> Value {
+    let output = run(&[args, &["-o", "json"]].concat(), path);
+    let errors = stderr(&output);
     assert_eq!(
         output.status.code(),
         Some(code),
-        "{words:?} {}: {said}",
+        "{args:?} {}: {errors}",
         path.display()
     );
     json(&output)
 }
 
-/// The lines of a dump.
+/// The JSON lines that `dump` prints for a file.
 pub(crate) fn dump(path: &Path) -> Vec<Value> {
     let output = run(&["dump", "-o", "json"], path);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let text = String::from_utf8(output.stdout).expect("JSON is text");
+    let text = String::from_utf8(output.stdout).unwrap();
     text.lines()
-        .map(|line| serde_json::from_str(line).expect("a document a line"))
+        .map(|line| serde_json::from_str(line).unwrap())
         .collect()
 }
 
@@ -55,37 +54,36 @@ pub(crate) fn flip(path: &Path, byte: u64) {
         .read(true)
         .write(true)
         .open(path)
-        .expect("it is there");
-    let mut there = [0];
-    file.read_exact_at(&mut there, byte)
-        .expect("within the file");
-    file.write_all_at(&[there[0] ^ 0x20], byte).expect("room");
+        .unwrap();
+    let mut value = [0];
+    file.read_exact_at(&mut value, byte).unwrap();
+    file.write_all_at(&[value[0] ^ 0x20], byte).unwrap();
 }
 
 /// Waits until a running node's checkpoint of its first log is past `offset`, and returns the
 /// `inspect` document. Also retries if `inspect` takes a write in progress for damage.
 pub(crate) fn await_checkpoint(node: &Path, offset: u64) -> Value {
-    let mut seen = Value::Null;
+    let mut inspected = Value::Null;
     eventually("a checkpoint covers the offset", || {
         let output = run(&["inspect", "-o", "json"], node);
-        seen = json(&output);
-        let next = &seen["logs"][0]["checkpoint"]["next_offset"];
+        inspected = json(&output);
+        let next = &inspected["logs"][0]["checkpoint"]["next_offset"];
         output.status.success() && !next.is_null() && number(next) > offset
     });
-    seen
+    inspected
 }
 
-/// A node that has run, and took these records, of which some are in segments.
+/// Runs a node until some of its records are in a segment, stops it, and returns its directory.
 fn stopped_node(home: &Path) -> PathBuf {
-    let dev = Dev::start(home, &["--nodes", "1"]);
+    let dev = Dev::start_sparse(home, 1, &[]);
     let count = RECORD_COUNT.to_string();
     let appended = dev.run(&["append", "log-0", "--count", &count, "--size", "1KiB"]);
     assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
     let node = home.join("node-1");
 
-    // While it runs: looked at, and not verified.
-    let seen = await_checkpoint(&node, RECORD_COUNT / 2);
-    assert_eq!(number(&seen["in_use_by"]), u64::from(dev.process.id()));
+    // `inspect` works on a running node, and `verify` is refused.
+    let inspected = await_checkpoint(&node, RECORD_COUNT / 2);
+    assert_eq!(number(&inspected["in_use_by"]), u64::from(dev.process.id()));
     let refused = run(&["verify"], &node);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("is in use by another process"));
@@ -96,27 +94,30 @@ fn stopped_node(home: &Path) -> PathBuf {
 }
 
 #[test]
-fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
+fn offline_tools_describe_a_stopped_node_and_locate_its_damage() {
     let home = tempdir();
     let node = stopped_node(home.path());
+    // These two restore every file that they change.
+    check_pins_and_marker(&node, &home.path().join("aside"));
+    check_fifos(&node, &home.path().join("aside"));
     let segment = node.join("log-1/segment-00000000");
     let journal = node.join("journal-0");
 
-    let sound = document(&["verify"], &node, 0);
+    let verified = document(&["verify"], &node, 0);
     assert_eq!(
-        (&sound["schema"], &sound["sound"]),
+        (&verified["schema"], &verified["sound"]),
         (&"ringwood.verify/v1".into(), &true.into())
     );
-    assert_eq!(sound["bad"], Value::Array(Vec::new()));
+    assert_eq!(verified["bad"], Value::Array(Vec::new()));
     let page = run(&["verify"], &node);
     assert!(String::from_utf8_lossy(&page.stdout).contains(": sound: node-1 of cluster"));
 
-    let seen = document(&["inspect"], &node, 0);
-    assert_eq!(seen["in_use_by"], Value::Null);
-    let strangers = seen["notes"].to_string();
-    assert!(!strangers.contains("not a Ringwood file"), "{strangers}");
-    assert_eq!(seen["node"]["name"], "node-1");
-    let log = &seen["logs"][0];
+    let inspected = document(&["inspect"], &node, 0);
+    assert_eq!(inspected["in_use_by"], Value::Null);
+    let notes = inspected["notes"].to_string();
+    assert!(!notes.contains("not a Ringwood file"), "{notes}");
+    assert_eq!(inspected["node"]["name"], "node-1");
+    let log = &inspected["logs"][0];
     assert_eq!(
         (&log["log"], number(&log["end_offset"])),
         (&"log-0".into(), RECORD_COUNT)
@@ -127,23 +128,23 @@ fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
 
     // The dump has each record once, in order.
     let records = run(&["dump", "--records", "-o", "json"], &segment);
-    let text = String::from_utf8(records.stdout).expect("JSON is text");
+    let text = String::from_utf8(records.stdout).unwrap();
     let lines = text
         .lines()
-        .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
     let offsets: Vec<u64> = lines
         .filter(|line| line["kind"] == "record")
         .map(|line| number(&line["offset"]))
         .collect();
     assert!(offsets.into_iter().eq(0..in_segments));
 
-    // One byte of a block in the segment.
+    // Corrupt one byte of a block in the segment.
     let blocks = dump(&segment);
     let block = blocks
         .iter()
         .filter(|line| line["kind"] == "block")
         .nth(3)
-        .expect("many blocks");
+        .unwrap();
     assert_eq!(
         (&block["group"], &block["log"]),
         (&1.into(), &"log-0".into())
@@ -165,7 +166,7 @@ fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
     assert_eq!(
         document(&["inspect"], &segment, 4)["bad"]
             .as_array()
-            .expect("a list")
+            .unwrap()
             .len(),
         1
     );
@@ -179,12 +180,12 @@ fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
     );
     flip(&segment, byte);
 
-    // One byte of a block in the journal, in a flush that a later one vouches for.
+    // Corrupt one byte of a block in the journal, in a flush that a later one records as durable.
     let items = dump(&journal);
     let block = items
         .iter()
         .find(|line| line["kind"] == "block" && number(&line["first_offset"]) > 0);
-    let block = block.expect("many blocks");
+    let block = block.unwrap();
     let byte = number(&block["byte"]) + 200;
     flip(&journal, byte);
     let bad = only_bad(&node);
@@ -198,14 +199,14 @@ fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
     );
     flip(&journal, byte);
 
-    // A file that is not there, one that was cut, one of another place.
+    // Missing files, then a truncated segment.
     let away = node.join("away");
     for (name, code) in [
         ("log-1/segment-00000000", 4),
         ("journal-2", 4),
         ("node.toml", 4),
     ] {
-        fs::rename(node.join(name), &away).expect("the same disk");
+        fs::rename(node.join(name), &away).unwrap();
         let output = run(&["verify"], &node);
         assert_eq!(
             output.status.code(),
@@ -214,45 +215,40 @@ fn the_files_of_a_stopped_node_are_told_and_checked_and_damage_is_named() {
             stderr(&output)
         );
         document(&["inspect"], &node, 4);
-        fs::rename(&away, node.join(name)).expect("the same disk");
+        fs::rename(&away, node.join(name)).unwrap();
     }
-    let whole = fs::read(&segment).expect("it is there");
-    fs::write(&segment, &whole[..whole.len() / 2]).expect("room");
+    let whole = fs::read(&segment).unwrap();
+    fs::write(&segment, &whole[..whole.len() / 2]).unwrap();
     let bad = only_bad(&node);
     assert_eq!(
         number(&bad["end_offset"]),
         in_segments,
-        "to the end of what it had"
+        "the damage does not reach the checkpoint"
     );
     assert!(number(&bad["byte"]) <= whole.len() as u64 / 2);
-    fs::write(&segment, &whole).expect("room");
+    fs::write(&segment, &whole).unwrap();
     document(&["verify"], &node, 0);
 
-    garbage_ends_nothing(&segment, &whole);
+    check_random_corruption(&segment, &whole);
     let journal = node.join("journal-0");
     assert_eq!(run(&["inspect"], &journal).status.code(), Some(0));
-    fs::write(&journal, vec![0xA5; 1 << 20]).expect("room");
+    fs::write(&journal, vec![0xA5; 1 << 20]).unwrap();
     assert_eq!(run(&["inspect"], &journal).status.code(), Some(4));
 }
 
+/// Runs `verify`, and returns the single problem that it must find.
 fn only_bad(node: &Path) -> Value {
     let found = document(&["verify"], node, 4);
-    let bad = found["bad"].as_array().expect("a list");
-    // A journal that is refused tells nothing of segments; each is one thing.
+    let bad = found["bad"].as_array().unwrap();
     assert_eq!(bad.len(), 1, "{found:#}");
     assert_eq!(found["sound"], false);
     bad[0].clone()
 }
 
-/// Whatever is in a file, each verb ends as it should.
-fn garbage_ends_nothing(path: &Path, whole: &[u8]) {
-    let mut state = 0x9E37_79B9_u32;
-    let mut draw = move |bound: usize| {
-        state ^= state << 13;
-        state ^= state >> 17;
-        state ^= state << 5;
-        state as usize % bound
-    };
+/// The offline commands exit normally on randomly corrupted copies of a segment.
+fn check_random_corruption(path: &Path, whole: &[u8]) {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut draw = move |bound: usize| random.usize(..bound);
     for round in 0..12 {
         let mut image = whole[..whole.len().min(512 << 10)].to_vec();
         for _ in 0..20 {
@@ -266,100 +262,91 @@ fn garbage_ends_nothing(path: &Path, whole: &[u8]) {
                 _ => image[from] ^= 1 << draw(8),
             }
         }
-        fs::write(path, &image).expect("room");
-        for words in [
+        fs::write(path, &image).unwrap();
+        for args in [
             &["dump"][..],
             &["dump", "--records"],
             &["dump", "-o", "json"],
         ] {
-            let output = run(words, path);
+            let output = run(args, path);
             assert_eq!(
                 output.status.code(),
                 Some(0),
-                "{words:?}: {}",
+                "{args:?}: {}",
                 stderr(&output)
             );
         }
         let output = run(&["inspect"], path);
         assert!(
-            [0, 4].contains(&output.status.code().expect("no signal")),
+            [0, 4].contains(&output.status.code().unwrap()),
             "{}",
             stderr(&output)
         );
-        let node = path
-            .parent()
-            .and_then(Path::parent)
-            .expect("a log's directory is in a node's");
+        let node = path.parent().and_then(Path::parent).unwrap();
         document(&["verify"], node, 4);
     }
 }
 
-#[test]
-fn the_files_beside_the_journal_are_verified_too() {
-    let home = tempdir();
-    let node = stopped_node(home.path());
+/// Each of these files holds two copies. One corrupt copy gets a note, and two are damage.
+fn check_pins_and_marker(node: &Path, aside: &Path) {
     for name in ["pins", "journal.persist"] {
         let path = node.join(name);
-        let told = |sector: u32| {
-            let torn = document(&["verify"], &node, 0);
+        let assert_damaged_sector = |sector: u32| {
+            let torn = document(&["verify"], node, 0);
             let expected = format!("{name}: the copy in sector {sector} is damaged");
             assert!(torn["notes"].to_string().contains(&expected), "{torn:#}");
-            let seen = document(&["inspect"], &path, 0);
-            assert_eq!(seen["damaged_sectors"], serde_json::json!([sector]));
-            assert!(number(&seen["life"]) > 0, "{seen:#}");
+            let inspected = document(&["inspect"], &path, 0);
+            assert_eq!(inspected["damaged_sectors"], serde_json::json!([sector]));
+            assert!(number(&inspected["life"]) > 0, "{inspected:#}");
         };
-        let seen = document(&["inspect"], &path, 0);
-        assert_eq!(seen["damaged_sectors"], serde_json::json!([]));
+        let inspected = document(&["inspect"], &path, 0);
+        assert_eq!(inspected["damaged_sectors"], serde_json::json!([]));
         assert!(
-            seen["starts"][0]["life"] == seen["life"]
-                || number(&seen["durable_through"]["lsn"]) > 0
+            inspected["starts"][0]["life"] == inspected["life"]
+                || number(&inspected["durable_through"]["lsn"]) > 0
         );
         flip(&path, 40);
-        told(0);
+        assert_damaged_sector(0);
         flip(&path, 4096 + 40);
-        let bad = only_bad(&node);
+        let bad = only_bad(node);
         assert_eq!((&bad["file"], number(&bad["size"])), (&name.into(), 8192));
         document(&["inspect"], &path, 4);
         flip(&path, 40);
-        told(1);
+        assert_damaged_sector(1);
         flip(&path, 4096 + 40);
-        // A node that has run had both.
-        let aside = home.path().join("aside");
-        fs::rename(&path, &aside).expect("a name");
-        let bad = only_bad(&node);
+        // A node that has run must have both files.
+        fs::rename(&path, aside).unwrap();
+        let bad = only_bad(node);
         assert_eq!((&bad["file"], number(&bad["size"])), (&name.into(), 0));
-        let what = bad["what"].as_str().expect("a sentence");
+        let what = bad["what"].as_str().unwrap();
         assert!(
             what.starts_with("the file is missing; it records"),
             "{what}"
         );
-        fs::rename(&aside, &path).expect("a name");
-        document(&["verify"], &node, 0);
+        fs::rename(aside, &path).unwrap();
+        document(&["verify"], node, 0);
     }
 }
 
-#[test]
-fn what_is_no_file_is_damage_and_nobody_waits_for_it() {
-    let home = tempdir();
-    let node = stopped_node(home.path());
-    let aside = home.path().join("aside");
+/// A FIFO in place of a data file is reported as damage, and does not block the command.
+fn check_fifos(node: &Path, aside: &Path) {
     for name in ["journal-0", "pins", "log-1/segment-00000000"] {
         let path = node.join(name);
-        fs::rename(&path, &aside).expect("a name");
+        fs::rename(&path, aside).unwrap();
         let made = Command::new("mkfifo").arg(&path).status();
-        assert!(made.expect("mkfifo").success());
-        let found = document(&["verify"], &node, 4);
-        let bad = found["bad"].as_array().expect("a list");
+        assert!(made.unwrap().success());
+        let found = document(&["verify"], node, 4);
+        let bad = found["bad"].as_array().unwrap();
         assert!(bad.iter().any(|bad| bad["file"] == name), "{found:#}");
         assert_eq!(run(&["dump"], &path).status.code(), Some(5), "{name}");
-        fs::remove_file(&path).expect("it is there");
-        fs::rename(&aside, &path).expect("a name");
+        fs::remove_file(&path).unwrap();
+        fs::rename(aside, &path).unwrap();
     }
-    document(&["verify"], &node, 0);
+    document(&["verify"], node, 0);
 }
 
 #[test]
-fn a_directory_in_which_nobody_ran_lacks_nothing() {
+fn a_directory_that_has_never_been_served_verifies() {
     let home = tempdir();
     let node = home.path().join("node-1");
     let made = ringwood("")
@@ -368,7 +355,7 @@ fn a_directory_in_which_nobody_ran_lacks_nothing() {
         .args(["--cluster", "c", "--node", "node-1"])
         .args(["--voters", "node-1=127.0.0.1:7401"])
         .output();
-    let made = made.expect("the binary");
+    let made = made.unwrap();
     assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     let found = document(&["verify"], &node, 0);
     assert!(

@@ -29,30 +29,30 @@ fn verify(node: &Path, donors: &str) -> Output {
 /// Runs `verify`, checks its exit code, and returns its document.
 fn verified(node: &Path, donors: &str, code: i32) -> Value {
     let output = verify(node, donors);
-    let said = stderr(&output);
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{said}{told}");
+    let errors = stderr(&output);
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{errors}{stdout}");
     json(&output)
 }
 
 fn files(found: &Value, list: &str) -> Vec<String> {
-    let list = found[list].as_array().expect("a list");
-    let name = |one: &Value| one["file"].as_str().expect("a name").to_string();
+    let list = found[list].as_array().unwrap();
+    let name = |one: &Value| one["file"].as_str().unwrap().to_string();
     list.iter().map(name).collect()
 }
 
 fn open(path: &Path) -> File {
     let file = OpenOptions::new().read(true).write(true).open(path);
-    file.expect("it is there")
+    file.unwrap()
 }
 
 pub(crate) fn fill(path: &Path, byte: u64, size: usize) {
     let file = open(path);
-    file.write_all_at(&vec![0xEE; size], byte).expect("room");
+    file.write_all_at(&vec![0xEE; size], byte).unwrap();
 }
 
 fn size_of(path: &Path) -> u64 {
-    fs::metadata(path).expect("it is there").len()
+    fs::metadata(path).unwrap().len()
 }
 
 /// Waits until a file has at least `size` bytes, and returns its size.
@@ -82,7 +82,7 @@ type Corruption = fn(&Path);
 #[test]
 fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
     let home = tempdir();
-    let dev = Dev::start(home.path(), &["--processes"]);
+    let dev = Dev::start_sparse(home.path(), 3, &["--processes"]);
     fill_first_segment(&dev, home.path());
     dev.await_status(0);
     let donors = format!("{},{}", dev.nodes[0].1, dev.nodes[1].1);
@@ -94,11 +94,11 @@ fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
     // A segment is checkpointed before it grows again.
     append(&dev, "8000");
     await_growth(&second, grown + 1);
-    kill_process(*pid, Signal::KILL).expect("it lives");
+    kill_process(*pid, Signal::KILL).unwrap();
     await_death(*pid);
 
-    let sound = verified(&node, "", 0);
-    assert_eq!(sound["mended"], Value::Array(Vec::new()));
+    let valid = verified(&node, "", 0);
+    assert_eq!(valid["mended"], Value::Array(Vec::new()));
     let nothing = verified(&node, &donors, 0);
     assert_eq!(nothing["mended"], Value::Array(Vec::new()));
 
@@ -115,11 +115,9 @@ fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
             fill(path, size_of(path) - 2 * SECTOR_SIZE, 8_192);
         }),
         ("the second half", |path| {
-            open(path).set_len(size_of(path) / 2).expect("shorter");
+            open(path).set_len(size_of(path) / 2).unwrap();
         }),
-        ("all of it", |path| {
-            fs::remove_file(path).expect("it is there")
-        }),
+        ("all of it", |path| fs::remove_file(path).unwrap()),
     ];
     for (what, corrupt) in corruptions {
         corrupt(&first);
@@ -137,14 +135,14 @@ fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
 
     without_donors(&node, &first);
     in_use(&home.path().join(&dev.nodes[0].0), &donors);
-    killed_at_any_moment(&node, &first, &donors);
+    kill_during_repair(&node, &first, &donors);
 
     // Damage the active segment near its start, since its end may not be checkpointed.
     fill(&second, grown / 8, 9_000);
     let repaired = verified(&node, &donors, 0);
     assert_eq!(files(&repaired, "mended"), ["log-1/segment-00000001"]);
     // Deleting it loses its state snapshot, which the new header marks as absent.
-    fs::remove_file(&second).expect("it is there");
+    fs::remove_file(&second).unwrap();
     let repaired = verified(&node, &donors, 0);
     assert_eq!(files(&repaired, "mended"), ["log-1/segment-00000001"]);
 
@@ -166,7 +164,7 @@ fn serve_while(dev: &Dev, node: &Path, run: impl FnOnce()) {
 #[test]
 fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     let home = tempdir();
-    let dev = Dev::start(home.path(), &["--processes"]);
+    let dev = Dev::start_sparse(home.path(), 3, &["--processes"]);
     fill_first_segment(&dev, home.path());
     // The second segment must reach beyond the trim, or it is deleted with the first.
     for (name, ..) in &dev.nodes {
@@ -192,17 +190,17 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
         await_deletion(name, 0);
         let found = feed(ringwood("").args(["inspect", "-o", "json"]).arg(&node), b"");
         let begin = json(&found)["logs"][0]["segments"][0]["first_index"].clone();
-        let begin = begin.as_str().expect("a number").parse::<u64>();
-        begin.expect("a number")
+        let begin = begin.as_str().unwrap().parse::<u64>();
+        begin.unwrap()
     };
     let last = dev.nodes.iter().max_by_key(|(name, ..)| begins_at(name));
-    let (name, _, pid) = last.expect("three nodes");
+    let (name, _, pid) = last.unwrap();
     let others = dev.nodes.iter().filter(|(other, ..)| other != name);
     let donors: Vec<&str> = others.map(|(_, address, _)| address.as_str()).collect();
     let donors = donors.join(",");
     let node = home.path().join(name);
     let segment = |number: u32| node.join(format!("log-1/segment-{number:08}"));
-    kill_process(*pid, Signal::KILL).expect("it lives");
+    kill_process(*pid, Signal::KILL).unwrap();
     await_death(*pid);
     let repair_first = |corrupt: Corruption| {
         corrupt(&segment(1));
@@ -211,7 +209,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
         assert_eq!(files(&repaired, "mended"), ["log-1/segment-00000001"]);
         verified(&node, "", 0);
     };
-    let delete: Corruption = |path| fs::remove_file(path).expect("it is there");
+    let delete: Corruption = |path| fs::remove_file(path).unwrap();
     // Destroys both copies of the snapshot, and keeps the first header.
     let destroy_snapshot: Corruption = |path| fill(path, SECTOR_SIZE, 3 * SECTOR_SIZE as usize);
     // First while the segment is active, then after it is sealed.
@@ -241,14 +239,14 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
 
 /// Without a reachable node, the file is unchanged.
 fn without_donors(node: &Path, segment: &PathBuf) {
-    let whole = fs::read(segment).expect("it is there");
+    let whole = fs::read(segment).unwrap();
     fill(segment, 1 << 20, 9_000);
-    let corrupted = fs::read(segment).expect("it is there");
+    let corrupted = fs::read(segment).unwrap();
     let output = verify(node, "127.0.0.1:1");
     assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
     assert!(stderr(&output).contains("\n  fix: "));
-    assert!(fs::read(segment).expect("it is there") == corrupted);
-    fs::write(segment, &whole).expect("room");
+    assert!(fs::read(segment).unwrap() == corrupted);
+    fs::write(segment, &whole).unwrap();
     verified(node, "", 0);
 }
 
@@ -259,7 +257,7 @@ fn in_use(node: &Path, donors: &str) {
 }
 
 /// A killed repair leaves the old file or the new one, and can be repeated.
-fn killed_at_any_moment(node: &Path, segment: &Path, donors: &str) {
+fn kill_during_repair(node: &Path, segment: &Path, donors: &str) {
     for delay_ms in [0, 20, 60, 120, 250, 500] {
         for place in 1..20 {
             fill(segment, size_of(segment) / 20 * place, 9_000);
@@ -271,10 +269,10 @@ fn killed_at_any_moment(node: &Path, segment: &Path, donors: &str) {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("the binary starts");
+            .unwrap();
         thread::sleep(Duration::from_millis(delay_ms));
         let _ = process.kill();
-        process.wait().expect("our child");
+        process.wait().unwrap();
         let found = verify(node, "");
         let code = found.status.code();
         assert!(code == Some(4) || code == Some(0), "{}", stderr(&found));

@@ -1,4 +1,4 @@
-//! The procedures for a lost quorum and for a backup.
+//! The documented procedures for recovering from a lost quorum, and for restoring a backup.
 
 use crate::fleet::Fleet;
 use crate::nodes::{command, eventually, succeed};

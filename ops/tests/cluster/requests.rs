@@ -15,12 +15,12 @@ use crate::fleet::Fleet;
 use crate::nodes::{CURRENT, command, eventually, unused_address};
 use crate::{PATIENCE, Served};
 
-/// A command whose first write is held back on its way to `n1`.
+/// A command whose first catalog write is held back by a proxy in front of `n1`.
 struct Delayed {
     command: Served,
     write: Vec<u8>,
     node: TcpStream,
-    /// What the node sends.
+    /// The bytes that the node sends on that connection.
     replies: Receiver<Vec<u8>>,
 }
 
@@ -55,7 +55,7 @@ fn relay(mut client: TcpStream, address: &str) -> Option<(Vec<u8>, TcpStream, Re
 impl Delayed {
     fn start(fleet: &Fleet, binary: &str, args: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // The long timeout keeps the request's deadline from being what stops it.
+        // With a long timeout, the node cannot reject the request merely because its deadline passed.
         let args = format!(
             "{args} --timeout 10min --endpoints {}",
             listener.local_addr().unwrap()
@@ -73,7 +73,9 @@ impl Delayed {
                 .spawn()
                 .unwrap(),
         );
-        let (write, node, replies) = held.recv_timeout(PATIENCE).expect("a write");
+        let (write, node, replies) = held
+            .recv_timeout(PATIENCE)
+            .expect("the command sends a write");
         Self {
             command,
             write,
@@ -94,9 +96,13 @@ impl Delayed {
     /// Lets the write arrive, and waits until the node has answered it.
     fn deliver(mut self) {
         self.node.write_all(&self.write).unwrap();
-        let is_answer =
-            |bytes: &[u8]| contains(bytes, r#"{"Ok":"#) || contains(bytes, r#"{"Err":"#);
-        while !is_answer(&self.replies.recv_timeout(PATIENCE).expect("an answer")) {}
+        let is_reply = |bytes: &[u8]| contains(bytes, r#"{"Ok":"#) || contains(bytes, r#"{"Err":"#);
+        while !is_reply(
+            &self
+                .replies
+                .recv_timeout(PATIENCE)
+                .expect("the node replies"),
+        ) {}
     }
 }
 
@@ -139,7 +145,7 @@ async fn late_requests_have_no_effect(client: &str, other_count: usize) {
     answered
         .iter_mut()
         .for_each(|(it, code)| it.ends_with(*code));
-    // No copy of these is executed in time.
+    // These commands are killed before any node executes them.
     let interrupted = [
         "log delete abandoned --yes",
         "log alter altered --retain-size 1MiB",

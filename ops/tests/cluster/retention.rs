@@ -1,4 +1,4 @@
-//! Retention and trimming give disk space back.
+//! Retention and trimming free disk space.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ fn retention_by_age_expires_quiet_logs() {
                 .all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
     });
 
-    // The node that was away joins logs that have no segment left, and is needed for the quorum.
+    // The node that was down catches up with logs that have no segment left. The quorum needs it.
     served.into_iter().for_each(Served::end);
     succeed(command(CURRENT, "verify").arg(&nodes.dirs[0]), "");
     let _served = [1, 2].map(|position| nodes.serve(CURRENT, position, ""));
@@ -76,7 +76,7 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
     // An append that timed out can still commit and move the end, so trim until nothing is left.
     eventually("all segments are deleted", || {
         for (position, log) in logs.into_iter().enumerate() {
-            let end = log_field(&nodes, position, "end_offset").expect("it has a leader");
+            let end = log_field(&nodes, position, "end_offset").unwrap();
             if log_field(&nodes, position, "first_offset") != Some(end) {
                 nodes.run(CURRENT, &format!("log trim {log} --before {end}"), "");
             }

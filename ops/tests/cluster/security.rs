@@ -74,7 +74,7 @@ fn await_log(fleet: &Fleet, name: &str, text: &str) {
     });
 }
 
-/// A TLS connection that sends frames as they are given.
+/// A TLS connection on which a test sends arbitrary frames.
 struct Raw {
     stream: TcpStream,
     tls: Session,

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start};
+use crate::nodes::{CURRENT, Nodes, command, skip_journal_fill, start};
 use crate::{PATIENCE, feed, pid_of, stderr, tempdir};
 
 #[test]
@@ -69,7 +69,7 @@ fn the_log_has_timestamps_and_levels_and_can_be_json() {
 }
 
 #[test]
-fn systemd_is_told_when_the_node_is_ready_and_when_it_stops() {
+fn systemd_is_notified_when_the_node_is_ready_and_when_it_stops() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
     skip_journal_fill(&nodes.dirs[0]);
@@ -89,7 +89,5 @@ fn systemd_is_told_when_the_node_is_ready_and_when_it_stops() {
     nodes.run(CURRENT, "append a", "one\n");
     kill_process(pid_of(&node.0), Signal::TERM).unwrap();
     assert_eq!(next(), "STOPPING=1");
-    eventually("it exits with 0", || {
-        node.0.try_wait().unwrap().is_some_and(|it| it.success())
-    });
+    assert_eq!(node.await_exit(), Some(0));
 }

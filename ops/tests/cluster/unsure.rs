@@ -1,6 +1,6 @@
-//! Two of three journals lose what was written last. What a single flush held is known, and fetched. Of
-//! more nobody knows what was there, so logs of which nothing was written since have no leader until an
-//! operator accepts the loss. Then nothing is lost, for the third node has it.
+//! Two of three journals lose their last flushes. After one lost flush, the nodes know what is missing
+//! and fetch it. After two, they are unsure, and the logs have no leader until an operator runs
+//! `log accept-loss`. No record is lost, because the third node has them all.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn stuck_log(dev: &Dev) -> String {
         let reasons = status["reasons"].to_string();
         reasons.contains("no leader can be elected") && find(status).is_some()
     });
-    find(&status).expect("just found")
+    find(&status).unwrap()
 }
 
 /// Whether the durable-LSN marker covers the whole journal. Only then is a lost tail detected.
@@ -52,11 +52,11 @@ fn lines(log: &str) -> Vec<u8> {
 
 /// Kills a cluster, and destroys the last `lost_count` flushes of its first two nodes.
 fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
-    let dev = Dev::start(home, &["--processes"]);
+    let dev = Dev::start_sparse(home, 3, &["--processes"]);
     let dirs: Vec<_> = dev.nodes.iter().map(|(name, ..)| home.join(name)).collect();
     // Restart without leader balancing, which would write more flushes after the appends.
     for (_, _, pid) in &dev.nodes {
-        kill_process(*pid, Signal::KILL).expect("it lives");
+        kill_process(*pid, Signal::KILL).unwrap();
         await_death(*pid);
     }
     let serve = |dir| start(command(CURRENT, "serve --no-balance").arg(dir));
@@ -72,7 +72,7 @@ fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
     });
     // Freeze all nodes first, so that none reacts to the death of another.
     for node in &served {
-        kill_process(pid_of(&node.0), Signal::STOP).expect("it lives");
+        kill_process(pid_of(&node.0), Signal::STOP).unwrap();
     }
     drop(served);
     for dir in &dirs[..2] {
@@ -96,7 +96,7 @@ fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
 }
 
 #[test]
-fn a_majority_that_has_lost_a_flush_each_goes_on_by_itself() {
+fn a_majority_that_lost_one_flush_each_recovers_by_itself() {
     let home = tempdir();
     let (dev, dirs) = killed_without_last(home.path(), 1);
     let served: Vec<_> = dirs.iter().map(|dir| Served::start(dir)).collect();
@@ -109,15 +109,15 @@ fn a_majority_that_has_lost_a_flush_each_goes_on_by_itself() {
 }
 
 #[test]
-fn an_operator_gets_logs_going_that_a_majority_is_unsure_of() {
+fn accept_loss_resumes_logs_with_an_unsure_majority() {
     let home = tempdir();
     let (dev, dirs) = killed_without_last(home.path(), 2);
     let mut served: Vec<_> = dirs[..2].iter().map(|dir| Served::start(dir)).collect();
-    let accept = |words: &[&str]| dev.run(&[&["log", "accept-loss"], words].concat());
+    let accept = |args: &[&str]| dev.run(&[&["log", "accept-loss"], args].concat());
     let early = accept(&[&stuck_log(&dev)]);
     assert_eq!(early.status.code(), Some(5), "{}", stderr(&early));
-    let why = stderr(&early);
-    assert!(why.contains("node-3 is unreachable"), "{why}");
+    let error = stderr(&early);
+    assert!(error.contains("node-3 is unreachable"), "{error}");
 
     served.push(Served::start(&dirs[2]));
     // Leaves time for an election, which must not succeed.
@@ -127,8 +127,8 @@ fn an_operator_gets_logs_going_that_a_majority_is_unsure_of() {
     assert_eq!(refused.status.code(), Some(7), "{}", stderr(&refused));
     let accepted = accept(&[&log]);
     assert_eq!(accepted.status.code(), Some(0), "{}", stderr(&accepted));
-    let told = String::from_utf8_lossy(&accepted.stdout).into_owned();
-    assert!(told.starts_with(&format!("{log} goes on at ")), "{told}");
+    let text = String::from_utf8_lossy(&accepted.stdout).into_owned();
+    assert!(text.starts_with(&format!("{log} goes on at ")), "{text}");
     let all = accept(&["--all"]);
     assert_eq!(all.status.code(), Some(0), "{}", stderr(&all));
     dev.await_status(0);

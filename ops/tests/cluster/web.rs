@@ -22,14 +22,14 @@ fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// Finds a program on the PATH, or says that the test is skipped.
+/// Finds a program on the PATH. Skips the test and returns `None` if it is missing.
 fn tool(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
         .map(|dir| dir.join(name))
         .find(|it| it.is_file());
     if found.is_none() {
-        println!("skipped: needs {name}");
+        crate::skip(format!("needs {name}"));
     }
     found
 }
@@ -72,12 +72,12 @@ fn get(address: &str, path: &str) -> (u16, String) {
     )
 }
 
-/// Null unless the request succeeds.
+/// The JSON body of a GET request, or null if the request fails.
 fn get_json(address: &str, path: &str) -> Value {
     serde_json::from_str(&get(address, path).1).unwrap_or_default()
 }
 
-/// A node's series, with their labels and without the prefix.
+/// A node's metrics, by name and labels. The names lack the `ringwood_` prefix.
 fn scrape(address: &str) -> BTreeMap<String, f64> {
     let mut text = String::new();
     eventually("the node has metrics", || {
@@ -101,17 +101,16 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
 /// Nodes with HTTP listeners.
 struct Cluster {
     fleet: Fleet,
-    /// The listeners of n1, n2, ...
+    /// The HTTP addresses of n1, n2, ...
     http: Vec<String>,
 }
 
 impl Cluster {
     fn start(count: usize, logs: &str) -> Self {
         let mut cluster = Self {
-            fleet: Fleet::start(count, &format!("--logs {logs}")),
+            fleet: Fleet::init(count, &format!("--logs {logs}")),
             http: (0..count).map(|_| unused_address()).collect(),
         };
-        cluster.fleet.running.clear();
         (1..=count).for_each(|number| cluster.serve(number));
         cluster.fleet.await_health();
         cluster

@@ -29,7 +29,7 @@ struct Workload {
     record_size: usize,
     /// Records per log and cycle.
     record_count: u64,
-    /// The directory whose changes are the best moments for a fault.
+    /// Faults are injected soon after a file in this directory is created or deleted.
     watched: &'static str,
 }
 
@@ -66,7 +66,7 @@ struct Campaign {
     disks: Option<Vec<FileSystem>>,
     nodes: Nodes,
     workload: Workload,
-    /// The records that every log has.
+    /// The offsets that every log must hold.
     offsets: Range<u64>,
     home: TempDir,
 }
@@ -161,7 +161,7 @@ impl Campaign {
                 while next < self.offsets.end {
                     wire.fetch(log + 1, next, ReadMode::AnyReplica);
                     let Answer::Fetch(_, found) = wire.receive() else {
-                        panic!("a fetch is answered")
+                        panic!("expected a fetch reply")
                     };
                     let before = next;
                     for (offset, record) in found.records.iter().filter(|it| it.0 >= before) {

@@ -5,10 +5,11 @@ use std::time::Instant;
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use rustix::process::Pid;
 
-use super::{FAULTY, FIRST, GROUP, Nodes, PATIENCE, append_until, large_record};
+use super::{FAULTY, FIRST, GROUP, Nodes, append_until, large_record};
 use crate::cycles::cycle_count;
-use crate::faults::{Asked, Failure, Fate};
-use crate::processes::dice;
+use crate::faults::{Effect, Failure, Request};
+use crate::processes::random_below;
+use crate::support::TIMEOUT;
 use crate::wire::{Answer, Wire};
 
 /// Default number of kill cycles. `KILL_CYCLES` overrides it.
@@ -22,22 +23,27 @@ impl Nodes {
         self.processes.restart(FAULTY);
     }
 
-    /// Keeps appending, and kills the node at the matching disk request after `good_count`
+    /// Keeps appending, and kills the node at the matching disk request after `skip_count`
     /// successful ones.
-    fn kill_at(&mut self, (asked, of): (Asked, &'static str), good_count: u32, next: &mut u64) {
-        println!("{asked:?} of {of} after {next}");
+    fn kill_at(
+        &mut self,
+        (request, prefix): (Request, &'static str),
+        skip_count: u32,
+        next: &mut u64,
+    ) {
+        println!("{request:?} of {prefix} after {next}");
         let pid = Pid::from_child(&self.processes.children[FAULTY]);
         self.disk.faults.fail(Failure {
-            asked,
-            of,
-            good_count,
-            fate: Fate::Kills(pid),
+            request,
+            prefix,
+            skip_count,
+            effect: Effect::Kills(pid),
         });
         self.disk.faults.stall(false);
         append_until(self, next, |_| self.disk.faults.failed().is_some());
-        let (code, _) = self.processes.wait_for_end(FAULTY);
-        let said = self.processes.said(FAULTY);
-        assert_eq!(code, None, "{asked:?} of {of}: {said}");
+        let code = self.processes.wait_for_exit(FAULTY);
+        let stderr = self.processes.stderr(FAULTY);
+        assert_eq!(code, None, "{request:?} of {prefix}: {stderr}");
     }
 
     /// Checks that every node returns all records that `append_until` appended.
@@ -45,12 +51,12 @@ impl Nodes {
         for endpoint in &self.endpoints {
             let mut wire = Wire::greet(endpoint);
             let mut next = 0;
-            let begun = Instant::now();
+            let started = Instant::now();
             while next < end {
-                assert!(begun.elapsed() < PATIENCE, "{endpoint} lacks {next}");
+                assert!(started.elapsed() < TIMEOUT, "{endpoint} lacks {next}");
                 wire.fetch(GROUP, next, ReadMode::AnyReplica);
                 let Answer::Fetch(reply, found) = wire.receive() else {
-                    panic!("a fetch has an answer");
+                    panic!("expected a fetch reply");
                 };
                 assert_eq!(reply.outcome, FetchOutcome::Ok as u8, "{endpoint} {next}");
                 // The returned block may start before the requested offset.
@@ -74,17 +80,17 @@ fn a_node_killed_during_any_disk_request_loses_nothing() {
     let mut next = 0;
     // The first segment is created again in each step. Startup also syncs the directory, so skip
     // one sync.
-    let beginning = [
-        (Asked::Make, "log-1", 0),
-        (Asked::Make, FIRST, 0),
-        (Asked::Sync, FIRST, 0),
-        (Asked::Sync, "log-1", 1),
+    let creation = [
+        (Request::Make, "log-1", 0),
+        (Request::Make, FIRST, 0),
+        (Request::Sync, FIRST, 0),
+        (Request::Sync, "log-1", 1),
     ];
     let segment = nodes.disk.home().join("log-1").join(FIRST);
-    for (asked, of, good_count) in beginning {
-        nodes.kill_at((asked, of), good_count, &mut next);
+    for (request, prefix, skip_count) in creation {
+        nodes.kill_at((request, prefix), skip_count, &mut next);
         if segment.exists() {
-            std::fs::remove_file(&segment).expect("no fault");
+            std::fs::remove_file(&segment).unwrap();
         }
         nodes.restart_stalled();
     }
@@ -92,19 +98,19 @@ fn a_node_killed_during_any_disk_request_loses_nothing() {
     nodes.wait_until_it_has(|| next);
 
     let running = [
-        (Asked::Write, "segment-"),
-        (Asked::Sync, "journal-"),
-        (Asked::Sync, "segment-"),
-        (Asked::Write, "journal-"),
+        (Request::Write, "segment-"),
+        (Request::Sync, "journal-"),
+        (Request::Sync, "segment-"),
+        (Request::Write, "journal-"),
     ];
     let starting = [
-        (Asked::Sync, "journal-"),
-        (Asked::Write, "pins"),
-        (Asked::Write, "journal-"),
-        (Asked::Sync, "pins"),
-        (Asked::Write, "journal.persist"),
+        (Request::Sync, "journal-"),
+        (Request::Write, "pins"),
+        (Request::Write, "journal-"),
+        (Request::Sync, "pins"),
+        (Request::Write, "journal.persist"),
     ];
-    let mut draw = dice();
+    let mut draw = random_below();
     let cycle_count = cycle_count("KILL_CYCLES", KILL_COUNT);
     for cycle in 0..cycle_count {
         if (cycle / running.len()).is_multiple_of(2) {
@@ -117,5 +123,7 @@ fn a_node_killed_during_any_disk_request_loses_nothing() {
         nodes.wait_until_it_has(|| next);
     }
     nodes.expect_all(next);
-    println!("killed {cycle_count} times, and as often at its start; {next} records");
+    println!(
+        "killed {cycle_count} times while running, and as often during startup; {next} records"
+    );
 }

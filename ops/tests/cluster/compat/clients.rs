@@ -60,8 +60,8 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
     nodes.await_health(client);
     for (log, size) in [("a", 10), ("b", 5_000)] {
         let mut tail = nodes.client(client, &format!("tail {log} --from 0"));
-        let mut tail = Served(tail.stdout(Stdio::piped()).spawn().expect("it starts"));
-        let mut followed = BufReader::new(tail.0.stdout.take().expect("a pipe"));
+        let mut tail = Served(tail.stdout(Stdio::piped()).spawn().unwrap());
+        let mut followed = BufReader::new(tail.0.stdout.take().unwrap());
         let records = lines(0..500, size);
         nodes.run(client, &format!("append {log}"), &records);
         records
@@ -122,7 +122,7 @@ fn assert_keeps_fields(old: &Value, new: &Value) {
                 let kept = new
                     .get(key)
                     .unwrap_or_else(|| panic!("field {key} is gone"));
-                // Its keys are the peers heard from at that moment.
+                // The keys of `rtt_us` depend on which peers have replied so far.
                 if key != "rtt_us" {
                     assert_keeps_fields(value, kept);
                 }

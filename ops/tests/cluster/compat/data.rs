@@ -9,11 +9,11 @@ use std::time::Instant;
 use ringwood_net::client::Client;
 use serde_json::Value;
 
-use super::{assert_log, lines, release, released, skip};
+use super::{assert_log, lines, release, released};
 use crate::nodes::{
     CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
 };
-use crate::{PATIENCE, Served, feed, json, stderr, tempdir};
+use crate::{PATIENCE, Served, feed, json, skip, stderr, tempdir};
 
 /// Uses a single node, so that no peer can replace what the new binary fails to read.
 fn open_released_directory(end: fn(Served)) {
@@ -94,7 +94,7 @@ fn successors(old: &str) -> [(&str, bool); 4] {
 fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
     let Some(old) = &release("0.1.1") else { return };
     if command("kcat", "-V").output().is_err() {
-        return skip("needs kcat").unwrap_or_default();
+        return skip("needs kcat");
     }
     let (home, broker) = (tempdir(), unused_address());
     let nodes = Nodes::init(old, home.path(), 1, "--logs app-0,deleted");
@@ -110,7 +110,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
     let serve = |binary: &str| {
         let args = format!("serve n1 --spin never --tls-cert certs/n1.crt --kafka {broker}");
         let served = start(&mut at_home(binary, &args));
-        eventually("it is healthy", || code("status") == Some(0));
+        eventually("the node is healthy", || code("status") == Some(0));
         served
     };
     let consume = |count: usize| {
@@ -150,7 +150,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
     let (held, last) = (acquire("held"), acquire("last"));
     run(old, "lease release last --holder a");
     run(old, &format!("log fence created {last}"));
-    // The old client shows the same, whichever node answers.
+    // The old client must show the same state, whichever release the node runs.
     let views = || {
         [
             "user list",
@@ -257,12 +257,12 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
 /// A hash of every file below `dir`.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
         let mut hasher = DefaultHasher::new();
         match path.is_dir() {
             true => found.extend(contents(&path)),
-            false => hasher.write(&fs::read(&path).expect("a file")),
+            false => hasher.write(&fs::read(&path).unwrap()),
         }
         found.insert(path, hasher.finish());
     }

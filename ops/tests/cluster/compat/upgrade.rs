@@ -16,16 +16,16 @@ use crate::{Served, feed, json, next_line, stderr, tempdir};
 fn produce(nodes: &Nodes, client: &str, log: &str, stop: &Receiver<()>) -> usize {
     let mut append = nodes.client(client, &format!("append {log} --timeout 60s -o json"));
     let append = append.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut append = append.spawn().expect("it starts");
+    let mut append = append.spawn().unwrap();
     let mut count = 0;
     while stop.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
-        let stdin = append.stdin.as_mut().expect("a pipe");
+        let stdin = append.stdin.as_mut().unwrap();
         stdin
             .write_all(lines(count..count + 10, 500).as_bytes())
             .expect("append keeps running");
         count += 10;
     }
-    let output = append.wait_with_output().expect("our child");
+    let output = append.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(json(&output)["count"], count.to_string());
     count
@@ -173,7 +173,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
             .arg(dir)
             .stderr(File::create(&log).unwrap()),
     );
-    eventually("it is refused", || {
+    eventually("the old node is refused", || {
         fs::read_to_string(&log)
             .unwrap()
             .contains("speaks wire version 3")

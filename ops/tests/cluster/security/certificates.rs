@@ -14,7 +14,7 @@ use super::{await_log, issue_node, log_of, secure_fleet, serve};
 use crate::fleet::Fleet;
 use crate::nodes::{command, eventually, succeed};
 
-/// Writes `certs/expired-UNIT.crt` and its key: a certificate for `n1` that ended in 2021.
+/// Writes `certs/expired-UNIT.crt` and its key: a certificate for `n1` that expired in 2021.
 fn issue_expired(fleet: &Fleet, unit: &str) {
     let read = |name| fs::read_to_string(fleet.dir(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(
@@ -42,7 +42,7 @@ fn issue_expired(fleet: &Fleet, unit: &str) {
     .unwrap();
 }
 
-/// A server that presents a certificate with which no node would start. Returns its address.
+/// Starts a TLS server with a certificate that a real node would refuse to use. Returns its address.
 fn present(fleet: &Fleet, name: &str) -> String {
     let path = |extension| fleet.dir(&format!("certs/{name}.{extension}"));
     let (chain, key) = (
@@ -155,7 +155,7 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
         );
     }
 
-    // The variables are for clients, so this node is plaintext.
+    // `RINGWOOD_TLS_CERT` applies only to clients, so this node serves plaintext.
     fleet.tls = Some("admin".into());
     serve(&mut fleet, "n1", "");
     fleet.fails(8, "status", "does not use TLS");
@@ -193,7 +193,7 @@ fn a_running_node_changes_its_ca_and_survives_broken_files() {
 #[test]
 fn files_from_openssl_work() {
     if command("openssl", "version").output().is_err() {
-        return println!("skipped: needs openssl");
+        return crate::skip("needs openssl");
     }
     let mut fleet = Fleet::init(1, "--logs a");
     let script = r#"set -e

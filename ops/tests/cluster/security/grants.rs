@@ -20,8 +20,8 @@ fn dev_prints_exports_that_work_and_stays_secure() {
     let home = tempdir();
     let dir = home.path().join("it's");
     let mut expected = String::new();
-    for words in [&["--secure", "--nodes=1"][..], &["--processes"]] {
-        let mut dev = Dev::start(&dir, words);
+    for args in [&["--secure", "--nodes=1"][..], &["--processes"]] {
+        let mut dev = Dev::start(&dir, args);
         let lines = (&mut dev.stdout).lines().map(Result::unwrap);
         let exports: Vec<_> = lines
             .take_while(|it| !it.contains("seq"))
@@ -183,7 +183,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     fleet.run("user revoke reader read --logs app --leases app");
     assert_eq!(tail.wait().unwrap().code(), Some(8));
 
-    // So does one for a writer, also on a log that it has not used yet.
+    // It also stops a connected writer, even on a log that the writer has not used yet.
     fleet.tls = Some("appender".into());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -206,7 +206,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     });
     fleet.tls = Some("admin".into());
 
-    // A lost administrator's certificate is replaced with a node's.
+    // A node's certificate can appoint a new administrator, in case the old one's is lost.
     fleet.fails(5, "user delete admin --yes", "last administrator");
     fleet.run("--tls-cert certs/n1.crt user grant stranger admin --cluster");
     fleet.run("--tls-cert certs/stranger.crt user delete admin --yes");
@@ -255,13 +255,11 @@ fn commands_that_wait_end_when_they_are_denied() {
             _ => serve(&mut fleet, "n1", ""),
         }
         writeln!(waiting[0].0.stdin.take().unwrap(), "denied").unwrap();
-        for (position, process) in waiting.iter_mut().enumerate() {
-            eventually(&format!("command {position} ends"), || {
-                process.0.try_wait().unwrap().is_some()
-            });
-            let said = std::io::read_to_string(process.0.stderr.take().unwrap()).unwrap();
-            assert_eq!(process.0.wait().unwrap().code(), Some(8), "{said}");
-            assert!(said.contains(cause), "{said}");
+        for process in &mut waiting {
+            let code = process.await_exit();
+            let errors = std::io::read_to_string(process.0.stderr.take().unwrap()).unwrap();
+            assert_eq!(code, Some(8), "{errors}");
+            assert!(errors.contains(cause), "{errors}");
         }
     }
 }

@@ -116,7 +116,7 @@ fn plaintext_beyond_loopback_gets_a_warning() {
         .status()
         .is_ok_and(|it| it.success())
     {
-        return println!("skipped: needs unshare and user namespaces");
+        return crate::skip("needs unshare and user namespaces");
     }
     let fleet = Fleet::init(1, "--logs a");
     fleet.run("cert init");

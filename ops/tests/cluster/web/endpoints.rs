@@ -1,4 +1,4 @@
-//! The routes, through plain sockets.
+//! The HTTP routes, through plain sockets.
 
 use std::io::{BufRead, Read};
 
@@ -47,7 +47,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     let causes = ["leader_down", "timeout", "higher_term"];
     let won = causes.map(|cause| cluster.sum(&format!("elections_won_total{{cause=\"{cause}\"}}")));
     assert!(won.iter().sum::<f64>() >= 1.0);
-    // Whichever node won, both know why.
+    // Both survivors report the election and its cause, whichever of them won.
     for address in &cluster.http[..2] {
         eventually("the page has the election", || {
             let page = get_json(address, "/api/cluster");
@@ -68,7 +68,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
         get_json(&first, "/api/cluster")["summary"]["led"] == 0
     });
 
-    // A node that is ready has what it missed.
+    // A restarted node reports ready only once it has caught up.
     cluster.serve(3);
     eventually("n3 is ready", || get(&cluster.http[2], "/readyz").0 == 200);
     assert!(scrape(&cluster.http[2])["stored_bytes"] >= 150_000.0);
@@ -77,7 +77,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
 #[test]
 fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     let dir = tempdir();
-    let mut dev = Dev::start(dir.path(), &["--nodes", "1"]);
+    let mut dev = Dev::start_sparse(dir.path(), 1, &[]);
     let mut lines = (&mut dev.stdout).lines().map(Result::unwrap);
     let url = lines.find_map(|it| Some(it.strip_prefix("  live page at http://")?.to_owned()));
     let address = &url.unwrap().replace('/', "");
@@ -110,7 +110,7 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
         403
     );
 
-    // Idle connections make room for new ones.
+    // The listener closes idle connections to admit new ones.
     let mut idle = Vec::from_iter((0..200).map(|_| connect(address)));
     assert_eq!(get(address, "/livez").0, 200);
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
@@ -156,7 +156,7 @@ fn the_simulator_refuses_other_origins_and_bad_commands_and_bounds_its_sessions(
             403,
         ),
         (format!("{json}sec-fetch-site: same-site\r\n"), 403),
-        // What a form can send.
+        // An HTML form on another site can send this type without a preflight request.
         ("content-type: text/plain\r\n".to_owned(), 415),
     ] {
         assert_eq!(post(&headers, start()).0, expected, "{headers}");

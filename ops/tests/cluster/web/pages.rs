@@ -9,7 +9,7 @@ use crate::nodes::{CURRENT, eventually, succeed};
 fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
     let (node, chromium) = (tool("node")?, tool("chromium")?);
     if !source("tests/web/node_modules/playwright-core").exists() {
-        println!("skipped: needs 'npm ci' in ops/tests/web");
+        crate::skip("needs 'npm ci' in ops/tests/web");
         return None;
     }
     Some(move |address: &str| {
@@ -65,7 +65,7 @@ fn ten_thousand_logs_add_no_series_and_leave_the_page_usable() {
 }
 
 #[test]
-fn the_simulator_page_takes_faults_and_tells_its_stories() {
+fn the_simulator_page_injects_faults_and_plays_scenarios() {
     let Some(browser) = browser("simulator.js") else {
         return;
     };

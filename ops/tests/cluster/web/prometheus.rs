@@ -108,8 +108,8 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
         eventually(&expression, || query(&expression).is_object());
     }
     let rules = std::fs::read_to_string(source("monitoring/alerts.yml")).unwrap();
-    let words = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    for name in words.filter(|it| it.starts_with("ringwood_")) {
+    let args = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    for name in args.filter(|it| it.starts_with("ringwood_")) {
         eventually(name, || query(name).is_object());
     }
 

@@ -1,4 +1,4 @@
-//! The listener of a cluster with TLS, through curl.
+//! The HTTP listener of a cluster with TLS, tested with curl.
 
 use std::io::BufRead;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `bench` and `check perf` on real clusters: what they count is there, and what they leave is told.
+//! `bench` and `check perf` on real clusters: their reports, and that they clean up.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
@@ -10,28 +10,28 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::file_system::file_systems;
-use crate::nodes::{eventually, reserve_ports};
+use crate::nodes::{eventually, reserve_ports, skip_journal_fill};
 use crate::{Dev, await_death, feed, json, next_line, pid_of, ringwood, stderr, tempdir};
 
-/// A second of load beside readers: the report.
-fn measure(dev: &Dev, words: &[&str]) -> Value {
+/// Runs `bench` for one second with these further arguments, and returns its report.
+fn measure(dev: &Dev, args: &[&str]) -> Value {
     let load = ["bench", "-o", "json", "--rate", "500", "--duration", "1s"];
-    let output = dev.run(&[&load, words].concat());
+    let output = dev.run(&[&load, args].concat());
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    serde_json::from_slice(&output.stdout).expect("a report")
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[test]
-fn readers_beside_a_load_get_what_is_appended_or_all_that_is_kept() {
+fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     let home = tempdir();
-    let dev = Dev::start(home.path(), &[]);
+    let dev = Dev::start_sparse(home.path(), 3, &[]);
     let number = |report: &Value, name: &str| report["readers"][name].as_u64();
     let report = measure(&dev, &["--warmup", "500ms", "--readers", "2"]);
-    let acked = report["acked"].as_u64().expect("a number");
-    let told = number(&report, "records").expect("a number");
-    // Each reads all of it, warm-up included, but for what comes when the window is over.
-    assert!(told > acked / 2 && told <= 2 * 750, "{report:#}");
-    assert_eq!(number(&report, "bytes"), Some(256 * told));
+    let acked = report["acked"].as_u64().unwrap();
+    let records = number(&report, "records").unwrap();
+    // Each reader gets up to 750 records, including the warm-up. It may miss the last ones.
+    assert!(records > acked / 2 && records <= 2 * 750, "{report:#}");
+    assert_eq!(number(&report, "bytes"), Some(256 * records));
     assert_eq!(number(&report, "errors"), Some(0));
 
     let scan = ["--warmup", "0s", "--readers", "1", "--read-from", "start"];
@@ -58,7 +58,7 @@ fn readers_beside_a_load_get_what_is_appended_or_all_that_is_kept() {
 }
 
 #[test]
-fn every_kind_of_loss_is_outlived_and_nothing_is_left() {
+fn bench_failover_measures_every_kind_of_fault_and_cleans_up() {
     let base = tempdir();
     let mut command = ringwood("");
     command.env("TMPDIR", base.path());
@@ -68,13 +68,14 @@ fn every_kind_of_loss_is_outlived_and_nothing_is_left() {
         command.args(["--port", &reserve_ports(), "-o", "json"]),
         b"",
     );
-    let said = stderr(&output);
-    assert_eq!(output.status.code(), Some(0), "{said}");
+    let errors = stderr(&output);
+    assert_eq!(output.status.code(), Some(0), "{errors}");
     let report = json(&output);
     assert_eq!(report["rtt_ms"], 1.0);
-    // Whoever takes over says it within a second or two: after the last loss nobody may have the time.
-    let taken = |line: &&str| line.contains(" leads log-") || line.contains(" leads @catalog");
-    assert!(said.lines().filter(taken).count() >= 3, "{said}");
+    // A new leader logs that within two seconds, so the run may end before the fourth message.
+    let is_takeover =
+        |line: &&str| line.contains(" leads log-") || line.contains(" leads @catalog");
+    assert!(errors.lines().filter(is_takeover).count() >= 3, "{errors}");
     let kinds = ["kill", "freeze", "cut", "transfer"];
     for (number, kind) in kinds.into_iter().enumerate() {
         let trial = &report["trials"][number];
@@ -83,12 +84,12 @@ fn every_kind_of_loss_is_outlived_and_nothing_is_left() {
         assert!(trial["acked"].as_u64() > Some(0), "{trial:#}");
         assert_eq!(report["kinds"][number]["trials"], 1);
     }
-    let mut left = base.path().read_dir().expect("it is there");
-    assert!(left.next().is_none(), "its nodes' directories stay");
+    let mut left = base.path().read_dir().unwrap();
+    assert!(left.next().is_none(), "node directories were left behind");
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_is_outlived_too() {
+fn bench_failover_measures_a_stalled_disk() {
     let base = tempdir();
     let Some(disks) = file_systems(base.path(), 3) else {
         return;
@@ -112,16 +113,16 @@ fn a_leader_whose_disk_stalls_is_outlived_too() {
     assert!(trial["leaderless_ms"].as_f64() > Some(0.0), "{trial:#}");
     assert_eq!(trial["errors"], 0, "{trial:#}");
     for home in homes {
-        let mut left = home.read_dir().expect("it thawed");
-        assert!(left.next().is_none(), "its node's directory stays");
+        let mut left = home.read_dir().unwrap();
+        assert!(left.next().is_none(), "a node directory was left behind");
     }
     drop(disks);
 }
 
 #[test]
-fn what_a_lever_is_worth_is_told_of_clusters_with_and_without_it() {
+fn bench_levers_compares_clusters_with_and_without_each_optimisation() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
-        return println!("skipped: {error}");
+        return crate::skip(format!("needs io_uring: {error}"));
     }
     let base = tempdir();
     let mut bench = ringwood("");
@@ -139,10 +140,10 @@ fn what_a_lever_is_worth_is_told_of_clusters_with_and_without_it() {
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let report = json(&output);
     for (number, lever) in ["MultishotReceive", "Spinning"].into_iter().enumerate() {
-        let told = &report["levers"][number];
-        assert_eq!(told["lever"], lever);
+        let row = &report["levers"][number];
+        assert_eq!(row["lever"], lever);
         for (number, in_flight) in [1, 1_024].into_iter().enumerate() {
-            let gain = &told["gains"][number];
+            let gain = &row["gains"][number];
             assert_eq!(gain["in_flight"], in_flight);
             for side in ["with", "without"] {
                 let acked = gain["rounds"][0][side]["acked_per_s"].as_f64();
@@ -150,14 +151,14 @@ fn what_a_lever_is_worth_is_told_of_clusters_with_and_without_it() {
             }
         }
     }
-    let mut left = base.path().read_dir().expect("it is there");
-    assert!(left.next().is_none(), "its nodes' directories stay");
+    let mut left = base.path().read_dir().unwrap();
+    assert!(left.next().is_none(), "node directories were left behind");
 }
 
 #[test]
-fn a_node_does_without_what_it_is_told_to() {
+fn serve_without_disables_the_named_optimisations() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
-        return println!("skipped: {error}");
+        return crate::skip(format!("needs io_uring: {error}"));
     }
     let dir = tempdir();
     let home = dir.path().join("node-1");
@@ -168,6 +169,7 @@ fn a_node_does_without_what_it_is_told_to() {
         b"",
     );
     assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
+    skip_journal_fill(&home);
     let mut serve = ringwood("");
     serve.args(["serve", "--listen", "127.0.0.1:0", "--spin", "never"]);
     serve.args(["--without", "MultishotReceive,BatchedSubmission"]);
@@ -175,22 +177,22 @@ fn a_node_does_without_what_it_is_told_to() {
         .arg(&home)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let mut node = serve.spawn().expect("it starts");
-    next_line(&mut BufReader::new(node.stdout.take().expect("a pipe")));
-    kill_process(pid_of(&node), Signal::TERM).expect("it lives");
-    let output = node.wait_with_output().expect("our child");
+    let mut node = serve.spawn().unwrap();
+    next_line(&mut BufReader::new(node.stdout.take().unwrap()));
+    kill_process(pid_of(&node), Signal::TERM).unwrap();
+    let output = node.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0));
-    let said = stderr(&output);
+    let errors = stderr(&output);
     for lever in ["MultishotReceive", "BatchedSubmission"] {
         let line = format!("{lever}: not used: switched off");
-        assert!(said.contains(&line), "{said}");
+        assert!(errors.contains(&line), "{errors}");
     }
-    assert!(said.contains("SingleIssuer: used"), "{said}");
+    assert!(errors.contains("SingleIssuer: used"), "{errors}");
 }
 
-/// Else a client would be cut off with the leader that it still reaches.
+/// `bench failover` blocks the `--dial` addresses to isolate a leader, which clients must still reach.
 #[test]
-fn clients_are_not_sent_where_nodes_dial_each_other() {
+fn dial_addresses_are_not_advertised_to_clients() {
     let dir = tempdir();
     let home = dir.path().join("node-1");
     let voters = ["--voters", "node-1=127.0.0.1:1,node-2=127.0.0.1:2"];
@@ -199,26 +201,27 @@ fn clients_are_not_sent_where_nodes_dial_each_other() {
         .arg(&home);
     let made = feed(init.args(voters), b"");
     assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
-    let between = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = between.local_addr().expect("it is bound");
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = proxy.local_addr().unwrap();
+    skip_journal_fill(&home);
     let mut serve = ringwood("");
     serve
         .arg("serve")
         .arg(&home)
         .args(["--listen", "127.0.0.1:0"]);
     serve.args(["--dial", &format!("node-2={address}")]);
-    let mut node = serve.stdout(Stdio::piped()).spawn().expect("it starts");
-    let ready = next_line(&mut BufReader::new(node.stdout.take().expect("a pipe")));
-    between.accept().expect("the node dials");
-    let endpoint = ready.split_whitespace().nth(1).expect("its address");
+    let mut node = serve.stdout(Stdio::piped()).spawn().unwrap();
+    let ready = next_line(&mut BufReader::new(node.stdout.take().unwrap()));
+    proxy.accept().expect("the node dials");
+    let endpoint = ready.split_whitespace().nth(1).unwrap();
     let status = feed(ringwood(endpoint).args(["status", "-o", "json"]), b"");
     assert_eq!(json(&status)["nodes"][1]["address"], "127.0.0.1:2");
-    kill_process(pid_of(&node), Signal::TERM).expect("it lives");
-    assert_eq!(node.wait().expect("our child").code(), Some(0));
+    kill_process(pid_of(&node), Signal::TERM).unwrap();
+    assert_eq!(node.wait().unwrap().code(), Some(0));
 }
 
 #[test]
-fn a_failover_bench_that_is_ended_leaves_no_node_not_even_a_frozen_one() {
+fn an_interrupted_failover_bench_leaves_no_node_running_or_frozen() {
     for signal in [Signal::INT, Signal::KILL] {
         let base = tempdir();
         let mut bench = ringwood("")
@@ -228,65 +231,65 @@ fn a_failover_bench_that_is_ended_leaves_no_node_not_even_a_frozen_one() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("the binary starts");
-        let said = BufReader::new(bench.stderr.take().expect("a pipe")).lines();
-        let mut said = said.map(|line| line.expect("text"));
+            .unwrap();
+        let errors = BufReader::new(bench.stderr.take().unwrap()).lines();
+        let mut errors = errors.map(|line| line.unwrap());
         let is_trial =
             |line: &String| line.starts_with("freeze ") && line.contains(" of 20: leader was ");
-        assert!(said.any(|line| is_trial(&line)));
+        assert!(errors.any(|line| is_trial(&line)));
         let nodes = nodes_in(base.path());
         assert_eq!(nodes.len(), 3);
         await_frozen(&nodes);
-        kill_process(pid_of(&bench), signal).expect("it lives");
+        kill_process(pid_of(&bench), signal).unwrap();
         nodes.into_iter().for_each(await_death);
-        let mut told = String::new();
-        let mut stdout = bench.stdout.take().expect("a pipe");
-        stdout.read_to_string(&mut told).expect("text");
-        let code = bench.wait().expect("our child").code();
+        let mut text = String::new();
+        let mut stdout = bench.stdout.take().unwrap();
+        stdout.read_to_string(&mut text).unwrap();
+        let code = bench.wait().unwrap().code();
         if signal == Signal::INT {
             assert_eq!(code, Some(130));
-            let report: Value = serde_json::from_str(&told).expect("a document");
-            let completed = 1 + said.filter(is_trial).count();
+            let report: Value = serde_json::from_str(&text).unwrap();
+            let completed = 1 + errors.filter(is_trial).count();
             assert_eq!(report["kinds"][0]["trials"], completed, "{report:#}");
-            let mut left = base.path().read_dir().expect("it is there");
-            assert!(left.next().is_none(), "its nodes' directories stay");
+            let mut left = base.path().read_dir().unwrap();
+            assert!(left.next().is_none(), "node directories were left behind");
         }
     }
 }
 
-/// The processes that run below `base`, by the locks of their directories.
+/// The process ids of the nodes below `base`, from their lock files.
 fn nodes_in(base: &Path) -> Vec<Pid> {
-    let mut homes = base.read_dir().expect("it is there");
-    let home = homes.next().expect("a cluster").expect("it can be read");
-    let nodes = home.path().read_dir().expect("a directory");
+    let mut homes = base.read_dir().unwrap();
+    let home = homes.next().unwrap().unwrap();
+    let nodes = home.path().read_dir().unwrap();
     let number = |node: std::io::Result<std::fs::DirEntry>| {
-        let lock = node.expect("it can be read").path().join("lock");
-        let number = std::fs::read_to_string(lock).expect("a node runs there");
-        Pid::from_raw(number.trim().parse().expect("a number")).expect("a process")
+        let lock = node.unwrap().path().join("lock");
+        let number = std::fs::read_to_string(lock).unwrap();
+        Pid::from_raw(number.trim().parse().unwrap()).unwrap()
     };
     nodes.map(number).collect()
 }
 
-/// Waits until one of them is stopped.
+/// Waits until one of the processes is stopped by a signal.
 fn await_frozen(nodes: &[Pid]) {
     let is_frozen = |node: &Pid| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", node.as_raw_nonzero()));
-        status.expect("it lives").contains("\nState:\tT")
+        status.unwrap().contains("\nState:\tT")
     };
     eventually("a node is frozen", || nodes.iter().any(is_frozen));
 }
 
 #[test]
-fn a_check_appends_only_where_nobody_can_mind() {
+fn check_perf_appends_only_to_an_empty_or_named_log() {
     let home = tempdir();
-    let dev = Dev::start(home.path(), &[]);
-    // Not to be held by any machine, and told after two seconds.
+    let dev = Dev::start_sparse(home.path(), 3, &[]);
+    // No machine meets this objective, so the check fails after its first two seconds.
     let check = ["check", "perf", "--slo", "p50=1ns", "-o", "json"];
     let output = dev.run(&check);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
     let report = json(&output);
-    let findings = report["findings"].as_array().expect("a list");
-    let last = findings.last().expect("it is not empty");
+    let findings = report["findings"].as_array().unwrap();
+    let last = findings.last().unwrap();
     assert_eq!(
         (&last["check"], &last["state"]),
         (&"end_to_end".into(), &"bad".into())
