@@ -270,7 +270,7 @@ impl World<'_> {
                 if !self.process(node).connections.contains_key(&connection) {
                     return Ok(());
                 }
-                let detail = "evicted";
+                let detail = "not wanted any more";
                 let input = Input::ConnectionRefused {
                     connection,
                     reason,
