@@ -490,7 +490,8 @@ fn a_slow_reader_is_disconnected_with_a_reason() {
     // disconnected.
     std::thread::sleep(Duration::from_nanos(READER_PATIENCE.0) + Duration::from_millis(500));
     slow_reader.fetch(1, 0, ReadMode::Committed);
-    // Reading before the node has seen that request would count as progress.
+    // Two round trips ensure that the node has handled that fetch. Until then, a read by the slow
+    // client would count as progress, and it would stay connected.
     for _ in 0..2 {
         wire.try_status().expect("other clients are served");
     }

@@ -558,8 +558,7 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
             .any(|alarm| alarm.starts_with("disk full"))
     };
     append_until(&nodes, &mut next, |_| is_full());
-    // Appends go on while a refused write waits for its retry, so on a fast machine the second segment
-    // is full by now and a later one grows.
+    // On a fast machine the second segment is already full, so measure the size of all segments.
     let log = nodes.disk.home().join("log-1");
     let segments = || -> u64 {
         let files = std::fs::read_dir(&log).unwrap();

@@ -58,7 +58,7 @@ fn read_and_scrub(home: &Path, expected: &[u8]) {
     let dev = Dev::start(home, &[]);
     assert!(dev.run(&["read", "log-0"]).stdout == expected);
     dev.await_status(0);
-    // A pass can end before its repairs do.
+    // A scrub can finish while its repairs are still running, so repeat it.
     eventually("a scrub leaves no damage", || {
         dev.run(&["scrub", "--wait"]).status.success()
     });

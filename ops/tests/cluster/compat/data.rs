@@ -56,7 +56,7 @@ fn open_released_directory(end: fn(Served)) {
         let status = json(&feed(&mut nodes.client(CURRENT, "status -o json"), b""));
         assert_eq!(status["logs"][position]["first_offset"], first.to_string());
     }
-    // The directory keeps its format, even with a log whose last segment is deleted.
+    // The old release must still open the directory, even after a log's last segment is deleted.
     nodes.run(CURRENT, "log trim segment --before 5049", "");
     nodes.run(CURRENT, "log trim trimmed --before 1300", "");
     eventually("the last segment is deleted", || {

@@ -131,7 +131,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
         );
     }
 
-    // Each shard would forward a request for the other one's log.
+    // Connect to each shard: grants must also apply to a request that is forwarded to the other.
     let node = Identity::read(&fleet.dir("n1")).unwrap();
     for shard in 0..2 {
         let mut raw = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("reader"), &node);
