@@ -26,7 +26,7 @@ pub fn date() -> UnixSeconds {
 /// Fills `bytes` from the kernel's generator, waiting for it to be seeded (once, early in boot).
 ///
 /// # Panics
-/// If the kernel has no `getrandom`: then it is older than any that has io_uring.
+/// If the kernel has no `getrandom`: all supported kernels have it.
 pub fn fill_random(bytes: &mut [u8]) {
     let mut filled = 0;
     while filled < bytes.len() {

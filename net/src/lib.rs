@@ -67,6 +67,8 @@ mod notices;
 pub mod ring;
 pub mod security;
 mod shards;
+#[cfg(test)]
+mod skip;
 mod threading;
 mod transport;
 

@@ -6,8 +6,8 @@
 //! acknowledgement below that offset is for another client's records.
 
 use super::effects::Effects;
-use super::post::{Asked, Post};
-use super::sealed::{Answer, Try};
+use super::rpc::{Purpose, Rpc};
+use super::sealed::{AppendResult, Attempt};
 use crate::frame::client::{ArchivedFetchReply, Fetch};
 use crate::frame::code::{FetchOutcome, NotCommittedReason as Reason, ReadMode};
 use crate::id::{ConnectionId, GroupId, Nanos};
@@ -20,7 +20,7 @@ const RETRY_PAUSE: Nanos = Nanos::from_millis(5);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Claim {
     /// The log's end is needed; holds the outstanding request for it.
-    NeedsEnd(Option<Try>),
+    NeedsEnd(Option<Attempt>),
     /// Records below `end` were committed before this client sent any.
     Unconfirmed { end: u64 },
     /// The id is random, or an append of this client was committed.
@@ -47,7 +47,7 @@ impl Claim {
     }
 
     /// The outstanding request for the log's end.
-    pub(super) fn request(&self) -> Option<Try> {
+    pub(super) fn request(&self) -> Option<Attempt> {
         match self {
             Self::NeedsEnd(request) => *request,
             Self::Unconfirmed { .. } | Self::Confirmed => None,
@@ -60,13 +60,13 @@ impl Claim {
         now: Nanos,
         group: GroupId,
         leader: ConnectionId,
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
         let Self::NeedsEnd(outstanding @ None) = self else {
             return;
         };
-        let request = post.ask(now, leader, Asked::Probe(group));
+        let request = rpc.register(now, leader, Purpose::Probe(group));
         let body = Fetch {
             request: request.0,
             from: u64::MAX,
@@ -75,8 +75,8 @@ impl Claim {
             wait_us: 0,
             mode: ReadMode::Linearizable.code(),
         };
-        post.send(leader, &body, effects);
-        *outstanding = Some(Try {
+        rpc.send(leader, &body, effects);
+        *outstanding = Some(Attempt {
             connection: leader,
             request,
             sent: now,
@@ -105,25 +105,27 @@ impl Claim {
     }
 
     /// Returns the answer to an append, or `Fenced` if it shows that the epoch was used before.
-    pub(super) fn check(&mut self, answer: Answer) -> Answer {
+    pub(super) fn check(&mut self, result: AppendResult) -> AppendResult {
         let Self::Unconfirmed { end } = *self else {
-            return answer;
+            return result;
         };
-        match answer {
-            Answer::Committed { offset, .. } if offset >= end => {
+        match result {
+            AppendResult::Committed { offset, .. } if offset >= end => {
                 *self = Self::Confirmed;
-                answer
+                result
             }
-            Answer::Committed { .. }
-            | Answer::NotCommitted {
+            AppendResult::Committed { .. }
+            | AppendResult::NotCommitted {
                 reason: Reason::WindowPassed,
                 ..
-            } => Answer::NotCommitted {
+            } => AppendResult::NotCommitted {
                 reason: Reason::Fenced,
                 retry_after: Nanos(0),
                 detail: 0,
             },
-            Answer::NotCommitted { .. } | Answer::Unknown | Answer::Refused(_) => answer,
+            AppendResult::NotCommitted { .. }
+            | AppendResult::Unknown
+            | AppendResult::Refused(_) => result,
         }
     }
 }

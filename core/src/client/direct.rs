@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 
-use super::post::{Asked, Post};
 use super::produce::{Advice, RETRY_AFTER_MAX, RETRY_AFTER_MIN};
 use super::records::Waiting;
-use super::sealed::{Answer, Reply, Sealed};
+use super::rpc::{Purpose, Rpc};
+use super::sealed::{AppendResult, Reply, Sealed};
 use super::{AppendError, Effects, Outcome};
 use crate::frame::code::NotCommittedReason as Reason;
 use crate::frame::v2::append::Conditions;
@@ -59,9 +59,9 @@ impl Direct {
             .push_back(Sealed::new(group, first, vec![waiting], 0, 0));
     }
 
-    pub(super) fn abandon_tries(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {
+    pub(super) fn abandon_attempts(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {
         for sealed in self.list.iter_mut().take(WINDOW) {
-            sealed.in_doubt |= sealed
+            sealed.is_uncertain |= sealed
                 .current
                 .take_if(|it| is_lost(it.connection))
                 .is_some();
@@ -81,13 +81,13 @@ impl Direct {
         &mut self,
         now: Nanos,
         leader: ConnectionId,
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
         if now < self.resend_at || self.is_idle() {
             return;
         }
-        if !post.is_v2(leader) {
+        if !rpc.is_v2(leader) {
             return self.fail_while(|_| true, AppendError::NotUpgraded, effects);
         }
         for at in 0..self.list.len().min(WINDOW) {
@@ -98,14 +98,14 @@ impl Direct {
                 continue;
             }
             let sealed = &mut self.list[at];
-            if !sealed.in_doubt {
+            if !sealed.is_uncertain {
                 (sealed.offset_min, sealed.receipt.from) = (self.end, self.end);
             }
             sealed.send(
                 now,
                 leader,
-                Asked::Direct(sealed.receipt.group),
-                post,
+                Purpose::Direct(sealed.receipt.group),
+                rpc,
                 effects,
             );
         }
@@ -125,8 +125,8 @@ impl Direct {
         };
         let follows_unresolved = self.before(at).any(|it| !it.resolved);
         let sealed = &mut self.list[at];
-        let error = match reply.answer {
-            Answer::Committed { offset, durability } => {
+        let error = match reply.result {
+            AppendResult::Committed { offset, durability } => {
                 if sealed.record_count > 0 {
                     self.end = self.end.max(offset);
                 }
@@ -141,14 +141,14 @@ impl Direct {
                     effects,
                 );
                 self.pop_resolved();
-                return Advice::Serves;
+                return Advice::Serving;
             }
-            Answer::Unknown => {
-                sealed.in_doubt = true;
-                return Advice::Denies;
+            AppendResult::Unknown => {
+                sealed.is_uncertain = true;
+                return Advice::NotLeader;
             }
-            Answer::Refused(error) => error,
-            Answer::NotCommitted {
+            AppendResult::Refused(error) => error,
+            AppendResult::NotCommitted {
                 reason,
                 retry_after,
                 detail,
@@ -158,16 +158,16 @@ impl Direct {
                     advice
                 };
                 match reason {
-                    Reason::NotLeader => return retry(Advice::Denies),
+                    Reason::NotLeader => return retry(Advice::NotLeader),
                     Reason::Transferring | Reason::Stopping | Reason::DiskFull => {
-                        return retry(Advice::Doubt);
+                        return retry(Advice::Unavailable);
                     }
-                    Reason::Forgotten if sealed.in_doubt => AppendError::UnknownProducer,
+                    Reason::Forgotten if sealed.is_uncertain => AppendError::UnknownProducer,
                     Reason::Overloaded | Reason::Forgotten => {
                         self.end = self.end.max(detail);
                         self.resend_at =
                             now.after(retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX));
-                        return retry(Advice::Serves);
+                        return retry(Advice::Serving);
                     }
                     Reason::SequenceGap => AppendError::SequenceGap { expected: detail },
                     Reason::Fenced => AppendError::StaleEpoch {
@@ -185,7 +185,7 @@ impl Direct {
         | AppendError::EndMismatch { .. } = error
         {
             if reply.term < self.committed_term {
-                return Advice::Doubt;
+                return Advice::Unavailable;
             }
             if follows_unresolved {
                 self.resend_at = self.resend_at.max(now.after(RETRY_AFTER_MIN));

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::AppendError;
-use super::asks::AskError;
 use super::fetched::Fetched;
 use super::outcome::Outcome;
+use super::requests::AskError;
 use super::survey::NodeReport;
 use crate::id::{ConnectionId, Offset};
 

@@ -255,7 +255,7 @@ mod tests {
         let mut run = BytesMut::with_capacity(4096);
         let mut builder = BlockBuilder::begin(&mut run, start);
         let pushed = builder.push(&mut run, &header, std::iter::once(&payload[..]));
-        pushed.expect("a good append");
+        pushed.expect("a valid append");
         builder.finish(&mut run).expect("it has an append");
         run.to_vec()
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_is_given_and_nothing_else() {
+    fn only_the_requested_records_are_returned() {
         let at = |first_offset| block(GROUP, first_offset);
         assert_eq!(read(&[at(10), at(12)], 11), Ok(vec![11, 12, 13]));
         assert_eq!(read(&[at(8), at(10)], 10), Ok(vec![10, 11]));

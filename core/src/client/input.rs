@@ -1,8 +1,8 @@
 //! The configuration and the input events of the client state machine.
 
-use super::asks::FetchRequest;
 use super::produce::Identity;
 use super::records::Records;
+use super::requests::FetchRequest;
 use super::session::LinkFault;
 use crate::frame::Frame;
 use crate::frame::status_request::Wish;

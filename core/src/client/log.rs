@@ -3,12 +3,12 @@
 //! Pending requests are sent to the leader. While the leader is unknown or silent, other nodes are probed.
 
 use super::AppendError;
-use super::asks::{AskAdvice, AskError, Asks};
 use super::direct::Direct;
 use super::effects::Effects;
-use super::post::{Asked, Post};
 use super::produce::{Advice, Identity, Producer};
-use super::retry::{Jitter, Route, Word};
+use super::requests::{AskError, Requests};
+use super::retry::{Jitter, RoleReport, Route};
+use super::rpc::{Purpose, Rpc};
 use super::session::Session;
 use crate::frame::client::Fetch;
 use crate::frame::code::NotCommittedReason;
@@ -30,7 +30,7 @@ const DELAY_MAX: Nanos = Nanos::from_millis(100);
 /// The parts of the client that all logs share.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
-    pub(super) post: &'a mut Post,
+    pub(super) rpc: &'a mut Rpc,
     pub(super) jitter: &'a mut Jitter,
     pub(super) append_timeout: Nanos,
     pub(super) effects: &'a mut Effects,
@@ -47,7 +47,7 @@ pub(super) struct Log {
     delay: Nanos,
     pub(super) producer: Producer,
     pub(super) direct: Direct,
-    pub(super) asks: Asks,
+    pub(super) requests: Requests,
     /// When the client's timer for this log goes off; never later than `next_timer`.
     pub(super) armed: Option<Nanos>,
 }
@@ -60,14 +60,14 @@ impl Log {
             progress_at: Nanos(0),
             delay: Nanos(0),
             producer: Producer::new(group, identity),
-            asks: Asks::default(),
+            requests: Requests::default(),
             direct: Direct::default(),
             armed: None,
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.producer.is_idle() && self.direct.is_idle() && self.asks.is_empty()
+        self.producer.is_idle() && self.direct.is_idle() && self.requests.is_empty()
     }
 
     /// The term in which the leader was reported.
@@ -79,34 +79,34 @@ impl Log {
     pub(super) fn drive(&mut self, now: Nanos, cx: &mut Context<'_>) {
         self.expire(now, cx);
         if self.is_idle() {
-            self.route.rest();
+            self.route.stop_probing();
             return;
         }
         let shard = cx.session.shard_of(self.group);
         let leader = self.route.leader();
         let connection = leader.and_then(|leader| cx.session.open(leader, shard));
         self.progress_at = connection
-            .and_then(|it| cx.post.owing_since(it))
+            .and_then(|it| cx.rpc.awaiting_since(it))
             .unwrap_or_default();
-        let request_count = connection.map_or(0, |_| cx.post.unanswered_count() as u64);
+        let request_count = connection.map_or(0, |_| cx.rpc.unanswered_count() as u64);
         self.delay = Nanos(request_count * DELAY_PER_REQUEST.0).min(DELAY_MAX);
         if let Some(connection) = connection {
-            self.producer.aim_at(connection);
-            self.asks.aim_at(connection);
-            self.direct.abandon_tries(|other| other != connection);
-            self.producer.send(now, connection, cx.post, cx.effects);
-            self.direct.send(now, connection, cx.post, cx.effects);
+            self.producer.retarget(connection);
+            self.requests.retarget(connection);
+            self.direct.abandon_attempts(|other| other != connection);
+            self.producer.send(now, connection, cx.rpc, cx.effects);
+            self.direct.send(now, connection, cx.rpc, cx.effects);
         } else if let Some(leader) = leader {
             cx.session.want(now, leader, shard, cx.effects);
         }
-        let any = if self.asks.wants_any() {
+        let any = if self.requests.wants_any() {
             cx.session.all_open(shard)
         } else {
             Vec::new()
         };
-        let asks = &mut self.asks;
-        asks.send(now, self.group, connection, &any, cx.post, cx.effects);
-        if self.asks.wants_everybody() {
+        let requests = &mut self.requests;
+        requests.send(now, self.group, connection, &any, cx.rpc, cx.effects);
+        if self.requests.needs_all_nodes() {
             let nodes = cx.session.nodes().iter().map(|node| node.id);
             for node in nodes.collect::<Vec<_>>() {
                 if cx.session.open(node, shard).is_none() {
@@ -115,7 +115,7 @@ impl Log {
             }
         }
         if self.needs_probe(now, connection, cx.session) {
-            self.route.trouble(now);
+            self.route.start_outage(now);
             self.maybe_probe(now, connection, cx);
         }
     }
@@ -130,21 +130,21 @@ impl Log {
         } else {
             AskError::TimedOut
         };
-        self.asks.expire(now, reason, cx.effects);
+        self.requests.expire(now, reason, cx.effects);
     }
 
     fn needs_leader(&self) -> bool {
-        !self.producer.is_idle() || !self.direct.is_idle() || self.asks.wants_leader()
+        !self.producer.is_idle() || !self.direct.is_idle() || self.requests.wants_leader()
     }
 
     /// Whether to probe other nodes, to find the leader or to get any connection.
     fn needs_probe(&self, now: Nanos, leader: Option<ConnectionId>, session: &Session) -> bool {
         if !self.needs_leader() {
             // Any replica will do; if none is there, probing dials them.
-            return self.asks.wants_any() && !session.has_open();
+            return self.requests.wants_any() && !session.has_open();
         }
         leader.is_none()
-            || self.route.is_doubted()
+            || self.route.is_refusing()
             || self.silent_at().is_some_and(|silent| silent <= now)
     }
 
@@ -152,7 +152,7 @@ impl Log {
         let oldest = [
             self.producer.oldest_sent(),
             self.direct.oldest_sent(),
-            self.asks.oldest_due(),
+            self.requests.oldest_due(),
         ];
         let oldest = oldest.into_iter().flatten().min()?;
         let since = self.progress_at.clamp(oldest, oldest.after(BUSY_SPAN_MAX));
@@ -164,28 +164,29 @@ impl Log {
         let Some(begin) = self.route.take_probe(now, cx.jitter) else {
             return;
         };
-        if !self.route.is_doubted() {
+        if !self.route.is_refusing() {
             self.route.delay_probe(now.after(self.delay));
         }
         let shard = cx.session.shard_of(self.group);
         let count = cx.session.nodes().len();
         if count == 0 {
-            cx.session.want_any(now, cx.effects);
+            cx.session.dial_all(now, cx.effects);
         }
         let suggested = self.route.take_suggested();
         let suggested =
             suggested.and_then(|node| cx.session.nodes().iter().position(|it| it.id == node));
-        let next = (begin..begin + count.min(PROBE_DIAL_COUNT_MAX)).map(|place| place % count);
-        for place in suggested.into_iter().chain(next) {
-            let node = cx.session.nodes()[place].id;
+        let next =
+            (begin..begin + count.min(PROBE_DIAL_COUNT_MAX)).map(|position| position % count);
+        for position in suggested.into_iter().chain(next) {
+            let node = cx.session.nodes()[position].id;
             match cx.session.open(node, shard) {
                 None => cx.session.want(now, node, shard, cx.effects),
                 // The leader already has requests to answer, so a probe would add nothing.
                 Some(connection) if Some(connection) == leader => {}
                 Some(connection) if self.route.is_probing(now, connection) => {}
                 Some(connection) => {
-                    let asked = Asked::Probe(self.group);
-                    let request = cx.post.ask(now, connection, asked).0;
+                    let purpose = Purpose::Probe(self.group);
+                    let request = cx.rpc.register(now, connection, purpose).0;
                     // This offset is past any log's end, so a leader replies `BeyondEnd` without blocks.
                     let body = Fetch {
                         request,
@@ -195,12 +196,12 @@ impl Log {
                         wait_us: 0,
                         mode: ReadMode::Committed.code(),
                     };
-                    cx.post.send(connection, &body, cx.effects);
+                    cx.rpc.send(connection, &body, cx.effects);
                     // A suggestion does not move the cursor, or two nodes could hide all others.
-                    let last = if Some(place) == suggested {
+                    let last = if Some(position) == suggested {
                         (begin + count - 1) % count
                     } else {
-                        place
+                        position
                     };
                     self.route.on_probe_sent(now, last, connection);
                     return;
@@ -216,16 +217,16 @@ impl Log {
 
     /// A connection has opened.
     pub(super) fn on_opened(&mut self, now: Nanos) {
-        self.route.hurry(now);
+        self.route.probe_now(now);
     }
 
     /// A connection has closed.
     pub(super) fn on_closed(&mut self, now: Nanos, connection: ConnectionId) {
         self.producer.on_closed(connection);
-        self.direct.abandon_tries(|other| other == connection);
-        self.asks.on_closed(connection);
+        self.direct.abandon_attempts(|other| other == connection);
+        self.requests.on_closed(connection);
         self.route.on_probe_ended(connection);
-        self.route.hurry(now);
+        self.route.probe_now(now);
     }
 
     /// Handles a probe reply that says that the log does not exist.
@@ -236,7 +237,7 @@ impl Log {
             AppendError::NotCommitted(NotCommittedReason::UnknownLog),
             effects,
         );
-        self.asks.on_unknown(effects);
+        self.requests.on_unknown(effects);
     }
 
     /// A node has denied a probe, which any grant allows.
@@ -245,7 +246,7 @@ impl Log {
         self.producer.on_denied(effects);
         self.direct
             .fail_while(|_| true, AppendError::Denied, effects);
-        self.asks.deny(|_| true, effects);
+        self.requests.deny(|_| true, effects);
     }
 
     /// Handles a probe reply, which gives the node's role in this log.
@@ -255,20 +256,20 @@ impl Log {
         connection: ConnectionId,
         from: NodeId,
         term: Term,
-        word: Word,
+        report: RoleReport,
     ) {
         self.route.on_probe_ended(connection);
-        self.on_word(now, from, term, word);
+        self.on_report(now, from, term, report);
     }
 
-    fn on_word(&mut self, now: Nanos, from: NodeId, term: Term, word: Word) {
-        if self.route.on_word(now, from, term, word) {
+    fn on_report(&mut self, now: Nanos, from: NodeId, term: Term, report: RoleReport) {
+        if self.route.on_report(now, from, term, report) {
             self.producer.resume();
             self.direct.resend_at = Nanos(0);
         }
     }
 
-    /// Updates the route after an append reply.
+    /// Updates the route after a reply.
     pub(super) fn on_advice(
         &mut self,
         now: Nanos,
@@ -279,30 +280,14 @@ impl Log {
         jitter: &mut Jitter,
     ) {
         match advice {
-            Advice::Serves => self.on_served(now, from, term),
-            Advice::Denies => self.on_word(now, from, term, Word::Denies(hint)),
-            Advice::Doubt => {
-                let pause = self.route.doubt(now, jitter);
+            Advice::Serving => self.on_served(now, from, term),
+            Advice::NotLeader => self.on_report(now, from, term, RoleReport::NotLeader(hint)),
+            Advice::Unavailable => {
+                let pause = self.route.on_refusal(now, jitter);
                 self.producer.pause_until(now.after(pause));
                 self.direct.resend_at = now.after(pause);
             }
             Advice::None => {}
-        }
-    }
-
-    /// Updates the route after a fetch, trim or transfer reply.
-    pub(super) fn on_ask_advice(
-        &mut self,
-        now: Nanos,
-        from: NodeId,
-        term: Term,
-        hint: Option<NodeId>,
-        advice: AskAdvice,
-    ) {
-        match advice {
-            AskAdvice::Serves => self.on_served(now, from, term),
-            AskAdvice::Denies => self.on_word(now, from, term, Word::Denies(hint)),
-            AskAdvice::None => {}
         }
     }
 
@@ -311,7 +296,7 @@ impl Log {
         if self.route.leader() == Some(from) {
             self.route.on_served(now);
         } else {
-            self.on_word(now, from, term, Word::Leads);
+            self.on_report(now, from, term, RoleReport::Leader);
         }
     }
 
@@ -322,7 +307,7 @@ impl Log {
             AppendError::NotCommitted(NotCommittedReason::Stopping),
             effects,
         );
-        self.asks.stop(effects);
+        self.requests.stop(effects);
     }
 
     // ---- time
@@ -351,7 +336,7 @@ impl Log {
             self.producer.expires_at(append_timeout),
             self.producer.resumes_at(now),
             self.direct.next_timer(now, append_timeout),
-            self.asks.next_timer(now),
+            self.requests.next_timer(now),
         ];
         timers.into_iter().flatten().min()
     }

@@ -5,19 +5,18 @@
 //! exactly one outcome. `produce` explains why no record is duplicated, skipped or reordered.
 //!
 //! ```text
-//!             records            questions        status
+//!             records       fetch, trim, ...      status
 //!                |                   |               |
-//!   log:      produce             fetch           survey
+//!   log:      produce            requests         survey
 //!                 \      retry      /               |
 //!                  who leads the log?               |
 //!                          |                        |
-//!                         post  ---- requests, answers due
+//!                         rpc   ---- encodes requests, matches replies
 //!                          |
 //!                       session ---- addresses, connections, welcomes
 //! ```
 
 mod append_error;
-mod asks;
 mod claim;
 mod direct;
 mod effects;
@@ -25,11 +24,13 @@ mod fetched;
 mod input;
 mod log;
 mod outcome;
-mod post;
 mod produce;
 mod receipt;
 mod records;
+mod replies;
+mod requests;
 mod retry;
+mod rpc;
 mod sealed;
 mod session;
 mod survey;
@@ -41,7 +42,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::frame::status_request::Wish;
 pub use crate::log::block::message::Message;
 pub use append_error::{AppendError, check_batch};
-pub use asks::{AskError, FetchRequest};
 #[doc(hidden)]
 pub use direct::{Options, Sequencing};
 pub use effects::{Effect, Effects};
@@ -54,27 +54,20 @@ pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
 pub use records::{RecordTooLarge, Records, RecordsBuilder};
+pub use requests::{AskError, FetchRequest};
 pub use session::{ADDRESS_COUNT_MAX, Cluster, LinkFault, LogInfo, NodeInfo};
 pub use survey::NodeReport;
 
-use crate::frame::Frame;
 use crate::frame::assembler::TagPolicy;
-use crate::frame::client::{ArchivedAppendReply, ArchivedFetchReply, Status};
-use crate::frame::code::FetchOutcome;
-use crate::frame::greeting::{Refused, Welcome};
-use crate::frame::header::ClusterTag;
-use crate::frame::message::{Body, Message as Wire};
-use crate::frame::payload::Payload;
 use crate::frame::v2::append::Operation;
 use crate::frame::v2::{self, Settings};
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId, RequestId, Term};
-use asks::{AskAdvice, Asks, Question};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use log::{Context, Log};
-use post::{Asked, Post};
 use records::Waiting;
-use retry::{Jitter, Word};
-use sealed::Reply;
-use session::{SILENCE_MAX, Session, read_refused};
+use requests::RequestKind;
+use retry::Jitter;
+use rpc::Rpc;
+use session::{SILENCE_MAX, Session};
 use survey::Survey;
 
 /// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
@@ -86,7 +79,7 @@ pub struct Client {
     config: Config,
     now: Nanos,
     session: Session,
-    post: Post,
+    rpc: Rpc,
     jitter: Jitter,
     logs: BTreeMap<GroupId, Log>,
     /// Each log's `armed`, in order.
@@ -115,7 +108,7 @@ impl Client {
             config,
             now: Nanos(0),
             session,
-            post: Post::new(),
+            rpc: Rpc::new(),
             jitter,
             logs: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -133,7 +126,7 @@ impl Client {
 
     /// Lets a leader that holds a lease answer linearizable fetches without asking a quorum.
     pub fn use_lease_reads(&mut self) {
-        self.post.uses_leases = true;
+        self.rpc.uses_leases = true;
     }
 
     /// Accepts only a cluster of this name. Call it before the first step.
@@ -166,12 +159,12 @@ impl Client {
     /// Handles a version 2 message.
     #[doc(hidden)]
     pub fn step_v2(&mut self, connection: ConnectionId, message: v2::Message) {
-        let Some(message) = self.session.hold_follower(connection, message) else {
+        let Some(message) = self.session.hold_message(connection, message) else {
             return;
         };
         match message {
             v2::Message::Settings(settings) => {
-                self.post.on_v2(connection);
+                self.rpc.on_v2(connection);
                 self.session.on_settings(connection, settings);
             }
             v2::Message::Changed(changed) => self
@@ -224,7 +217,7 @@ impl Client {
     /// Whether every address was tried and none has a connection.
     #[must_use]
     pub fn is_unreachable(&self) -> bool {
-        self.session.faults().len() == self.session.place_count()
+        self.session.faults().len() == self.session.endpoint_count()
     }
 
     /// The cluster tag policy for a newly opened connection.
@@ -247,7 +240,7 @@ impl Client {
         let timers = [
             self.timers.first().map(|(at, _)| *at),
             self.session.next_timer(),
-            self.post.oldest_owing().map(|at| at.after(SILENCE_MAX)),
+            self.rpc.oldest_awaiting().map(|at| at.after(SILENCE_MAX)),
             self.surveys.iter().map(Survey::deadline).min(),
         ];
         timers.into_iter().flatten().min()
@@ -266,16 +259,16 @@ impl Client {
             return;
         }
         if self.session.cluster().is_none() {
-            self.session.want_any(now, effects);
+            self.session.dial_all(now, effects);
         }
         self.session.refresh(now, effects);
-        while let Some(late) = self.session.take_late(now) {
+        while let Some(late) = self.session.overdue_handshake(now) {
             self.close(now, late, LinkFault::Silent, effects);
         }
         if self.session.cluster().is_none() {
             self.release_welcomes(now, effects);
         }
-        while let Some(silent) = self.post.silent(now, SILENCE_MAX) {
+        while let Some(silent) = self.rpc.silent(now, SILENCE_MAX) {
             self.close(now, silent, LinkFault::Silent, effects);
         }
         while let Some((at, group)) = self.timers.first().copied()
@@ -291,7 +284,7 @@ impl Client {
             Input::Tick => {}
             Input::Connected { connection } => {
                 self.session
-                    .on_connected(connection, &mut self.post, effects);
+                    .on_connected(connection, &mut self.rpc, effects);
             }
             Input::Received { connection, frame } => {
                 if let Err(fault) = self.on_frame(now, connection, &frame, effects) {
@@ -316,16 +309,16 @@ impl Client {
                 group,
                 token,
                 request,
-            } => self.on_question(now, group, token, Question::Fetch(request), effects),
+            } => self.on_request_submitted(now, group, token, RequestKind::Fetch(request), effects),
             Input::Trim {
                 group,
                 token,
                 before,
             } => {
-                self.on_question(now, group, token, Question::Trim { before }, effects);
+                self.on_request_submitted(now, group, token, RequestKind::Trim { before }, effects);
             }
             Input::Transfer { group, token, to } => {
-                self.on_question(now, group, token, Question::Transfer { to }, effects);
+                self.on_request_submitted(now, group, token, RequestKind::Transfer { to }, effects);
             }
             Input::Survey {
                 token,
@@ -374,16 +367,16 @@ impl Client {
         self.drive(now, group, effects);
     }
 
-    fn on_question(
+    fn on_request_submitted(
         &mut self,
         now: Nanos,
         group: GroupId,
         token: u64,
-        question: Question,
+        kind: RequestKind,
         effects: &mut Effects,
     ) {
         let timeout = self.config.request_timeout;
-        self.log(group).asks.push(now, token, question, timeout);
+        self.log(group).requests.push(now, token, kind, timeout);
         self.drive(now, group, effects);
     }
 
@@ -403,7 +396,7 @@ impl Client {
             now,
             &mut Context {
                 session: &mut self.session,
-                post: &mut self.post,
+                rpc: &mut self.rpc,
                 jitter: &mut self.jitter,
                 append_timeout: self.config.append_timeout,
                 effects,
@@ -438,9 +431,9 @@ impl Client {
     }
 
     fn drive_surveys(&mut self, now: Nanos, effects: &mut Effects) {
-        let (session, post) = (&mut self.session, &mut self.post);
+        let (session, rpc) = (&mut self.session, &mut self.rpc);
         self.surveys
-            .retain_mut(|survey| !survey.drive(now, session, post, effects));
+            .retain_mut(|survey| !survey.drive(now, session, rpc, effects));
     }
 
     // ---- connections
@@ -466,7 +459,7 @@ impl Client {
         if !self.session.on_closed(now, connection, fault.clone()) {
             return;
         }
-        self.post.on_closed(connection);
+        self.rpc.on_closed(connection);
         for log in self.logs.values_mut() {
             log.on_closed(now, connection);
         }
@@ -487,278 +480,9 @@ impl Client {
         }
         for connection in self.session.connections() {
             effects.push(Effect::Close { connection });
-            self.post.on_closed(connection);
+            self.rpc.on_closed(connection);
             let now = self.now;
             self.session.on_closed(now, connection, LinkFault::Stopped);
         }
     }
-
-    // ---- frames
-
-    fn on_frame(
-        &mut self,
-        now: Nanos,
-        connection: ConnectionId,
-        frame: &Frame<'_>,
-        effects: &mut Effects,
-    ) -> Result<(), LinkFault> {
-        if !self.session.has(connection) {
-            // The client has closed this connection, and treats its outstanding requests as lost.
-            return Ok(());
-        }
-        let message = frame.message().map_err(LinkFault::Garbled)?;
-        match message {
-            Wire::Welcome(welcome) => {
-                let welcome = Welcome::owned(welcome).map_err(LinkFault::Garbled)?;
-                return match self.session.cluster() {
-                    Some(_) => self.on_welcome(now, connection, welcome, effects),
-                    None => self.session.hold(now, connection, welcome),
-                };
-            }
-            Wire::Refused(refused) => {
-                let refused = Refused::owned(refused).map_err(LinkFault::Garbled)?;
-                return Err(read_refused(&refused));
-            }
-            _ => {}
-        }
-        let unexpected = LinkFault::Unexpected(frame.kind());
-        let Some(from) = self.session.node_of(connection) else {
-            return Err(unexpected);
-        };
-        let answer = Answer { connection, from };
-        let sense = match message {
-            Wire::AppendReply(reply) => self.on_append_reply(now, answer, reply, effects),
-            Wire::FetchReply(reply) if reply.outcome == v2::DENIED => {
-                let request = reply.request.to_native();
-                self.on_denied(now, connection, request, Some(reply), effects)
-            }
-            Wire::TrimReply(reply) if reply.outcome == v2::DENIED => {
-                self.on_denied(now, connection, reply.request.to_native(), None, effects)
-            }
-            Wire::TransferReply(reply) if reply.outcome == v2::DENIED => {
-                self.on_denied(now, connection, reply.request.to_native(), None, effects)
-            }
-            Wire::FetchReply(reply) => {
-                self.on_fetch_reply(now, answer, reply, frame.payload(), effects)
-            }
-            Wire::TransferReply(reply) => {
-                let request = RequestId(reply.request.to_native());
-                let hint = hint(reply.leader.to_native());
-                let read = |asks: &mut Asks, token, effects: &mut Effects| {
-                    asks.on_transfer_reply(now, connection, token, reply, effects)
-                };
-                self.on_ask_reply(now, answer, request, hint, effects, read)
-            }
-            Wire::TrimReply(reply) => {
-                let request = RequestId(reply.request.to_native());
-                let hint = hint(reply.leader.to_native());
-                let read = |asks: &mut Asks, token, effects: &mut Effects| {
-                    asks.on_trim_reply(now, connection, token, reply, effects)
-                };
-                self.on_ask_reply(now, answer, request, hint, effects, read)
-            }
-            Wire::Status(status) => {
-                let status = Status::owned(status).map_err(LinkFault::Garbled)?;
-                self.on_status(now, connection, status);
-                Some(())
-            }
-            _ => return Err(unexpected),
-        };
-        sense.ok_or(LinkFault::Senseless(frame.kind()))
-    }
-
-    /// Acts on the held welcomes, once the cluster can be chosen.
-    fn release_welcomes(&mut self, now: Nanos, effects: &mut Effects) {
-        while let Some((connection, offer)) = self.session.release(now) {
-            match self.on_welcome(now, connection, offer.welcome, effects) {
-                Ok(()) => {
-                    let followers = offer.followers.into_iter().flatten();
-                    followers.for_each(|message| self.step_v2(connection, message));
-                }
-                Err(fault) => self.close(now, connection, fault, effects),
-            }
-        }
-    }
-
-    fn on_welcome(
-        &mut self,
-        now: Nanos,
-        connection: ConnectionId,
-        welcome: Welcome,
-        effects: &mut Effects,
-    ) -> Result<(), LinkFault> {
-        let is_new = self.session.on_welcome(now, connection, welcome);
-        while let Some((outdated, fault)) = self.session.take_outdated() {
-            self.close(now, outdated, fault, effects);
-        }
-        if self.session.take_addresses_changed() || is_new == Ok(true) {
-            if let Some(cluster) = self.session.cluster() {
-                self.post.on_cluster(ClusterTag::of(cluster.id));
-            }
-            effects.push(Effect::Welcomed);
-        }
-        is_new?;
-        for log in self.logs.values_mut() {
-            log.on_opened(now);
-        }
-        self.drive_busy(now, effects);
-        Ok(())
-    }
-
-    /// This and the following handlers return `None` if the reply is invalid or has an unknown code.
-    fn on_append_reply(
-        &mut self,
-        now: Nanos,
-        answer: Answer,
-        body: &ArchivedAppendReply,
-        effects: &mut Effects,
-    ) -> Option<()> {
-        let reply = Reply::read(body)?;
-        let request = RequestId(body.request.to_native());
-        let asked = self.post.on_answer(now, answer.connection, request);
-        let (group, name) = match asked {
-            Some(Asked::Append(group, name)) => (group, Some(name)),
-            Some(Asked::Direct(group)) => (group, None),
-            Some(_) => return None,
-            None => return Some(()),
-        };
-        let hint = hint(body.leader.to_native());
-        let log = self.logs.get_mut(&group)?;
-        let advice = match name {
-            Some(name) => log.producer.on_reply(now, request, name, reply, effects),
-            None => log.direct.on_reply(now, request, reply, effects),
-        };
-        let jitter = &mut self.jitter;
-        log.on_advice(now, answer.from, reply.term, hint, advice, jitter);
-        self.drive(now, group, effects);
-        Some(())
-    }
-
-    fn on_fetch_reply(
-        &mut self,
-        now: Nanos,
-        answer: Answer,
-        body: &ArchivedFetchReply,
-        payload: Payload<'_>,
-        effects: &mut Effects,
-    ) -> Option<()> {
-        let request = RequestId(body.request.to_native());
-        let term = Term(body.term.to_native());
-        let hint = hint(body.leader.to_native());
-        let Answer { connection, from } = answer;
-        let group = match self.post.on_answer(now, connection, request) {
-            Some(Asked::Probe(group)) => {
-                let outcome = FetchOutcome::from_code(body.outcome)?;
-                let word = match outcome {
-                    FetchOutcome::NotLeader | FetchOutcome::UnknownLog => Word::Denies(hint),
-                    FetchOutcome::Ok
-                    | FetchOutcome::BeyondEnd
-                    | FetchOutcome::Trimmed
-                    | FetchOutcome::Busy
-                    | FetchOutcome::Damaged => Word::Leads,
-                };
-                let log = self.logs.get_mut(&group)?;
-                log.on_probe(now, connection, from, term, word);
-                log.producer.on_probe_reply(now, body);
-                log.direct.end = log.direct.end.max(body.end_offset.to_native());
-                if outcome == FetchOutcome::UnknownLog {
-                    log.on_unknown(effects);
-                }
-                group
-            }
-            Some(Asked::Ask(group, token)) => {
-                let log = self.logs.get_mut(&group)?;
-                let asks = &mut log.asks;
-                let advice = asks.on_fetch_reply(now, connection, token, body, payload, effects)?;
-                log.on_ask_advice(now, from, term, hint, advice);
-                // This node has no replica, and no connected one may have.
-                if let Some(holder) = hint.filter(|_| term == Term(0) && advice == AskAdvice::None)
-                {
-                    self.session
-                        .want(now, holder, self.session.shard_of(group), effects);
-                }
-                group
-            }
-            Some(_) => return None,
-            None => return Some(()),
-        };
-        self.drive(now, group, effects);
-        Some(())
-    }
-
-    /// A node has denied a fetch, trim or transfer.
-    fn on_denied(
-        &mut self,
-        now: Nanos,
-        connection: ConnectionId,
-        request: u64,
-        fetch: Option<&ArchivedFetchReply>,
-        effects: &mut Effects,
-    ) -> Option<()> {
-        let group = match self.post.on_answer(now, connection, RequestId(request)) {
-            Some(Asked::Ask(group, token)) => {
-                self.logs
-                    .get_mut(&group)?
-                    .asks
-                    .deny(|it| it == token, effects);
-                group
-            }
-            Some(Asked::Probe(group)) => {
-                let log = self.logs.get_mut(&group)?;
-                log.producer.on_probe_reply(now, fetch?);
-                log.on_denied(connection, effects);
-                group
-            }
-            Some(_) => return None,
-            None => return Some(()),
-        };
-        self.drive(now, group, effects);
-        Some(())
-    }
-
-    /// Handles a trim or transfer reply. It has no term, so its leader hint is attributed to the route's
-    /// term.
-    fn on_ask_reply(
-        &mut self,
-        now: Nanos,
-        answer: Answer,
-        request: RequestId,
-        hint: Option<NodeId>,
-        effects: &mut Effects,
-        read: impl FnOnce(&mut Asks, u64, &mut Effects) -> Option<AskAdvice>,
-    ) -> Option<()> {
-        let (group, token) = match self.post.on_answer(now, answer.connection, request) {
-            Some(Asked::Ask(group, token)) => (group, token),
-            Some(_) => return None,
-            None => return Some(()),
-        };
-        let log = self.logs.get_mut(&group)?;
-        let advice = read(&mut log.asks, token, effects)?;
-        let term = log.term();
-        log.on_ask_advice(now, answer.from, term, hint, advice);
-        self.drive(now, group, effects);
-        Some(())
-    }
-
-    fn on_status(&mut self, now: Nanos, connection: ConnectionId, status: Status) {
-        let request = RequestId(status.request);
-        let asked = self.post.on_answer(now, connection, request);
-        if let Some(Asked::Status(token)) = asked
-            && let Some(survey) = self.surveys.iter_mut().find(|survey| survey.is(token))
-        {
-            survey.on_status(connection, status);
-        }
-    }
-}
-
-/// Where an answer came from.
-#[derive(Clone, Copy)]
-struct Answer {
-    connection: ConnectionId,
-    from: NodeId,
-}
-
-/// Decodes a leader hint; zero means unknown.
-fn hint(leader: u64) -> Option<NodeId> {
-    (leader != 0).then_some(NodeId(leader))
 }

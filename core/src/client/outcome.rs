@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_committed_append_has_an_offset_and_its_records_follow_each_other() {
+    fn committed_records_have_consecutive_offsets() {
         let outcome = Outcome::Committed {
             offset: 7,
             term: 2,
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_in_the_log_is_never_called_retryable() {
+    fn an_unknown_outcome_is_not_retryable() {
         assert!(!Outcome::Unknown.is_retryable());
         assert!(!Outcome::NotCommitted(NotCommittedReason::Fenced).is_retryable());
         assert!(Outcome::NotCommitted(NotCommittedReason::NotLeader).is_retryable());

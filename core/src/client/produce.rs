@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use super::claim::Claim;
 use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
-use super::post::{Asked, Post};
 use super::records::Waiting;
-use super::sealed::{Answer, Name, Reply, Sealed};
+use super::rpc::{Purpose, Rpc};
+use super::sealed::{AppendId, AppendResult, Reply, Sealed};
 use super::{AppendError, Sequencing};
 use crate::bugs::{self, Bug};
 use crate::frame::client::ArchivedFetchReply;
@@ -57,18 +57,18 @@ pub struct Identity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Advice {
     /// The node leads and accepts appends.
-    Serves,
+    Serving,
     /// The node does not lead.
-    Denies,
+    NotLeader,
     /// The node refuses for now; another node might accept.
-    Doubt,
+    Unavailable,
     /// The reply says nothing about the leader.
     None,
 }
 
 /// The sequence at which the current epoch cannot continue.
 #[derive(Clone, Copy, Debug)]
-struct Broken {
+struct EpochBreak {
     sequence: u64,
     /// The append at `sequence` is known not to be stored, so no later one is.
     absent: bool,
@@ -86,8 +86,8 @@ pub(super) struct Producer {
     queue: VecDeque<Waiting>,
     /// Sealed appends in order; the first is unresolved.
     window: VecDeque<Sealed>,
-    broken: Option<Broken>,
-    /// Why the producer has stopped for good, for example because a higher epoch has or may have written.
+    broken: Option<EpochBreak>,
+    /// Why the producer has stopped permanently, for example because a higher epoch has or may have written.
     ended: Option<Reason>,
     /// All of the log below this offset is committed.
     offset_min: u64,
@@ -100,7 +100,7 @@ pub(super) struct Producer {
     resend_at: Nanos,
     /// The leader is overloaded, so only one append is in flight until one commits. Resending the whole
     /// window would keep the leader from recovering.
-    asks_for_room: bool,
+    is_throttled: bool,
     /// `SequenceGap` replies since the last accepted append.
     gap_count: u32,
     /// The latest reason why appends do not commit. It is reported for those that time out.
@@ -128,7 +128,7 @@ impl Producer {
             probed_end: 0,
             committed_term: Term(0),
             resend_at: Nanos(0),
-            asks_for_room: false,
+            is_throttled: false,
             gap_count: 0,
             last_reason: Reason::NotLeader,
             claim: Claim::new(identity.is_named),
@@ -157,57 +157,57 @@ impl Producer {
     // ---- sending
 
     /// Abandons attempts on connections other than the leader's. Their appends may or may not be stored.
-    pub(super) fn aim_at(&mut self, leader: ConnectionId) {
-        self.abandon_tries(|connection| connection != leader);
+    pub(super) fn retarget(&mut self, leader: ConnectionId) {
+        self.abandon_attempts(|connection| connection != leader);
     }
 
     /// A connection is lost.
     pub(super) fn on_closed(&mut self, lost: ConnectionId) {
-        self.abandon_tries(|connection| connection == lost);
+        self.abandon_attempts(|connection| connection == lost);
         if matches!(self.last_reason, Reason::Stopping | Reason::Transferring) {
             self.last_reason = Reason::NotLeader;
         }
     }
 
-    fn abandon_tries(&mut self, given_up: impl Fn(ConnectionId) -> bool) {
-        self.claim.abandon_request(&given_up);
+    fn abandon_attempts(&mut self, is_abandoned: impl Fn(ConnectionId) -> bool) {
+        self.claim.abandon_request(&is_abandoned);
         for sealed in &mut self.window {
             if sealed
                 .current
-                .is_some_and(|current| given_up(current.connection))
+                .is_some_and(|current| is_abandoned(current.connection))
             {
                 sealed.current = None;
-                sealed.in_doubt |= !bugs::is_on(Bug::LostAppendRenumbered);
+                sealed.is_uncertain |= !bugs::is_on(Bug::LostAppendRenumbered);
             }
         }
     }
 
-    /// Sends what may be sent to the leader; `aim_at` has been called for it.
+    /// Sends the appends that are due. Call `retarget` first.
     pub(super) fn send(
         &mut self,
         now: Nanos,
         leader: ConnectionId,
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
         if now < self.resend_at || self.is_idle() {
             return;
         }
         self.claim
-            .request_end(now, self.group, leader, post, effects);
+            .request_end(now, self.group, leader, rpc, effects);
         while self.may_send()
-            && let Some(place) = self.next_to_send()
+            && let Some(position) = self.next_to_send()
         {
-            let sealed = &mut self.window[place];
+            let sealed = &mut self.window[position];
             assert!(!sealed.resolved && sealed.current.is_none());
-            let name = Name {
+            let id = AppendId {
                 epoch: self.epoch,
                 sequence: sealed.sequence,
             };
-            if sealed.conditions == Conditions::NONE || post.is_v2(leader) {
-                sealed.send(now, leader, Asked::Append(self.group, name), post, effects);
+            if sealed.conditions == Conditions::NONE || rpc.is_v2(leader) {
+                sealed.send(now, leader, Purpose::Append(self.group, id), rpc, effects);
             } else {
-                self.refuse_with(place, AppendError::NotUpgraded, effects);
+                self.refuse_with(position, AppendError::NotUpgraded, effects);
                 self.settle(effects);
             }
         }
@@ -215,7 +215,7 @@ impl Producer {
 
     fn may_send(&self) -> bool {
         let is_outstanding = |sealed: &Sealed| sealed.current.is_some();
-        !self.asks_for_room || !self.window.iter().any(is_outstanding)
+        !self.is_throttled || !self.window.iter().any(is_outstanding)
     }
 
     /// The window index of the next append to send. Seals a new one if none is waiting.
@@ -223,15 +223,16 @@ impl Producer {
         // Appends at or after a break are not sent in this epoch.
         let end = self.broken.map_or(self.next_sequence, |b| b.sequence);
         let unsent = |sealed: &Sealed| !sealed.resolved && sealed.current.is_none();
-        let Some(place) = self.window.iter().position(unsent) else {
+        let Some(position) = self.window.iter().position(unsent) else {
             return self.maybe_seal().then(|| self.window.len() - 1);
         };
-        if self.window[place].sequence >= end {
+        if self.window[position].sequence >= end {
             return None;
         }
-        let mut behind = self.window.range(place + 1..);
-        let doomed = behind.any(|sealed| sealed.current.is_some() && sealed.sequence < end);
-        (!doomed).then_some(place)
+        let mut behind = self.window.range(position + 1..);
+        let has_later_attempt =
+            behind.any(|sealed| sealed.current.is_some() && sealed.sequence < end);
+        (!has_later_attempt).then_some(position)
     }
 
     /// Seals queued records into one append, up to the size limits, if the window has room.
@@ -296,12 +297,12 @@ impl Producer {
         &mut self,
         now: Nanos,
         request: RequestId,
-        name: Name,
+        id: AppendId,
         reply: Reply,
         effects: &mut Effects,
     ) -> Advice {
-        let advice = match self.find(name) {
-            Some(place) => self.judge(now, request, place, reply, effects),
+        let advice = match self.find(id) {
+            Some(position) => self.apply_reply(now, request, position, reply, effects),
             // The append is already resolved, or belongs to an earlier epoch.
             None => Advice::None,
         };
@@ -312,31 +313,31 @@ impl Producer {
         advice
     }
 
-    fn find(&self, name: Name) -> Option<usize> {
-        if name.epoch != self.epoch {
+    fn find(&self, id: AppendId) -> Option<usize> {
+        if id.epoch != self.epoch {
             return None;
         }
-        let found = |sealed: &Sealed| sealed.sequence == name.sequence && !sealed.resolved;
+        let found = |sealed: &Sealed| sealed.sequence == id.sequence && !sealed.resolved;
         self.window.iter().position(found)
     }
 
-    fn judge(
+    fn apply_reply(
         &mut self,
         now: Nanos,
         request: RequestId,
-        place: usize,
+        position: usize,
         reply: Reply,
         effects: &mut Effects,
     ) -> Advice {
-        let sealed = &mut self.window[place];
+        let sealed = &mut self.window[position];
         let is_current = sealed
             .current
             .is_some_and(|current| current.request == request);
         if is_current {
             sealed.current = None;
         }
-        match self.claim.check(reply.answer) {
-            Answer::Committed { offset, durability } => {
+        match self.claim.check(reply.result) {
+            AppendResult::Committed { offset, durability } => {
                 let outcome = Outcome::Committed {
                     offset,
                     term: reply.term.0,
@@ -347,51 +348,51 @@ impl Producer {
                 self.offset_min = self.offset_min.max(end);
                 self.committed_term = self.committed_term.max(reply.term);
                 self.gap_count = 0;
-                self.asks_for_room = false;
+                self.is_throttled = false;
                 let is_refused = |sealed: &Sealed| !sealed.resolved && sealed.current.is_none();
                 if self.last_reason != Reason::NotLeader && !self.window.iter().any(is_refused) {
                     self.last_reason = Reason::NotLeader;
                 }
-                Advice::Serves
+                Advice::Serving
             }
             // The earlier attempt already counts as possibly stored. Wait for the current one's reply.
             _ if !is_current => Advice::None,
             // Any node may deny a request, whether or not it leads.
-            Answer::Refused(AppendError::Denied) => {
-                self.refuse_with(place, AppendError::Denied, effects);
+            AppendResult::Refused(AppendError::Denied) => {
+                self.refuse_with(position, AppendError::Denied, effects);
                 Advice::None
             }
             // A deposed leader does not know where the log ends.
-            Answer::Refused(_) if reply.term < self.committed_term => Advice::Doubt,
-            Answer::Refused(error) => {
+            AppendResult::Refused(_) if reply.term < self.committed_term => Advice::Unavailable,
+            AppendResult::Refused(error) => {
                 self.gap_count = 0;
-                self.refuse_with(place, error, effects);
-                Advice::Serves
+                self.refuse_with(position, error, effects);
+                Advice::Serving
             }
-            Answer::Unknown => {
-                sealed.in_doubt |= !bugs::is_on(Bug::UnknownTakenForNotStored);
-                Advice::Denies
+            AppendResult::Unknown => {
+                sealed.is_uncertain |= !bugs::is_on(Bug::UnknownTakenForNotStored);
+                Advice::NotLeader
             }
-            Answer::NotCommitted {
+            AppendResult::NotCommitted {
                 reason: Reason::Forgotten,
                 detail,
                 ..
             } => {
                 self.last_reason = Reason::Forgotten;
-                self.on_forgotten(now, place, reply.term, detail, effects)
+                self.on_forgotten(now, position, reply.term, detail, effects)
             }
-            Answer::NotCommitted {
+            AppendResult::NotCommitted {
                 reason: Reason::SequenceGap,
                 detail,
                 ..
-            } => self.on_gap(place, reply.term, detail, effects),
-            Answer::NotCommitted {
+            } => self.on_gap(position, reply.term, detail, effects),
+            AppendResult::NotCommitted {
                 reason,
                 retry_after,
                 ..
             } => {
                 self.last_reason = reason;
-                self.on_refusal(now, place, reason, retry_after, effects)
+                self.on_refusal(now, position, reason, retry_after, effects)
             }
         }
     }
@@ -399,23 +400,23 @@ impl Producer {
     fn on_refusal(
         &mut self,
         now: Nanos,
-        place: usize,
+        position: usize,
         reason: Reason,
         retry_after: Nanos,
         effects: &mut Effects,
     ) -> Advice {
         match reason {
-            Reason::NotLeader => Advice::Denies,
-            Reason::Transferring | Reason::Stopping | Reason::DiskFull => Advice::Doubt,
+            Reason::NotLeader => Advice::NotLeader,
+            Reason::Transferring | Reason::Stopping | Reason::DiskFull => Advice::Unavailable,
             Reason::Overloaded => {
                 let wait = retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
                 self.pause_until(now.after(wait));
-                self.asks_for_room = true;
-                Advice::Serves
+                self.is_throttled = true;
+                Advice::Serving
             }
             Reason::Fenced => {
                 self.ended = Some(reason);
-                self.refuse_for_good(place, reason, effects);
+                self.reject(position, reason, effects);
                 Advice::None
             }
             Reason::UnknownLog
@@ -424,7 +425,7 @@ impl Producer {
             | Reason::WindowPassed
             | Reason::SequenceGap
             | Reason::Forgotten => {
-                self.refuse_for_good(place, reason, effects);
+                self.reject(position, reason, effects);
                 Advice::None
             }
         }
@@ -435,29 +436,29 @@ impl Producer {
     fn on_forgotten(
         &mut self,
         now: Nanos,
-        place: usize,
+        position: usize,
         term: Term,
         end: u64,
         effects: &mut Effects,
     ) -> Advice {
         if term < self.committed_term {
-            return Advice::Doubt; // Deposed: it may lack what this producer has written.
+            return Advice::Unavailable; // Deposed: it may lack what this producer has written.
         }
         let is_lost = self.end_if_named();
-        let sealed = &mut self.window[place];
+        let sealed = &mut self.window[position];
         if is_lost || !sealed.is_absent() {
             self.offset_min = self.offset_min.max(end);
-            self.refuse_for_good(place, Reason::Forgotten, effects);
-            return Advice::Serves;
+            self.reject(position, Reason::Forgotten, effects);
+            return Advice::Serving;
         }
-        let is_news = end > sealed.offset_min;
+        let has_advanced = end > sealed.offset_min;
         sealed.offset_min = sealed.offset_min.max(end);
         self.offset_min = self.offset_min.max(end);
-        if !is_news {
+        if !has_advanced {
             // The offset from which the leader can deduplicate is not committed yet.
             self.pause_until(now.after(RETRY_AFTER_MIN));
         }
-        Advice::Serves
+        Advice::Serving
     }
 
     /// Stops a named producer that was evicted after it wrote, because a higher epoch may have written since.
@@ -470,53 +471,62 @@ impl Producer {
         is_lost
     }
 
-    fn on_gap(&mut self, place: usize, term: Term, expected: u64, effects: &mut Effects) -> Advice {
+    fn on_gap(
+        &mut self,
+        position: usize,
+        term: Term,
+        expected: u64,
+        effects: &mut Effects,
+    ) -> Advice {
         // Behind an unresolved append, a gap is only a consequence of that append's refusal.
-        if place == 0 {
+        if position == 0 {
             self.last_reason = Reason::SequenceGap;
         }
         self.gap_count = self.gap_count.saturating_add(1);
         if self.gap_count > GAP_COUNT_MAX {
-            return Advice::Doubt;
+            return Advice::Unavailable;
         }
-        let mut before = self.window.range(..place);
+        let mut before = self.window.range(..position);
         if before.any(|sealed| !sealed.resolved) {
             // An earlier append was refused or is being resent. This one is resent after it.
             return Advice::None;
         }
-        let sealed = &self.window[place];
+        let sealed = &self.window[position];
         if sealed.sequence == 0 || term < self.committed_term {
-            return Advice::Doubt;
+            return Advice::Unavailable;
         }
-        let broken = Broken {
+        let broken = EpochBreak {
             sequence: sealed.sequence,
             absent: sealed.is_absent(),
         };
         if self.end_if_named() {
-            self.refuse_for_good(place, Reason::Forgotten, effects);
+            self.reject(position, Reason::Forgotten, effects);
         } else if self.stops_on_failure && expected > 0 {
             // The log knows this epoch but lacks acknowledged records: it was restored from a backup.
-            self.refuse_for_good(place, Reason::SequenceGap, effects);
+            self.reject(position, Reason::SequenceGap, effects);
         } else {
             self.break_at(broken);
         }
-        Advice::Serves
+        Advice::Serving
     }
 
-    fn refuse_for_good(&mut self, place: usize, reason: Reason, effects: &mut Effects) {
-        self.refuse_with(place, AppendError::NotCommitted(reason), effects);
+    fn reject(&mut self, position: usize, reason: Reason, effects: &mut Effects) {
+        self.refuse_with(position, AppendError::NotCommitted(reason), effects);
     }
 
-    fn refuse_with(&mut self, place: usize, error: AppendError, effects: &mut Effects) {
-        let sealed = &mut self.window[place];
-        assert!(sealed.current.is_none(), "the refusal answered its try");
+    fn refuse_with(&mut self, position: usize, error: AppendError, effects: &mut Effects) {
+        let sealed = &mut self.window[position];
+        assert!(
+            sealed.current.is_none(),
+            "a refused append has no attempt in flight"
+        );
         let (sequence, absent) = (sealed.sequence, sealed.refuse(error, effects));
         self.first_failure = self.first_failure.or(error.reason());
-        self.break_at(Broken { sequence, absent });
+        self.break_at(EpochBreak { sequence, absent });
     }
 
     /// Records a break. The one with the lowest sequence wins.
-    fn break_at(&mut self, broken: Broken) {
+    fn break_at(&mut self, broken: EpochBreak) {
         if self.broken.is_none_or(|old| broken.sequence < old.sequence) {
             // That a higher sequence is absent proves nothing about the appends in between.
             self.broken = Some(broken);
@@ -536,7 +546,7 @@ impl Producer {
         }
     }
 
-    /// Ends the epoch: see "When an append is given up" above.
+    /// Ends the epoch: see "Abandoning an append" in the module's documentation.
     fn restart(&mut self, effects: &mut Effects) {
         let broken = self.broken.take();
         let was_used = broken.is_some() || self.window.iter().any(|sealed| sealed.was_sent);
@@ -591,10 +601,10 @@ impl Producer {
     /// Cancels the backoff after a leader change.
     pub(super) fn resume(&mut self) {
         self.resend_at = Nanos(0);
-        self.asks_for_room = false;
+        self.is_throttled = false;
     }
 
-    /// Ends what has waited for longer than `timeout`.
+    /// Ends the appends that have waited for longer than `timeout`.
     pub(super) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
         let expired = |since: Nanos| since.after(timeout) <= now;
         if self.window.front().is_some_and(|s| expired(s.since)) {
@@ -621,7 +631,7 @@ impl Producer {
         }
     }
 
-    /// The user has lost all grants. What was sent gets its own denial, or is in doubt.
+    /// The user has lost all grants. Appends that were sent get their own denial, or end as unknown.
     pub(super) fn on_denied(&mut self, effects: &mut Effects) {
         if !self.window.is_empty() {
             return;
@@ -683,8 +693,8 @@ impl Producer {
 
     /// When the oldest outstanding attempt was sent.
     pub(super) fn oldest_sent(&self) -> Option<Nanos> {
-        let tries = self.window.iter().filter_map(|sealed| sealed.current);
-        let tries = tries.chain(self.claim.request());
-        tries.map(|current| current.sent).min()
+        let attempts = self.window.iter().filter_map(|sealed| sealed.current);
+        let attempts = attempts.chain(self.claim.request());
+        attempts.map(|current| current.sent).min()
     }
 }

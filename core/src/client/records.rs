@@ -137,7 +137,7 @@ impl RecordsBuilder {
         }
         assert!(
             self.has_room(size),
-            "records beyond the bounds of an append"
+            "the records exceed the limits of an append"
         );
         self.push_message(Message::new(record));
         Ok(())
@@ -167,12 +167,12 @@ impl RecordsBuilder {
     /// If there are none.
     #[must_use]
     pub fn finish(mut self) -> Records {
-        assert!(self.record_count > 0, "an append of no records");
+        assert!(self.record_count > 0, "an append needs a record");
         if !self.open.is_empty() {
             self.chunks.push(self.open.freeze());
         }
         let sum: usize = self.chunks.iter().map(Bytes::len).sum();
-        assert_eq!(sum, self.size, "the chunks make up the size");
+        assert_eq!(sum, self.size, "the chunks add up to the size");
         Records {
             chunks: self.chunks,
             size: self.size,
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn small_and_large_records_are_framed_alike_but_only_small_ones_are_copied() {
+    fn only_small_records_are_copied() {
         let large = Bytes::from(vec![7; COPY_SIZE_MAX + 1]);
         let mut builder = RecordsBuilder::new();
         for record in [Bytes::from_static(b"ab"), large.clone(), Bytes::new()] {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_above_the_limit_is_refused_and_leaves_nothing_behind() {
+    fn an_oversized_record_leaves_the_builder_unchanged() {
         let size = RECORD_SIZE_MAX + 1;
         let mut builder = RecordsBuilder::new();
         let refusal = builder.push(Bytes::from(vec![0; size]));

@@ -10,16 +10,16 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use crate::id::{ConnectionId, Nanos, NodeId, Term};
 
 /// Bounds on the backoff between two probes, and between two dials of one address.
-const WAIT_MIN: Nanos = Nanos::from_millis(1);
-const WAIT_MAX: Nanos = Nanos::from_millis(100);
+const BACKOFF_MIN: Nanos = Nanos::from_millis(1);
+const BACKOFF_MAX: Nanos = Nanos::from_millis(100);
 
 /// Other nodes are probed once the leader has left requests unanswered for this long. This is not an election
 /// timeout: a probe costs about 100 bytes, and changes nothing unless a node reports a higher term. So it may
 /// be shorter than a commit on a slow disk.
-pub(super) const SILENCE: Nanos = Nanos::from_millis(25);
+pub(super) const PROBE_AFTER: Nanos = Nanos::from_millis(25);
 
 /// The presumed leader and term are reset after failing for this long, so that a wrong report cannot persist.
-const BELIEF: Nanos = Nanos::from_millis(1_000);
+const RESET_AFTER: Nanos = Nanos::from_millis(1_000);
 
 /// A node that has not answered a probe for this long may be asked again.
 const PROBE_OVERDUE: Nanos = Nanos::from_millis(500);
@@ -37,10 +37,10 @@ impl Jitter {
         self.0.next_u64()
     }
 
-    /// Returns `span` with ±25 % jitter.
-    pub(super) fn spread(&mut self, span: Nanos) -> Nanos {
-        let quarter = span.0 / 4;
-        Nanos(span.0 - quarter + self.next() % (2 * quarter + 1))
+    /// Returns `duration` with ±25 % jitter.
+    pub(super) fn spread(&mut self, duration: Nanos) -> Nanos {
+        let quarter = duration.0 / 4;
+        Nanos(duration.0 - quarter + self.next() % (2 * quarter + 1))
     }
 }
 
@@ -48,27 +48,27 @@ impl Jitter {
 ///
 /// It is a quarter of the outage so far, clamped to 1 to 100 ms, with jitter. Recovery is thus noticed within
 /// about a quarter of the outage's length; doubling could take its whole length again.
-pub(super) fn wait(elapsed: Nanos, jitter: &mut Jitter) -> Nanos {
-    let wait = Nanos(elapsed.0 / 4).clamp(WAIT_MIN, WAIT_MAX);
-    jitter.spread(wait)
+pub(super) fn backoff(elapsed: Nanos, jitter: &mut Jitter) -> Nanos {
+    let backoff = Nanos(elapsed.0 / 4).clamp(BACKOFF_MIN, BACKOFF_MAX);
+    jitter.spread(backoff)
 }
 
 /// A node's report of its role in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum RoleReport {
     /// The node is the leader.
-    Leads,
+    Leader,
     /// The node is not the leader. It names the leader if it knows one.
-    Denies(Option<NodeId>),
+    NotLeader(Option<NodeId>),
 }
 
 /// An ongoing outage: when it began, and when the next probe is due.
 #[derive(Clone, Copy, Debug)]
-struct Trouble {
+struct Outage {
     since: Nanos,
     next: Nanos,
     /// When the presumed leader and term are reset.
-    doubt_all: Nanos,
+    reset_at: Nanos,
 }
 
 /// The presumed leader of one log, and the state of the search for it.
@@ -81,9 +81,9 @@ pub(super) struct Route {
     /// while, and the client would otherwise bounce between them. Other nodes' denials are not recorded,
     /// because a candidate may win the term in which it denied.
     denied: Vec<(NodeId, Term)>,
-    trouble: Option<Trouble>,
+    outage: Option<Outage>,
     /// The leader refuses for a reason that another node might not have, so probing continues.
-    doubted: bool,
+    is_refusing: bool,
     /// When the leader last answered anything.
     heard: Nanos,
     /// Which node the next probe goes to.
@@ -100,8 +100,8 @@ impl Route {
             leader: None,
             term: Term(0),
             denied: Vec::new(),
-            trouble: None,
-            doubted: false,
+            outage: None,
+            is_refusing: false,
             heard: Nanos(0),
             cursor: 0,
             suggested: None,
@@ -119,22 +119,30 @@ impl Route {
     }
 
     /// Handles a node's report of its role. Returns whether the presumed leader changed.
-    pub(super) fn on_word(&mut self, now: Nanos, from: NodeId, term: Term, word: Word) -> bool {
+    pub(super) fn on_report(
+        &mut self,
+        now: Nanos,
+        from: NodeId,
+        term: Term,
+        report: RoleReport,
+    ) -> bool {
         let before = self.leader;
         if self.leader == Some(from) {
             self.heard = now;
         }
-        match word {
+        match report {
             // A partitioned node may have named this leader with an inflated term. So a lower term is
             // accepted from the presumed leader itself, or if there is none.
-            Word::Leads if term >= self.term || self.leader.is_none_or(|node| node == from) => {
+            RoleReport::Leader
+                if term >= self.term || self.leader.is_none_or(|node| node == from) =>
+            {
                 self.denied.retain(|(node, _)| *node != from);
                 self.adopt(now, from, term);
-                self.trouble = None;
+                self.outage = None;
             }
             // A deposed leader that has not noticed yet.
-            Word::Leads => {}
-            Word::Denies(hint) => {
+            RoleReport::Leader => {}
+            RoleReport::NotLeader(hint) => {
                 if self.leader == Some(from) {
                     self.leader = None;
                     self.deny(from, term);
@@ -144,7 +152,7 @@ impl Route {
                     self.maybe_adopt(now, hint, term);
                 }
                 if self.leader.is_none() {
-                    self.trouble(now);
+                    self.start_outage(now);
                 }
             }
         }
@@ -166,7 +174,7 @@ impl Route {
     fn adopt(&mut self, now: Nanos, leader: NodeId, term: Term) {
         self.leader = Some(leader);
         self.term = term;
-        self.doubted = false;
+        self.is_refusing = false;
         self.heard = now;
     }
 
@@ -178,71 +186,71 @@ impl Route {
     }
 
     /// Starts an outage, unless one is ongoing. Its first probe is due at once.
-    pub(super) fn trouble(&mut self, now: Nanos) {
-        self.trouble.get_or_insert(Trouble {
+    pub(super) fn start_outage(&mut self, now: Nanos) {
+        self.outage.get_or_insert(Outage {
             since: now,
             next: now,
-            doubt_all: now.after(BELIEF),
+            reset_at: now.after(RESET_AFTER),
         });
     }
 
     /// Makes the next probe due now, because a connection has opened or closed.
-    pub(super) fn hurry(&mut self, now: Nanos) {
-        if let Some(trouble) = &mut self.trouble {
-            trouble.next = trouble.next.min(now);
+    pub(super) fn probe_now(&mut self, now: Nanos) {
+        if let Some(outage) = &mut self.outage {
+            outage.next = outage.next.min(now);
         }
     }
 
     /// Handles a temporary refusal by the leader. Returns how long to back off.
-    pub(super) fn doubt(&mut self, now: Nanos, jitter: &mut Jitter) -> Nanos {
-        self.doubted = true;
-        self.trouble(now);
-        wait(self.elapsed(now), jitter)
+    pub(super) fn on_refusal(&mut self, now: Nanos, jitter: &mut Jitter) -> Nanos {
+        self.is_refusing = true;
+        self.start_outage(now);
+        backoff(self.elapsed(now), jitter)
     }
 
     /// Stops probing, because the log has no pending requests.
-    pub(super) fn rest(&mut self) {
-        self.trouble = None;
-        self.doubted = false;
+    pub(super) fn stop_probing(&mut self) {
+        self.outage = None;
+        self.is_refusing = false;
     }
 
     /// Whether the leader has refused a request, so that other nodes should be probed.
-    pub(super) fn is_doubted(&self) -> bool {
-        self.doubted
+    pub(super) fn is_refusing(&self) -> bool {
+        self.is_refusing
     }
 
     /// The leader took an append or answered a fetch.
     pub(super) fn on_served(&mut self, now: Nanos) {
         self.heard = now;
-        self.doubted = false;
-        self.trouble = None;
+        self.is_refusing = false;
+        self.outage = None;
     }
 
     fn elapsed(&self, now: Nanos) -> Nanos {
-        self.trouble
-            .map_or(Nanos(0), |trouble| now.since(trouble.since))
+        self.outage
+            .map_or(Nanos(0), |outage| now.since(outage.since))
     }
 
     /// When the leader counts as silent, if its oldest unanswered request was sent at `sent`.
     pub(super) fn silent_at(&self, sent: Nanos) -> Nanos {
-        sent.max(self.heard).after(SILENCE)
+        sent.max(self.heard).after(PROBE_AFTER)
     }
 
     /// When the next probe is due.
     pub(super) fn next_probe(&self) -> Option<Nanos> {
-        self.trouble.map(|trouble| trouble.next)
+        self.outage.map(|outage| outage.next)
     }
 
     /// If a probe is due, schedules the next one and returns the node index to start at.
     pub(super) fn take_probe(&mut self, now: Nanos, jitter: &mut Jitter) -> Option<usize> {
         let elapsed = self.elapsed(now);
-        let trouble = self.trouble.as_mut()?;
-        if trouble.next > now {
+        let outage = self.outage.as_mut()?;
+        if outage.next > now {
             return None;
         }
-        trouble.next = now.after(wait(elapsed, jitter));
-        if trouble.doubt_all <= now {
-            trouble.doubt_all = now.after(BELIEF);
+        outage.next = now.after(backoff(elapsed, jitter));
+        if outage.reset_at <= now {
+            outage.reset_at = now.after(RESET_AFTER);
             self.leader = None;
             self.term = Term(0);
             self.denied.clear();
@@ -252,8 +260,8 @@ impl Route {
 
     /// The next probe is not due before `at`.
     pub(super) fn delay_probe(&mut self, at: Nanos) {
-        if let Some(trouble) = &mut self.trouble {
-            trouble.next = trouble.next.max(at);
+        if let Some(outage) = &mut self.outage {
+            outage.next = outage.next.max(at);
         }
     }
 
@@ -266,16 +274,16 @@ impl Route {
         self.cursor += 1;
     }
 
-    /// Records a probe to the node at index `place`.
-    pub(super) fn on_probe_sent(&mut self, now: Nanos, place: usize, connection: ConnectionId) {
-        self.cursor = place + 1;
+    /// Records a probe to the node at index `position`.
+    pub(super) fn on_probe_sent(&mut self, now: Nanos, position: usize, connection: ConnectionId) {
+        self.cursor = position + 1;
         self.on_probe_ended(connection);
         self.probing.push((connection, now));
     }
 
     pub(super) fn is_probing(&self, now: Nanos, connection: ConnectionId) -> bool {
         let mut probing = self.probing.iter();
-        probing.any(|(asked, since)| *asked == connection && now.since(*since) < PROBE_OVERDUE)
+        probing.any(|(probed, since)| *probed == connection && now.since(*since) < PROBE_OVERDUE)
     }
 
     /// Clears the connection's probe after a reply or a disconnect.
@@ -296,85 +304,90 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_term_moves_the_belief_and_a_lower_one_does_not() {
+    fn only_a_higher_term_changes_the_presumed_leader() {
         let mut route = Route::new();
-        assert!(route.on_word(ms(1), B, Term(3), Word::Denies(Some(A))));
+        assert!(route.on_report(ms(1), B, Term(3), RoleReport::NotLeader(Some(A))));
         assert_eq!(route.leader(), Some(A));
         let mut route = Route::new();
-        route.on_word(ms(1), A, Term(3), Word::Leads);
-        assert!(!route.on_word(ms(2), B, Term(2), Word::Leads));
-        assert!(!route.on_word(ms(2), B, Term(3), Word::Denies(Some(NodeId(3)))));
-        assert!(route.on_word(ms(3), B, Term(4), Word::Leads));
+        route.on_report(ms(1), A, Term(3), RoleReport::Leader);
+        assert!(!route.on_report(ms(2), B, Term(2), RoleReport::Leader));
+        assert!(!route.on_report(ms(2), B, Term(3), RoleReport::NotLeader(Some(NodeId(3)))));
+        assert!(route.on_report(ms(3), B, Term(4), RoleReport::Leader));
     }
 
     #[test]
-    fn a_follower_that_still_names_a_leader_that_denied_is_not_believed() {
+    fn a_hint_that_names_a_deposed_leader_is_ignored() {
         let mut route = Route::new();
-        route.on_word(ms(1), A, Term(3), Word::Leads);
-        route.on_word(ms(2), A, Term(3), Word::Denies(None));
+        route.on_report(ms(1), A, Term(3), RoleReport::Leader);
+        route.on_report(ms(2), A, Term(3), RoleReport::NotLeader(None));
         assert_eq!(route.leader(), None);
-        route.on_word(ms(3), B, Term(3), Word::Denies(Some(A)));
-        assert_eq!(route.leader(), None, "A has denied this very term");
-        route.on_word(ms(4), B, Term(4), Word::Denies(Some(A)));
-        assert_eq!(route.leader(), Some(A), "A was elected anew");
-        route.on_word(ms(5), A, Term(4), Word::Denies(None));
-        route.on_word(ms(6), A, Term(4), Word::Leads);
-        assert_eq!(route.leader(), Some(A), "its own word counts");
+        route.on_report(ms(3), B, Term(3), RoleReport::NotLeader(Some(A)));
+        assert_eq!(route.leader(), None, "A has denied leading this term");
+        route.on_report(ms(4), B, Term(4), RoleReport::NotLeader(Some(A)));
+        assert_eq!(route.leader(), Some(A), "A was elected again");
+        route.on_report(ms(5), A, Term(4), RoleReport::NotLeader(None));
+        route.on_report(ms(6), A, Term(4), RoleReport::Leader);
+        assert_eq!(route.leader(), Some(A), "a leader's own report counts");
     }
 
     #[test]
-    fn a_candidate_that_denied_and_then_won_is_found_by_a_follower_s_word() {
+    fn a_hint_may_name_a_former_candidate() {
         let mut route = Route::new();
-        route.on_word(ms(1), A, Term(3), Word::Leads);
-        route.on_word(ms(2), B, Term(4), Word::Denies(None));
-        route.on_word(ms(3), NodeId(3), Term(4), Word::Denies(Some(B)));
+        route.on_report(ms(1), A, Term(3), RoleReport::Leader);
+        route.on_report(ms(2), B, Term(4), RoleReport::NotLeader(None));
+        route.on_report(ms(3), NodeId(3), Term(4), RoleReport::NotLeader(Some(B)));
         assert_eq!(route.leader(), Some(B));
     }
 
     #[test]
-    fn a_candidate_without_a_leader_does_not_unseat_one() {
+    fn a_reply_without_a_hint_keeps_the_presumed_leader() {
         let mut route = Route::new();
-        route.on_word(ms(1), A, Term(3), Word::Leads);
-        route.on_word(ms(2), B, Term(9), Word::Denies(None));
+        route.on_report(ms(1), A, Term(3), RoleReport::Leader);
+        route.on_report(ms(2), B, Term(9), RoleReport::NotLeader(None));
         assert_eq!(route.leader(), Some(A));
-        route.on_word(ms(3), B, Term(4), Word::Denies(Some(B)));
+        route.on_report(ms(3), B, Term(4), RoleReport::NotLeader(Some(B)));
         assert_eq!(
             route.leader(),
             Some(A),
-            "a node that denies names itself: nonsense"
+            "a hint that names its sender is ignored"
         );
     }
 
     #[test]
-    fn a_term_that_no_leader_has_is_not_believed_for_ever() {
+    fn an_inflated_term_is_forgotten() {
         // A partitioned node with an inflated term names the old leader in that term.
         let mut route = Route::new();
-        route.on_word(ms(1), B, Term(90), Word::Denies(Some(A)));
-        assert!(!route.on_word(ms(2), B, Term(6), Word::Leads));
-        route.on_word(ms(3), A, Term(6), Word::Denies(Some(B)));
+        route.on_report(ms(1), B, Term(90), RoleReport::NotLeader(Some(A)));
+        assert!(!route.on_report(ms(2), B, Term(6), RoleReport::Leader));
+        route.on_report(ms(3), A, Term(6), RoleReport::NotLeader(Some(B)));
         assert_eq!(route.leader(), None);
         assert!(
-            route.on_word(ms(4), B, Term(6), Word::Leads),
-            "its own word"
+            route.on_report(ms(4), B, Term(6), RoleReport::Leader),
+            "a leader's own report counts"
         );
         // The same, but the old leader never answers.
         let mut route = Route::new();
         let mut jitter = Jitter::new(1);
-        route.on_word(ms(1), B, Term(90), Word::Denies(Some(A)));
-        route.trouble(ms(1));
+        route.on_report(ms(1), B, Term(90), RoleReport::NotLeader(Some(A)));
+        route.start_outage(ms(1));
         assert!(route.take_probe(ms(900), &mut jitter).is_some());
         assert_eq!(route.leader(), Some(A));
         assert!(route.take_probe(ms(1_100), &mut jitter).is_some());
         assert_eq!(route.leader(), None);
-        assert!(route.on_word(ms(1_101), NodeId(3), Term(6), Word::Denies(Some(B))));
+        assert!(route.on_report(
+            ms(1_101),
+            NodeId(3),
+            Term(6),
+            RoleReport::NotLeader(Some(B))
+        ));
     }
 
     #[test]
-    fn probes_begin_at_once_and_grow_rarer_up_to_the_bound() {
+    fn probes_start_at_once_and_back_off_up_to_the_limit() {
         let mut route = Route::new();
         let mut jitter = Jitter::new(7);
-        assert_eq!(route.take_probe(ms(5), &mut jitter), None, "no trouble");
-        route.trouble(ms(5));
+        assert_eq!(route.take_probe(ms(5), &mut jitter), None, "no outage");
+        route.start_outage(ms(5));
         let (mut now, mut count, mut longest) = (ms(5), 0, Nanos(0));
         while now < ms(2005) {
             assert!(route.take_probe(now, &mut jitter).is_some());
@@ -387,7 +400,7 @@ mod tests {
         }
         assert!(longest <= ms(125) && longest >= ms(75), "{longest}");
         assert!((25..60).contains(&count), "{count} probes in two seconds");
-        route.hurry(now);
+        route.probe_now(now);
         assert!(route.take_probe(now, &mut jitter).is_some());
     }
 
@@ -396,7 +409,7 @@ mod tests {
         let mut jitter = Jitter::new(1);
         for elapsed in [10, 50, 100, 200, 300_u64] {
             for _ in 0..100 {
-                assert!(wait(ms(elapsed), &mut jitter) <= ms(elapsed / 3 + 1));
+                assert!(backoff(ms(elapsed), &mut jitter) <= ms(elapsed / 3 + 1));
             }
         }
     }

@@ -4,8 +4,8 @@
 
 use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
-use super::post::{Asked, Post};
 use super::records::Waiting;
+use super::rpc::{Purpose, Rpc};
 use super::{AppendError, Receipt, Sequencing};
 use crate::frame::client::Append;
 use crate::frame::client::ArchivedAppendReply;
@@ -20,13 +20,13 @@ use bytes::Bytes;
 
 /// Identifies an append. It is recorded with each request, so that late replies can be matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct AppendId {
     pub(super) epoch: Epoch,
     pub(super) sequence: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Try {
+pub(super) struct Attempt {
     pub(super) connection: ConnectionId,
     pub(super) request: RequestId,
     pub(super) sent: Nanos,
@@ -46,10 +46,10 @@ pub(super) struct Sealed {
     /// When the oldest record was submitted.
     pub(super) since: Nanos,
     /// The outstanding attempt. Earlier ones were answered or abandoned.
-    pub(super) current: Option<Try>,
+    pub(super) current: Option<Attempt>,
     pub(super) was_sent: bool,
     /// An earlier attempt may have been stored.
-    pub(super) in_doubt: bool,
+    pub(super) is_uncertain: bool,
     /// The outcome has been reported.
     pub(super) resolved: bool,
 }
@@ -88,7 +88,7 @@ impl Sealed {
             parts,
             current: None,
             was_sent: false,
-            in_doubt: false,
+            is_uncertain: false,
             resolved: false,
         }
     }
@@ -98,11 +98,11 @@ impl Sealed {
         &mut self,
         now: Nanos,
         connection: ConnectionId,
-        asked: Asked,
-        post: &mut Post,
+        purpose: Purpose,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
-        let request = post.ask(now, connection, asked);
+        let request = rpc.register(now, connection, purpose);
         let Sequencing {
             producer,
             epoch,
@@ -125,7 +125,7 @@ impl Sealed {
         if !zeros.is_empty() {
             payload.push(Bytes::from_static(zeros));
         }
-        post.send_with_payload(
+        rpc.send_with_payload(
             connection,
             &body,
             &self.conditions,
@@ -134,7 +134,7 @@ impl Sealed {
             effects,
         );
         self.was_sent = true;
-        self.current = Some(Try {
+        self.current = Some(Attempt {
             connection,
             request,
             sent: now,
@@ -153,7 +153,7 @@ impl Sealed {
 
     /// Whether no attempt so far is stored or can still be stored.
     pub(super) fn is_absent(&self) -> bool {
-        !self.in_doubt && self.current.is_none()
+        !self.is_uncertain && self.current.is_none()
     }
 
     pub(super) fn resolve(&mut self, outcome: Outcome, effects: &mut Effects) {
@@ -187,13 +187,13 @@ impl Sealed {
 /// A decoded append reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reply {
-    pub(super) answer: Answer,
+    pub(super) result: AppendResult,
     pub(super) term: Term,
 }
 
 /// The result in an append reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum AppendResult {
     Committed {
         offset: u64,
         durability: Durability,
@@ -212,26 +212,26 @@ pub(super) enum Answer {
 impl Reply {
     /// Returns `None` if the reply has an unknown code.
     pub(super) fn read(body: &ArchivedAppendReply) -> Option<Self> {
-        let answer = match code::Outcome::from_code(body.outcome)? {
-            code::Outcome::Committed => Answer::Committed {
+        let result = match code::Outcome::from_code(body.outcome)? {
+            code::Outcome::Committed => AppendResult::Committed {
                 offset: body.offset.to_native(),
                 durability: Durability::from_code(body.durability)?,
             },
             code::Outcome::NotCommitted if body.reason >= Reason::StaleToken.code() => {
-                Answer::Refused(AppendError::of(
+                AppendResult::Refused(AppendError::of(
                     Reason::from_code(body.reason)?,
                     body.offset.to_native(),
                 ))
             }
-            code::Outcome::NotCommitted => Answer::NotCommitted {
+            code::Outcome::NotCommitted => AppendResult::NotCommitted {
                 reason: NotCommittedReason::from_code(body.reason)?,
                 retry_after: Nanos::from_micros(u64::from(body.retry_after_us.to_native())),
                 detail: body.offset.to_native(),
             },
-            code::Outcome::Unknown => Answer::Unknown,
+            code::Outcome::Unknown => AppendResult::Unknown,
         };
         Some(Self {
-            answer,
+            result,
             term: Term(body.term.to_native()),
         })
     }

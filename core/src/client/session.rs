@@ -15,8 +15,8 @@ pub use greeting::{Cluster, LinkFault, LogInfo, NodeInfo};
 use greeting::{read_welcome, wrong_cluster};
 
 use super::effects::{Effect, Effects};
-use super::post::Post;
-use super::retry::{Jitter, wait};
+use super::retry::{Jitter, backoff};
+use super::rpc::Rpc;
 use crate::frame::assembler::TagPolicy;
 
 use crate::frame::greeting::{Hello, Welcome};
@@ -34,7 +34,7 @@ pub const ADDRESS_COUNT_MAX: usize = 256;
 const GREETING_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
 /// A connection that stayed open for this long resets the reconnect backoff.
-const STEADY: Nanos = Nanos::from_millis(1_000);
+const STABLE_AFTER: Nanos = Nanos::from_millis(1_000);
 
 /// A connection with outstanding requests is closed after this long without a reply. It exceeds the longest
 /// wait of a fetch and the longest election timeout.
@@ -57,7 +57,7 @@ enum State {
 }
 
 #[derive(Debug)]
-struct Place {
+struct Endpoint {
     address: String,
     /// The node found or expected there.
     node: Option<NodeId>,
@@ -66,7 +66,7 @@ struct Place {
     /// What the node sent ahead of its welcome on the current connection.
     settings: Option<Settings>,
     /// Its welcome, until the cluster is chosen.
-    offer: Option<Box<choice::Offer>>,
+    held: Option<Box<choice::HeldWelcome>>,
     /// The catalog revision of the last welcome that was accepted.
     revision: u64,
     /// The node there has this cluster's id, but another history.
@@ -77,7 +77,7 @@ struct Place {
     failing_since: Option<Nanos>,
 }
 
-impl Place {
+impl Endpoint {
     fn new(address: String, node: Option<NodeId>, shard: ShardId) -> Self {
         Self {
             address,
@@ -85,7 +85,7 @@ impl Place {
             state: State::Closed { retry_at: Nanos(0) },
             shard,
             settings: None,
-            offer: None,
+            held: None,
             revision: 0,
             has_other_history: false,
             fault: None,
@@ -125,7 +125,7 @@ impl Place {
 /// All addresses and connections of a client.
 #[derive(Debug)]
 pub(super) struct Session {
-    places: Vec<Place>,
+    endpoints: Vec<Endpoint>,
     cluster: Option<Cluster>,
     version_max: u8,
     placement: Placement,
@@ -144,14 +144,14 @@ impl Session {
     pub(super) fn new(addresses: Vec<String>, timeout: Nanos, jitter: Jitter) -> Self {
         assert!(!addresses.is_empty(), "a client needs an address");
         assert!(addresses.len() <= ADDRESS_COUNT_MAX);
-        let mut places: Vec<Place> = Vec::with_capacity(addresses.len());
+        let mut endpoints: Vec<Endpoint> = Vec::with_capacity(addresses.len());
         for address in addresses {
-            if places.iter().all(|place| place.address != address) {
-                places.push(Place::new(address, None, ShardId(0)));
+            if endpoints.iter().all(|endpoint| endpoint.address != address) {
+                endpoints.push(Endpoint::new(address, None, ShardId(0)));
             }
         }
         Self {
-            places,
+            endpoints,
             cluster: None,
             version_max: VERSION,
             placement: Placement::SINGLE,
@@ -187,15 +187,15 @@ impl Session {
         }
     }
 
-    pub(super) fn address(&self, place: usize) -> &str {
-        &self.places[place].address
+    pub(super) fn address(&self, endpoint: usize) -> &str {
+        &self.endpoints[endpoint].address
     }
 
     // ---- lookup
 
     fn by_connection(&self, connection: ConnectionId) -> Option<usize> {
-        let found = |place: &Place| place.connection() == Some(connection);
-        self.places.iter().position(found)
+        let found = |endpoint: &Endpoint| endpoint.connection() == Some(connection);
+        self.endpoints.iter().position(found)
     }
 
     /// Whether the connection is open or opening.
@@ -205,27 +205,27 @@ impl Session {
 
     /// The node at the other end of an open connection.
     pub(super) fn node_of(&self, connection: ConnectionId) -> Option<NodeId> {
-        let place = &self.places[self.by_connection(connection)?];
-        place.open().and(place.node)
+        let endpoint = &self.endpoints[self.by_connection(connection)?];
+        endpoint.open().and(endpoint.node)
     }
 
     /// An open connection to a shard of a node.
     pub(super) fn open(&self, node: NodeId, shard: ShardId) -> Option<ConnectionId> {
         let mut there = self
-            .places
+            .endpoints
             .iter()
-            .filter(|place| place.leads_to(node, shard));
-        there.find_map(Place::open)
+            .filter(|endpoint| endpoint.leads_to(node, shard));
+        there.find_map(Endpoint::open)
     }
 
-    pub(super) fn open_place(&self, place: usize) -> Option<ConnectionId> {
-        self.places[place].open()
+    pub(super) fn open_endpoint(&self, endpoint: usize) -> Option<ConnectionId> {
+        self.endpoints[endpoint].open()
     }
 
     /// All open connections, one for each node; to `shard` if possible, since another must forward.
     pub(super) fn all_open(&self, shard: ShardId) -> Vec<ConnectionId> {
         let mut nodes: Vec<NodeId> = self
-            .places
+            .endpoints
             .iter()
             .filter_map(|p| p.open().and(p.node))
             .collect();
@@ -235,17 +235,19 @@ impl Session {
             .into_iter()
             .filter_map(|node| {
                 self.open(node, shard).or_else(|| {
-                    self.places
+                    self.endpoints
                         .iter()
-                        .filter(|place| place.node == Some(node))
-                        .find_map(Place::open)
+                        .filter(|endpoint| endpoint.node == Some(node))
+                        .find_map(Endpoint::open)
                 })
             })
             .collect()
     }
 
     pub(super) fn has_open(&self) -> bool {
-        self.places.iter().any(|place| place.open().is_some())
+        self.endpoints
+            .iter()
+            .any(|endpoint| endpoint.open().is_some())
     }
 
     /// The known nodes, in the order of the cluster's list.
@@ -253,47 +255,51 @@ impl Session {
         self.cluster.as_ref().map_or(&[], |cluster| &cluster.nodes)
     }
 
-    /// Why the place has no connection, if its last dial failed and none is under way.
-    pub(super) fn failed_place(&self, place: usize) -> Option<LinkFault> {
-        match &self.places[place].state {
-            State::Closed { .. } => self.places[place].fault.clone(),
+    /// Why the endpoint has no connection, if its last dial failed and none is under way.
+    pub(super) fn endpoint_fault(&self, endpoint: usize) -> Option<LinkFault> {
+        match &self.endpoints[endpoint].state {
+            State::Closed { .. } => self.endpoints[endpoint].fault.clone(),
             State::Opening { .. } | State::Open { .. } => None,
         }
     }
 
     /// The last fault of each address that was tried and has no open connection.
     pub(super) fn faults(&self) -> Vec<(String, LinkFault)> {
-        let closed = self.places.iter().filter(|place| place.open().is_none());
+        let closed = self
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.open().is_none());
         let faults = closed.filter_map(|p| Some((p.address.clone(), p.fault.clone()?)));
         faults.collect()
     }
 
-    pub(super) fn place_count(&self) -> usize {
-        self.places.len()
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.endpoints.len()
     }
 
     /// The targets of a survey: every node once, or the configured addresses while no node is known.
-    pub(super) fn everyone(&self) -> Vec<(usize, Option<NodeId>, String)> {
+    pub(super) fn survey_targets(&self) -> Vec<(usize, Option<NodeId>, String)> {
         let Some(cluster) = &self.cluster else {
-            return (0..self.places.len())
+            return (0..self.endpoints.len())
                 .map(|at| (at, None, String::new()))
                 .collect();
         };
-        let places = cluster.nodes.iter().filter_map(|node| {
-            let at = self.best_place(node.id, ShardId(0))?;
+        let endpoints = cluster.nodes.iter().filter_map(|node| {
+            let at = self.best_endpoint(node.id, ShardId(0))?;
             Some((at, Some(node.id), node.name.clone()))
         });
-        places.collect()
+        endpoints.collect()
     }
 
     /// The address to use for a node: one with a connection, else the one to be dialled next.
-    pub(super) fn best_place(&self, node: NodeId, shard: ShardId) -> Option<usize> {
-        let key = |at: usize| match self.places[at].state {
+    pub(super) fn best_endpoint(&self, node: NodeId, shard: ShardId) -> Option<usize> {
+        let key = |at: usize| match self.endpoints[at].state {
             State::Open { .. } => (0, Nanos(0)),
             State::Opening { .. } => (1, Nanos(0)),
             State::Closed { retry_at } => (2, retry_at),
         };
-        let there = (0..self.places.len()).filter(|at| self.places[*at].leads_to(node, shard));
+        let there =
+            (0..self.endpoints.len()).filter(|at| self.endpoints[*at].leads_to(node, shard));
         there.min_by_key(|at| key(*at))
     }
 
@@ -301,61 +307,63 @@ impl Session {
 
     /// Dials a shard of a node, unless it is connected or in backoff.
     pub(super) fn want(&mut self, now: Nanos, node: NodeId, shard: ShardId, effects: &mut Effects) {
-        for at in 0..self.places.len() {
-            let place = &self.places[at];
-            if place.leads_to(node, ShardId(0)) && !self.has_place(&place.address, node, shard) {
+        for at in 0..self.endpoints.len() {
+            let endpoint = &self.endpoints[at];
+            if endpoint.leads_to(node, ShardId(0))
+                && !self.has_endpoint(&endpoint.address, node, shard)
+            {
                 // The address that is known to work is dialled first.
-                let retry_at = Nanos(place.open().is_none().into());
-                let place = Place::new(place.address.clone(), Some(node), shard);
-                self.places.push(Place {
+                let retry_at = Nanos(endpoint.open().is_none().into());
+                let endpoint = Endpoint::new(endpoint.address.clone(), Some(node), shard);
+                self.endpoints.push(Endpoint {
                     state: State::Closed { retry_at },
-                    ..place
+                    ..endpoint
                 });
             }
         }
-        let Some(best) = self.best_place(node, shard) else {
+        let Some(best) = self.best_endpoint(node, shard) else {
             return;
         };
-        let has_failed = self.places[best].fault.is_some();
-        for at in 0..self.places.len() {
-            if at == best || has_failed && self.places[at].node.is_none() {
-                self.want_place(now, at, effects);
+        let has_failed = self.endpoints[best].fault.is_some();
+        for at in 0..self.endpoints.len() {
+            if at == best || has_failed && self.endpoints[at].node.is_none() {
+                self.dial_endpoint(now, at, effects);
             }
         }
     }
 
     /// Dials every address that may lead to a node, unless the node is connected.
     pub(super) fn search(&mut self, now: Nanos, node: NodeId, effects: &mut Effects) {
-        for at in 0..self.places.len() {
-            if self.places[at].may_lead_to(node) && self.open(node, ShardId(0)).is_none() {
-                self.want_place(now, at, effects);
+        for at in 0..self.endpoints.len() {
+            if self.endpoints[at].may_lead_to(node) && self.open(node, ShardId(0)).is_none() {
+                self.dial_endpoint(now, at, effects);
             }
         }
     }
 
     /// Whether a dial that may lead to a node is in progress.
     pub(super) fn is_searching(&self, node: NodeId) -> bool {
-        self.places
-            .iter()
-            .any(|place| place.may_lead_to(node) && matches!(place.state, State::Opening { .. }))
+        self.endpoints.iter().any(|endpoint| {
+            endpoint.may_lead_to(node) && matches!(endpoint.state, State::Opening { .. })
+        })
     }
 
-    fn has_place(&self, address: &str, node: NodeId, shard: ShardId) -> bool {
-        self.places
+    fn has_endpoint(&self, address: &str, node: NodeId, shard: ShardId) -> bool {
+        self.endpoints
             .iter()
-            .any(|place| place.leads_to(node, shard) && place.address == address)
+            .any(|endpoint| endpoint.leads_to(node, shard) && endpoint.address == address)
     }
 
     /// Dials every address that is not connected or in backoff.
-    pub(super) fn want_any(&mut self, now: Nanos, effects: &mut Effects) {
-        for place in 0..self.places.len() {
-            self.want_place(now, place, effects);
+    pub(super) fn dial_all(&mut self, now: Nanos, effects: &mut Effects) {
+        for endpoint in 0..self.endpoints.len() {
+            self.dial_endpoint(now, endpoint, effects);
         }
     }
 
-    pub(super) fn want_place(&mut self, now: Nanos, place: usize, effects: &mut Effects) {
-        let place = &mut self.places[place];
-        let State::Closed { retry_at } = place.state else {
+    pub(super) fn dial_endpoint(&mut self, now: Nanos, endpoint: usize, effects: &mut Effects) {
+        let endpoint = &mut self.endpoints[endpoint];
+        let State::Closed { retry_at } = endpoint.state else {
             return;
         };
         if retry_at > now {
@@ -363,14 +371,14 @@ impl Session {
         }
         let connection = ConnectionId(self.next_connection);
         self.next_connection += 1;
-        place.state = State::Opening {
+        endpoint.state = State::Opening {
             connection,
             deadline: now.after(GREETING_TIMEOUT),
             greeted: false,
         };
         effects.push(Effect::Connect {
             connection,
-            address: place.address.clone(),
+            address: endpoint.address.clone(),
         });
     }
 
@@ -378,13 +386,13 @@ impl Session {
     pub(super) fn on_connected(
         &mut self,
         connection: ConnectionId,
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
         let Some(at) = self.by_connection(connection) else {
             return;
         };
-        if let State::Opening { greeted, .. } = &mut self.places[at].state
+        if let State::Opening { greeted, .. } = &mut self.endpoints[at].state
             && !*greeted
         {
             *greeted = true;
@@ -394,10 +402,10 @@ impl Session {
                 lane: Lane::Client.code(),
                 version_min: VERSION,
                 version_max: self.version_max,
-                shard: self.places[at].shard.0,
+                shard: self.endpoints[at].shard.0,
                 ..Hello::default()
             };
-            post.send(connection, &hello, effects);
+            rpc.send(connection, &hello, effects);
         }
     }
 
@@ -411,46 +419,47 @@ impl Session {
         let Some(at) = self.by_connection(connection) else {
             return false;
         };
-        let place = &mut self.places[at];
+        let endpoint = &mut self.endpoints[at];
         // Keep backing off from a node that repeatedly welcomes and then closes.
-        if let State::Open { since, .. } = place.state
-            && now.since(since) >= STEADY
+        if let State::Open { since, .. } = endpoint.state
+            && now.since(since) >= STABLE_AFTER
         {
-            place.failing_since = None;
+            endpoint.failing_since = None;
         }
-        let since = *place.failing_since.get_or_insert(now);
-        place.state = State::Closed {
-            retry_at: now.after(wait(now.since(since), &mut self.jitter)),
+        let since = *endpoint.failing_since.get_or_insert(now);
+        endpoint.state = State::Closed {
+            retry_at: now.after(backoff(now.since(since), &mut self.jitter)),
         };
-        (place.settings, place.offer) = (None, None);
-        place.fault = Some(fault);
+        (endpoint.settings, endpoint.held) = (None, None);
+        endpoint.fault = Some(fault);
         true
     }
 
     /// Keeps a node's settings until its welcome.
     pub(super) fn on_settings(&mut self, connection: ConnectionId, settings: Settings) {
         if let Some(at) = self.by_connection(connection) {
-            self.places[at].settings = Some(settings);
+            self.endpoints[at].settings = Some(settings);
         }
     }
 
     /// Adds gossiped addresses of known nodes. Their other addresses stay in use.
     pub(super) fn on_addresses(&mut self, connection: ConnectionId, addresses: Addresses) {
         if !self
-            .places
+            .endpoints
             .iter()
-            .any(|place| place.open() == Some(connection))
+            .any(|endpoint| endpoint.open() == Some(connection))
         {
             return;
         }
         for moved in addresses.nodes {
             let (node, shard) = (NodeId(moved.node), ShardId(0));
             if let Ok(address) = String::from_utf8(moved.address)
-                && self.best_place(node, shard).is_some()
-                && !self.has_place(&address, node, shard)
+                && self.best_endpoint(node, shard).is_some()
+                && !self.has_endpoint(&address, node, shard)
                 && self.has_room()
             {
-                self.places.push(Place::new(address, Some(node), shard));
+                self.endpoints
+                    .push(Endpoint::new(address, Some(node), shard));
             }
         }
     }
@@ -462,12 +471,12 @@ impl Session {
         connection: ConnectionId,
         welcome: Welcome,
     ) -> Result<bool, LinkFault> {
-        let senseless = LinkFault::Senseless(Kind::Welcome);
+        let invalid = LinkFault::Senseless(Kind::Welcome);
         let at = self.by_connection(connection).ok_or(LinkFault::Stopped)?;
-        let settings = self.places[at].settings.take();
+        let settings = self.endpoints[at].settings.take();
         // A version 2 node repeats both frames in answer to a request for metadata.
-        let is_repeated = settings.is_some() && self.places[at].open().is_some();
-        if !is_repeated && !self.places[at].is_greeted() {
+        let is_repeated = settings.is_some() && self.endpoints[at].open().is_some();
+        if !is_repeated && !self.endpoints[at].is_greeted() {
             return Err(LinkFault::Unexpected(Kind::Welcome));
         }
         let node = NodeId(welcome.node);
@@ -475,7 +484,7 @@ impl Session {
         // A removed node is not in its own list, but still tells clients where the others are.
         let is_listed =
             |cluster: &Cluster| revision > 0 || cluster.nodes.iter().any(|it| it.id == node);
-        let cluster = read_welcome(welcome).filter(is_listed).ok_or(senseless)?;
+        let cluster = read_welcome(welcome).filter(is_listed).ok_or(invalid)?;
         if let Some(known) = &self.cluster
             && known.id != cluster.id
         {
@@ -486,7 +495,7 @@ impl Session {
         }
         self.check_history(at, &cluster, revision)?;
         self.identify(at, node, &cluster)?;
-        self.places[at].revision = revision;
+        self.endpoints[at].revision = revision;
         let is_newer = revision > self.revision();
         if let Some(settings) = settings {
             if self.cluster.is_none() || is_newer {
@@ -501,7 +510,7 @@ impl Session {
             self.settings.insert(node, settings);
         }
         if !is_repeated {
-            self.places[at].state = State::Open {
+            self.endpoints[at].state = State::Open {
                 connection,
                 since: now,
             };
@@ -515,43 +524,47 @@ impl Session {
         Ok(is_new)
     }
 
-    /// Records which node answered at a place. If another was expected, that node keeps the address
+    /// Records which node answered at an endpoint. If another was expected, that node keeps the address
     /// too: it is reported as unreachable, and found again once the address is right.
     fn identify(&mut self, at: usize, node: NodeId, cluster: &Cluster) -> Result<(), LinkFault> {
-        let place = &self.places[at];
-        if place.node.is_some_and(|expected| expected != node) {
+        let endpoint = &self.endpoints[at];
+        if endpoint.node.is_some_and(|expected| expected != node) {
             let found = cluster
                 .nodes
                 .iter()
                 .find(|it| it.id == node)
                 .map_or("?", |it| &it.name);
-            let fault = LinkFault::Unreachable(format!("{} leads to {found}", place.address));
-            if self.has_place(&place.address, node, place.shard) || !self.has_room() {
+            let fault = LinkFault::Unreachable(format!("{} leads to {found}", endpoint.address));
+            if self.has_endpoint(&endpoint.address, node, endpoint.shard) || !self.has_room() {
                 return Err(fault);
             }
-            let expected = Place::new(place.address.clone(), place.node, place.shard);
-            self.places.push(Place {
+            let expected = Endpoint::new(endpoint.address.clone(), endpoint.node, endpoint.shard);
+            self.endpoints.push(Endpoint {
                 fault: Some(fault),
                 ..expected
             });
         }
-        self.places[at].node = Some(node);
+        self.endpoints[at].node = Some(node);
         Ok(())
     }
 
     fn has_room(&self) -> bool {
-        self.places.len() < ADDRESS_COUNT_MAX * usize::from(self.placement.shard_count())
+        self.endpoints.len() < ADDRESS_COUNT_MAX * usize::from(self.placement.shard_count())
     }
 
     fn learn(&mut self, cluster: Cluster) {
         for node in &cluster.nodes {
-            let is_its =
-                |place: &&mut Place| place.address == node.address && place.may_lead_to(node.id);
-            if let Some(place) = self.places.iter_mut().find(is_its) {
-                place.node = Some(node.id);
-            } else if self.has_room() || self.best_place(node.id, ShardId(0)).is_none() {
-                self.places
-                    .push(Place::new(node.address.clone(), Some(node.id), ShardId(0)));
+            let is_its = |endpoint: &&mut Endpoint| {
+                endpoint.address == node.address && endpoint.may_lead_to(node.id)
+            };
+            if let Some(endpoint) = self.endpoints.iter_mut().find(is_its) {
+                endpoint.node = Some(node.id);
+            } else if self.has_room() || self.best_endpoint(node.id, ShardId(0)).is_none() {
+                self.endpoints.push(Endpoint::new(
+                    node.address.clone(),
+                    Some(node.id),
+                    ShardId(0),
+                ));
             }
         }
         self.cluster = Some(cluster);
@@ -560,24 +573,29 @@ impl Session {
     // ---- time
 
     /// A connection whose handshake has timed out.
-    pub(super) fn take_late(&self, now: Nanos) -> Option<ConnectionId> {
-        self.places.iter().find_map(|place| match place.state {
-            State::Opening {
-                connection,
-                deadline,
-                ..
-            } => (deadline <= now && place.offer.is_none()).then_some(connection),
-            State::Closed { .. } | State::Open { .. } => None,
-        })
+    pub(super) fn overdue_handshake(&self, now: Nanos) -> Option<ConnectionId> {
+        self.endpoints
+            .iter()
+            .find_map(|endpoint| match endpoint.state {
+                State::Opening {
+                    connection,
+                    deadline,
+                    ..
+                } => (deadline <= now && endpoint.held.is_none()).then_some(connection),
+                State::Closed { .. } | State::Open { .. } => None,
+            })
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
-        let timers = self.places.iter().filter_map(|place| match place.state {
-            State::Opening { deadline, .. } => place.offer.is_none().then_some(deadline),
-            // Until the cluster is known, every address is redialled.
-            State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
-            State::Open { .. } => None,
-        });
+        let timers = self
+            .endpoints
+            .iter()
+            .filter_map(|endpoint| match endpoint.state {
+                State::Opening { deadline, .. } => endpoint.held.is_none().then_some(deadline),
+                // Until the cluster is known, every address is redialled.
+                State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
+                State::Open { .. } => None,
+            });
         timers
             .chain(self.refresh_at())
             .chain(self.choice.deadline)
@@ -586,6 +604,9 @@ impl Session {
 
     /// All connections, open or not.
     pub(super) fn connections(&self) -> Vec<ConnectionId> {
-        self.places.iter().filter_map(Place::connection).collect()
+        self.endpoints
+            .iter()
+            .filter_map(Endpoint::connection)
+            .collect()
     }
 }

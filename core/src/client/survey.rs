@@ -3,7 +3,7 @@
 //! A survey ends when all nodes have replied or failed, or at its timeout. It never fails as a whole.
 
 use super::effects::{Effect, Effects};
-use super::post::{Asked, Post};
+use super::rpc::{Purpose, Rpc};
 use super::session::{LinkFault, Session};
 use crate::frame::client::{AcceptLoss, ScrubRequest, Status, StatusRequest};
 use crate::frame::status_request::Wish;
@@ -25,10 +25,10 @@ pub struct NodeReport {
 #[derive(Debug)]
 struct Target {
     /// Index of the address in the session.
-    place: usize,
+    endpoint: usize,
     node: Option<NodeId>,
     name: String,
-    asked: Option<ConnectionId>,
+    sent_on: Option<ConnectionId>,
     result: Option<Result<Box<Status>, LinkFault>>,
 }
 
@@ -52,16 +52,16 @@ impl Survey {
         effects: &mut Effects,
     ) -> Self {
         let mut targets = Vec::new();
-        for (place, node, name) in session.everyone() {
+        for (endpoint, node, name) in session.survey_targets() {
             match node {
                 Some(node) => session.search(now, node, effects),
-                None => session.want_place(now, place, effects),
+                None => session.dial_endpoint(now, endpoint, effects),
             }
             targets.push(Target {
-                place,
+                endpoint,
                 node,
                 name,
-                asked: None,
+                sent_on: None,
                 result: None,
             });
         }
@@ -82,35 +82,35 @@ impl Survey {
         &mut self,
         now: Nanos,
         session: &mut Session,
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) -> bool {
         for target in &mut self.targets {
-            if target.result.is_some() || target.asked.is_some() {
+            if target.result.is_some() || target.sent_on.is_some() {
                 continue;
             }
             if let Some(best) = target
                 .node
-                .and_then(|node| session.best_place(node, ShardId(0)))
+                .and_then(|node| session.best_endpoint(node, ShardId(0)))
             {
-                target.place = best;
+                target.endpoint = best;
                 // A welcome may have supplied a new address since the survey began.
-                if session.failed_place(best).is_none() {
-                    session.want_place(now, best, effects);
+                if session.endpoint_fault(best).is_none() {
+                    session.dial_endpoint(now, best, effects);
                 }
             }
-            if let Some(connection) = session.open_place(target.place) {
-                let request = post.ask(now, connection, Asked::Status(self.token)).0;
+            if let Some(connection) = session.open_endpoint(target.endpoint) {
+                let request = rpc.register(now, connection, Purpose::Status(self.token)).0;
                 match self.wish {
-                    Wish::Status => post.send(connection, &StatusRequest { request }, effects),
-                    Wish::Scrub => post.send(connection, &ScrubRequest { request }, effects),
+                    Wish::Status => rpc.send(connection, &StatusRequest { request }, effects),
+                    Wish::Scrub => rpc.send(connection, &ScrubRequest { request }, effects),
                     Wish::AcceptLoss(group) => {
                         let group = group.0;
-                        post.send(connection, &AcceptLoss { request, group }, effects);
+                        rpc.send(connection, &AcceptLoss { request, group }, effects);
                     }
                 }
-                target.asked = Some(connection);
-            } else if let Some(fault) = session.failed_place(target.place)
+                target.sent_on = Some(connection);
+            } else if let Some(fault) = session.endpoint_fault(target.endpoint)
                 && !target.node.is_some_and(|node| session.is_searching(node))
             {
                 target.result = Some(Err(fault));
@@ -128,7 +128,7 @@ impl Survey {
         let reports = self.targets.drain(..).map(|target| NodeReport {
             node: target.node,
             name: target.name,
-            address: session.address(target.place).to_owned(),
+            address: session.address(target.endpoint).to_owned(),
             result: target.result.unwrap_or(Err(LinkFault::Silent)),
         });
         effects.push(Effect::Surveyed {
@@ -142,15 +142,15 @@ impl Survey {
     }
 
     pub(super) fn on_status(&mut self, connection: ConnectionId, status: Status) {
-        let asked = |target: &&mut Target| target.asked == Some(connection);
-        if let Some(target) = self.targets.iter_mut().find(asked) {
+        let sent_on = |target: &&mut Target| target.sent_on == Some(connection);
+        if let Some(target) = self.targets.iter_mut().find(sent_on) {
             target.node = Some(NodeId(status.node));
             target.result = Some(Ok(Box::new(status)));
         }
     }
 
     pub(super) fn on_closed(&mut self, connection: ConnectionId, fault: &LinkFault) {
-        let lost = |target: &&mut Target| target.asked == Some(connection);
+        let lost = |target: &&mut Target| target.sent_on == Some(connection);
         for target in self.targets.iter_mut().filter(lost) {
             target.result.get_or_insert_with(|| Err(fault.clone()));
         }

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn phi_is_one_when_a_silence_has_a_chance_of_one_in_ten() {
+    fn phi_is_one_at_a_probability_of_one_in_ten() {
         let mut heartbeats = Heartbeats::default();
         for now in [0, 500, 2_000, 3_000] {
             assert_eq!(heartbeats.phi(Nanos(now)), None);

@@ -367,7 +367,7 @@ impl Gossip {
     }
 
     /// Tells the sender of an outdated packet this node's session, and the incarnation of any `rival`
-    /// process that it has to outbid.
+    /// process that it has to exceed.
     fn correct(&mut self, message: &Message, mut reply: Route, rival: Option<Claim>) {
         if let Some(rival) = rival {
             (reply.to.incarnation, reply.to.state) = (rival.incarnation, State::Left);
@@ -397,7 +397,7 @@ impl Gossip {
             Message::Sync(cursor, digests) => {
                 sync::send_page(cursor, &digests, reply, view, outbox)
             }
-            // Only a full-size page pays for the request that follows it.
+            // Only a full-size page is answered, so that the next request is no larger.
             Message::Page(next) if next == NodeId(0) || reply.size.contains(&BODY_SIZE_MAX) => {
                 self.syncer.on_page(now, from, next, view, outbox);
             }

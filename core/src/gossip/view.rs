@@ -33,7 +33,7 @@ const HEALTH_SCORE_MAX: u64 = 7;
 /// How an update arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// As recent news.
+    /// Piggybacked on a packet, and so recent.
     Gossip,
     /// From another table, which may be long out of date.
     Sync,
@@ -127,18 +127,18 @@ impl View {
         if Some(record.claim) < known {
             return;
         }
-        let mut is_news = Some(record.claim) > known;
-        if is_news {
+        let mut is_new = Some(record.claim) > known;
+        if is_new {
             self.store(now, record);
         }
         if let Some(suspicion) = self.suspicions.get_mut(&id) {
             if !self.has_lifeguard || state == State::Dead && origin == Origin::Gossip {
                 suspicion.expedite();
             }
-            is_news |= suspicion.confirm(accusers);
+            is_new |= suspicion.confirm(accusers);
         }
-        // What a joining node downloads is no news to the others.
-        if is_news && (origin == Origin::Gossip || known.is_some()) {
+        // The others already know what a joining node downloads.
+        if is_new && (origin == Origin::Gossip || known.is_some()) {
             self.enqueue(id);
         }
     }
@@ -196,7 +196,7 @@ impl View {
         self.queue.retain(|(queued, _)| *queued != id);
     }
 
-    /// Outbids a claim about this node, if it would override this node's own.
+    /// Raises the incarnation above a claim about this node, if it would override this node's own.
     pub(super) fn refute(&mut self, now: Nanos, claim: Claim) {
         let own = self.me.claim;
         if claim <= own {
@@ -205,7 +205,7 @@ impl View {
         if claim <= own.with(State::Dead) {
             self.adjust_health_score(1);
         } else {
-            // The claim is about another process. A predecessor is outbid once; a twin bids again.
+            // The claim is about another process. A predecessor is refuted once; a running duplicate answers again.
             if self.next_takeover > Nanos(0) {
                 self.conflict_until = now.after(Nanos(3 * TAKEOVER_INTERVAL.0));
             }

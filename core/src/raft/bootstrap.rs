@@ -1,7 +1,7 @@
 //! Elects a leader for a new group, or for one that has permanently lost its quorum.
 
-use super::doubt::FORGOTTEN_TERM_COUNT;
 use super::timer::Timer;
+use super::unsure::FORGOTTEN_TERM_COUNT;
 use super::{After, ConfigurationEntry, Message, Outbox, Output, Raft};
 use crate::id::{Nanos, NodeId, Term};
 use crate::log::{Doubt, Entry, HardState};
@@ -35,7 +35,7 @@ impl Raft {
     pub(crate) fn force_term(&mut self, now: Nanos, out: &mut Outbox) {
         self.pass(now);
         self.is_fixed = false;
-        if self.doubting.take().is_some() {
+        if self.recovery.take().is_some() {
             self.timers.stop(Timer::Report);
             out.list.push(Output::Doubts(Doubt::default()));
         }

@@ -15,7 +15,7 @@ const ATTEMPT_COUNT_MAX: u32 = 16;
 const CANDIDACY_COUNT_MAX: u32 = 16;
 
 /// The longest wait for votes, before jitter, unless the election timeout is longer.
-const VOTES_PATIENCE_MAX: Nanos = Nanos::from_millis(3_000);
+const VOTE_TIMEOUT_MAX: Nanos = Nanos::from_millis(3_000);
 
 /// The replies in one election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -24,12 +24,12 @@ pub(super) struct Votes {
     /// When the write of this node's own vote began; 0 in a pre-vote.
     pub(super) begun_at: Nanos,
     /// How long that write took; 0 until it is durable.
-    pub(super) own_span: Nanos,
+    pub(super) own_sync_time: Nanos,
 }
 
 /// The fields shared by vote and pre-vote requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct VoteQuestion {
+pub(super) struct VoteRequest {
     pub(super) term: Term,
     pub(super) last_index: Index,
     pub(super) last_term: Term,
@@ -38,7 +38,7 @@ pub(super) struct VoteQuestion {
 
 /// A vote reply without the voter's term.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct VoteAnswer {
+pub(super) struct VoteReply {
     pub(super) pre: bool,
     pub(super) granted: bool,
     /// The term in the request.
@@ -73,7 +73,7 @@ impl Raft {
         let (count, me) = (remaining().count(), self.config.me);
         let position = remaining()
             .position(|voter| voter == me)
-            .expect("we are a voter");
+            .expect("this node is a voter");
         let rotation = self.config.group.0 as usize % count;
         let rank = (position + count - rotation) % count;
         if rank == 0 {
@@ -88,7 +88,7 @@ impl Raft {
     pub(crate) fn postpone_election(&mut self, now: Nanos, spread: Nanos) {
         if self.timers.is_due(Timer::Election, now) {
             self.timers
-                .set(Timer::Election, now.after(self.chance.below(spread)));
+                .set(Timer::Election, now.after(self.random.below(spread)));
         }
     }
 
@@ -119,7 +119,10 @@ impl Raft {
     /// it returns (thesis 9.6).
     fn become_pre_candidate(&mut self, out: &mut Outbox) {
         assert!(!self.is_leader(), "a leader steps down first");
-        assert!(self.doubting.is_none(), "whoever doubts does not campaign");
+        assert!(
+            self.recovery.is_none(),
+            "an unsure replica does not campaign"
+        );
         self.leader = None;
         self.heard_at = None;
         let mut votes = Votes::default();
@@ -127,11 +130,11 @@ impl Raft {
         self.role = RoleState::PreCandidate(votes);
         self.wait_for_leader();
         let term = Term(self.hard.term.0 + 1);
-        self.ask_for_votes(
+        self.request_votes(
             true,
-            VoteQuestion {
+            VoteRequest {
                 transfer: false,
-                ..self.question(term)
+                ..self.request(term)
             },
             out,
         );
@@ -140,7 +143,7 @@ impl Raft {
 
     /// Starts a new term and votes for itself (thesis 3.4). That vote counts only once it is durable.
     pub(super) fn become_candidate(&mut self, transfer: bool, out: &mut Outbox) {
-        assert!(!self.is_leader(), "a leader does not run against itself");
+        assert!(!self.is_leader(), "a leader does not campaign");
         let term = Term(self.hard.term.0 + 1);
         self.persist(
             HardState {
@@ -159,11 +162,11 @@ impl Raft {
         self.candidacy_count = (self.candidacy_count + 1).min(CANDIDACY_COUNT_MAX);
         self.wait_for_votes();
         out.list.push(Output::SteppedDown { term, leader: None });
-        self.ask_for_votes(
+        self.request_votes(
             false,
-            VoteQuestion {
+            VoteRequest {
                 transfer,
-                ..self.question(term)
+                ..self.request(term)
             },
             out,
         );
@@ -172,22 +175,22 @@ impl Raft {
     fn wait_for_votes(&mut self) {
         self.wait_for_leader();
         self.timers
-            .set(Timer::Election, self.now.after(self.votes_span()));
+            .set(Timer::Election, self.now.after(self.vote_timeout()));
     }
 
     /// How long a candidate waits for votes. Voters sync before they reply, which can outlast the
     /// election timeout, so the wait doubles with each candidacy and is at least twice the local
     /// sync time. Jitter is added after the cap, or rivals would keep retrying in step.
-    pub(super) fn votes_span(&self) -> Nanos {
-        let own_span = match &self.role {
-            RoleState::Candidate(votes) => votes.own_span,
+    pub(super) fn vote_timeout(&self) -> Nanos {
+        let own_sync_time = match &self.role {
+            RoleState::Candidate(votes) => votes.own_sync_time,
             _ => Nanos(0),
         };
-        let span = self.election_span();
-        let doubled = Nanos(span.0 << self.candidacy_count.saturating_sub(1));
-        let chance = span.since(self.timeouts.election);
-        let enough = doubled.max(Nanos(2 * own_span.0).after(chance));
-        enough.min(VOTES_PATIENCE_MAX.after(chance)).max(span)
+        let timeout = self.election_timeout();
+        let doubled = Nanos(timeout.0 << self.candidacy_count.saturating_sub(1));
+        let random = timeout.since(self.timeouts.election);
+        let wanted = doubled.max(Nanos(2 * own_sync_time.0).after(random));
+        wanted.min(VOTE_TIMEOUT_MAX.after(random)).max(timeout)
     }
 
     pub(super) fn maybe_count_own_vote(&mut self, out: &mut Outbox) {
@@ -197,7 +200,7 @@ impl Raft {
             && !votes.list.contains_key(&me)
         {
             votes.list.insert(me, true);
-            votes.own_span = self.now.since(votes.begun_at);
+            votes.own_sync_time = self.now.since(votes.begun_at);
             // The vote requests were held until now, so restart the timer.
             self.wait_for_votes();
             self.conclude(out);
@@ -215,80 +218,75 @@ impl Raft {
     pub(super) fn on_pre_vote_request(
         &mut self,
         from: NodeId,
-        question: VoteQuestion,
+        request: VoteRequest,
         out: &mut Outbox,
     ) {
         // A pre-vote changes no state. If it reset the timer, a node that cannot win could keep
         // delaying one that can.
-        let granted = question.term > self.hard.term
-            && self.is_up_to_date(&question)
-            && self.may_grant(&question)
-            && !self.is_shielding_leader(from);
+        let granted = request.term > self.hard.term
+            && self.is_up_to_date(&request)
+            && self.may_grant(&request)
+            && !self.has_live_leader(from);
         if granted && bugs::is_on(Bug::PreVoteResetsTimer) {
             self.wait_for_leader();
         }
         self.reply_vote(
             from,
-            VoteAnswer {
+            VoteReply {
                 pre: true,
                 granted,
-                term: question.term,
+                term: request.term,
             },
             out,
         );
     }
 
-    pub(super) fn on_vote_request(
-        &mut self,
-        from: NodeId,
-        question: VoteQuestion,
-        out: &mut Outbox,
-    ) {
-        let up_to_date = self.is_up_to_date(&question) && self.may_grant(&question);
-        let shielded = !question.transfer && self.is_shielding_leader(from);
-        if question.term > self.hard.term && !shielded {
+    pub(super) fn on_vote_request(&mut self, from: NodeId, request: VoteRequest, out: &mut Outbox) {
+        let up_to_date = self.is_up_to_date(&request) && self.may_grant(&request);
+        let has_leader = !request.transfer && self.has_live_leader(from);
+        if request.term > self.hard.term && !has_leader {
             // Adopt the term even if the vote is refused. Otherwise a candidate with a higher term
             // than all others could neither win nor accept their leader.
             let vote = (up_to_date || bugs::is_on(Bug::RefusedVoteStored)).then_some(from);
             self.become_follower(
                 HardState {
-                    term: question.term,
+                    term: request.term,
                     vote,
                 },
                 None,
                 out,
             );
-        } else if question.term == self.hard.term
+        } else if request.term == self.hard.term
             && self.hard.vote.is_none()
             && self.leader.is_none()
             && up_to_date
         {
             let hard = HardState {
-                term: question.term,
+                term: request.term,
                 vote: Some(from),
             };
             self.become_follower(hard, None, out);
         }
         // A repeated request gets the same reply.
-        let granted = question.term == self.hard.term && self.hard.vote == Some(from);
+        let granted = request.term == self.hard.term && self.hard.vote == Some(from);
         self.reply_vote(
             from,
-            VoteAnswer {
+            VoteReply {
                 pre: false,
                 granted,
-                term: question.term,
+                term: request.term,
             },
             out,
         );
     }
 
-    pub(super) fn on_vote_reply(&mut self, from: NodeId, answer: VoteAnswer, out: &mut Outbox) {
+    pub(super) fn on_vote_reply(&mut self, from: NodeId, reply: VoteReply, out: &mut Outbox) {
         let next_term = Term(self.hard.term.0 + 1);
         let votes = match &mut self.role {
-            RoleState::PreCandidate(votes) if answer.pre && answer.term == next_term => votes,
+            RoleState::PreCandidate(votes) if reply.pre && reply.term == next_term => votes,
             RoleState::Candidate(votes)
-                if !answer.pre
-                    && (answer.term == self.hard.term || bugs::is_on(Bug::StaleVoteCounted)) =>
+                if !reply.pre
+                    && (reply.term == self.hard.term || bugs::is_on(Bug::StaleVoteCounted)) =>
             {
                 votes
             }
@@ -296,7 +294,7 @@ impl Raft {
         };
         // Only a voter's first reply counts; later ones are duplicates.
         if let btree_map::Entry::Vacant(vote) = votes.list.entry(from) {
-            vote.insert(answer.granted);
+            vote.insert(reply.granted);
             self.conclude(out);
         }
     }
@@ -304,7 +302,7 @@ impl Raft {
     fn conclude(&mut self, out: &mut Outbox) {
         let me = self.config.me;
         let (RoleState::PreCandidate(votes) | RoleState::Candidate(votes)) = &self.role else {
-            panic!("only an election is concluded");
+            panic!("an election is running");
         };
         let own = votes.list.get(&me);
         match self
@@ -316,13 +314,13 @@ impl Raft {
                 self.become_leader(out);
             }
             quorum::Outcome::Won => self.become_candidate(false, out),
-            quorum::Outcome::Lost => self.become_loser(out),
+            quorum::Outcome::Lost => self.on_election_lost(out),
             quorum::Outcome::Open => {}
         }
     }
 
     /// Backs off exponentially, with jitter, after a lost election.
-    fn become_loser(&mut self, out: &mut Outbox) {
+    fn on_election_lost(&mut self, out: &mut Outbox) {
         self.become_follower(self.hard, None, out);
         if bugs::is_on(Bug::VoteClearedOnDefeat) {
             self.hard.vote = None;
@@ -330,14 +328,14 @@ impl Raft {
         let doubled = self.timeouts.rank_step().0 << self.attempt_count;
         let pause = Nanos(doubled.min(self.timeouts.election.0));
         let rivals = Nanos(pause.0 * self.electorate().count() as u64);
-        let spread = self.chance.below(rivals.min(self.timeouts.spread));
+        let spread = self.random.below(rivals.min(self.timeouts.spread));
         self.timers
             .set(Timer::Election, self.now.after(pause).after(spread));
     }
 
     /// Whether to refuse votes because this node leads, or heard its leader recently
     /// (thesis 4.2.3). A request from the leader itself shows that it has stepped down.
-    fn is_shielding_leader(&self, from: NodeId) -> bool {
+    fn has_live_leader(&self, from: NodeId) -> bool {
         if self.is_leader() {
             return true;
         }
@@ -347,18 +345,18 @@ impl Raft {
 
     /// The election restriction (thesis 3.6.1): whether the candidate's log is at least as up to date as this
     /// one. Term and index are compared as a pair; otherwise two nodes could each refuse the other.
-    fn is_up_to_date(&self, question: &VoteQuestion) -> bool {
+    fn is_up_to_date(&self, request: &VoteRequest) -> bool {
         let removed_at = self.removed_at.map(|block| (block.term, block.index));
         let ours = self.log_end().max(removed_at.unwrap_or_default());
         if bugs::is_on(Bug::TermAndIndexComparedApart) {
-            return question.last_term >= ours.0 && question.last_index >= ours.1;
+            return request.last_term >= ours.0 && request.last_index >= ours.1;
         }
-        bugs::is_on(Bug::VoteWithoutLogCheck) || (question.last_term, question.last_index) >= ours
+        bugs::is_on(Bug::VoteWithoutLogCheck) || (request.last_term, request.last_index) >= ours
     }
 
-    fn question(&self, term: Term) -> VoteQuestion {
+    fn request(&self, term: Term) -> VoteRequest {
         let (last_index, last_term) = (self.tail.last_index(), self.tail.last_term());
-        VoteQuestion {
+        VoteRequest {
             term,
             last_index,
             last_term,
@@ -366,13 +364,13 @@ impl Raft {
         }
     }
 
-    fn ask_for_votes(&self, pre: bool, question: VoteQuestion, out: &mut Outbox) {
-        let VoteQuestion {
+    fn request_votes(&self, pre: bool, request: VoteRequest, out: &mut Outbox) {
+        let VoteRequest {
             term,
             last_index,
             last_term,
             transfer,
-        } = question;
+        } = request;
         // Requests wait until the candidate's own vote is durable.
         let after = match self.hard_pending {
             Some(lsn) if !pre => After::Stored(lsn),
@@ -390,11 +388,11 @@ impl Raft {
         }
     }
 
-    fn reply_vote(&self, to: NodeId, answer: VoteAnswer, out: &mut Outbox) {
-        let VoteAnswer { pre, granted, term } = answer;
+    fn reply_vote(&self, to: NodeId, reply: VoteReply, out: &mut Outbox) {
+        let VoteReply { pre, granted, term } = reply;
         assert!(
             pre || !granted || self.hard.vote == Some(to),
-            "a vote is given to one"
+            "a term has at most one vote"
         );
         let message = Message::VoteReply {
             pre,

@@ -115,9 +115,9 @@ impl Raft {
     /// this durably before the replica takes a configuration block, and restart with [`Raft::open`].
     pub fn enable_changes(&mut self) {
         if std::mem::take(&mut self.is_fixed)
-            && let Some(doubting) = &mut self.doubting
+            && let Some(recovery) = &mut self.recovery
         {
-            doubting.restart_rounds();
+            recovery.restart_rounds();
         }
     }
 
@@ -304,7 +304,7 @@ impl Raft {
     }
 
     pub(super) fn may_campaign(&self) -> bool {
-        self.doubting.is_none()
+        self.recovery.is_none()
             && self.configuration().is_voter(self.config.me)
             && !self.is_rejoining()
     }

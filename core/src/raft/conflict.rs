@@ -34,10 +34,7 @@ pub(super) fn hint(tail: &Tail, commit: Index, prev_index: Index, prev_term: Ter
 /// `prev_index`, so backtracking also makes progress below the tail, where terms are unknown.
 #[must_use]
 pub(super) fn next(tail: &Tail, prev_index: Index, hint: Hint) -> Index {
-    assert!(
-        prev_index > Index(0),
-        "before the first block all logs are equal"
-    );
+    assert!(prev_index > Index(0), "all logs match at index 0");
     let start = hint.index.min(prev_index).min(tail.last_index());
     let matched = if start < tail.base().index {
         start
@@ -115,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn back_off_finds_the_same_place_as_stepping_down_one_by_one() {
+    fn backtracking_by_term_matches_backtracking_by_index() {
         let mut pair_count = 0;
         for leader_terms in logs() {
             for follower_terms in logs() {
@@ -153,19 +150,19 @@ mod tests {
             let prev_index = Index(prev as u64);
             let hint = hint(follower, Index(commit as u64), prev_index, prev_term);
             let next = next(leader, prev_index, hint);
-            assert!(next <= prev_index, "each exchange goes down");
-            assert!(next.0 > shared as u64, "what is shared is not sent again");
+            assert!(next <= prev_index, "each round trip lowers the next index");
+            assert!(next.0 > shared as u64, "the common prefix is not resent");
             prev = next.0 as usize - 1;
             slow_prev -= 1;
             exchange_count += 1;
-            assert!(prev <= slow_prev, "never slower than one by one");
+            assert!(prev <= slow_prev, "no slower than backtracking by index");
         }
         assert!(exchange_count <= leader_terms.len() - shared);
         assert_eq!(prev, shared, "{leader_terms:?} {leader:?} {follower:?}");
     }
 
     #[test]
-    fn a_long_foreign_term_costs_one_exchange() {
+    fn a_long_conflicting_term_costs_one_round_trip() {
         let mut leader_terms = vec![1; 10];
         leader_terms.extend([3; 500]);
         let mut follower_terms = vec![1; 10];

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::timer::{Chance, Timeouts, Timer};
+use super::timer::{Random, Timeouts, Timer};
 use super::{Raft, RoleState};
 use crate::id::{Lsn, Nanos, NodeId};
 use crate::log::{Entry, Place, Tail};
@@ -41,7 +41,7 @@ impl Raft {
     pub fn forget_time(&mut self) {
         assert!(
             self.timeouts == Timeouts::DEFAULT,
-            "the moments above are made of it"
+            "the model's times assume the default timeouts"
         );
         let fresh = |heard_at: Nanos| heard_at.after(Timeouts::DEFAULT.election) > self.now;
         let heard_long_ago = Nanos(NOW.0 - Timeouts::DEFAULT.election.0);
@@ -61,20 +61,20 @@ impl Raft {
             RoleState::Leader(leader) => {
                 for (_, progress) in &mut leader.peers {
                     progress.heard_at = NOW;
-                    progress.moved_at = Nanos(RESEND_DUE.0 - Timeouts::DEFAULT.resend().0);
-                    progress.stall_count = 0;
+                    progress.progress_at = Nanos(RESEND_DUE.0 - Timeouts::DEFAULT.resend().0);
+                    progress.timeout_count = 0;
                 }
             }
             RoleState::Follower { appending } => {
-                assert!(appending.is_none(), "half a message");
+                assert!(appending.is_none(), "accepted blocks are not copied yet");
             }
             RoleState::PreCandidate(votes) | RoleState::Candidate(votes) => {
-                (votes.begun_at, votes.own_span) = (Nanos(0), Nanos(0));
+                (votes.begun_at, votes.own_sync_time) = (Nanos(0), Nanos(0));
             }
         }
         self.now = NOW;
-        self.chance = Chance::new(0);
-        self.lot = 0;
+        self.random = Random::new(0);
+        self.jitter = 0;
         self.attempt_count = 0;
         self.candidacy_count = 0;
         self.loss = None;
@@ -83,10 +83,7 @@ impl Raft {
     /// Subtracts `span` from every LSN, stopping at 0. Everything up to `span` must be durable,
     /// because only then is its order irrelevant.
     pub fn lower_places(&mut self, span: u64) {
-        assert!(
-            span < self.durable.0,
-            "only what is durable loses its order"
-        );
+        assert!(span < self.durable.0, "only durable LSNs may be merged");
         let lower = |lsn: Lsn| Lsn(lsn.0.saturating_sub(span));
         let mut tail = Tail::new(self.tail.base());
         for (_, entry) in self.tail.entries() {
@@ -109,17 +106,20 @@ impl Raft {
         let mut renamed = self.clone();
         let mut voters: Vec<_> = self.voters().iter().copied().map(&name).collect();
         voters.sort_unstable();
-        assert!(voters == self.voters(), "the names are the same ones");
+        assert!(
+            voters == self.voters(),
+            "the renaming is a permutation of the voters"
+        );
         renamed.config.me = name(self.config.me);
         renamed.hard.vote = self.hard.vote.map(&name);
         renamed.leader = self.leader.map(&name);
-        if let Some(doubting) = &mut renamed.doubting {
-            rename_keys(&mut doubting.answered, &name);
-            rename_keys(&mut doubting.reports, &name);
+        if let Some(recovery) = &mut renamed.recovery {
+            rename_keys(&mut recovery.answered, &name);
+            rename_keys(&mut recovery.reports, &name);
         }
         match &mut renamed.role {
             RoleState::Follower { appending } => {
-                assert!(appending.is_none(), "half a message");
+                assert!(appending.is_none(), "accepted blocks are not copied yet");
             }
             RoleState::PreCandidate(votes) | RoleState::Candidate(votes) => {
                 rename_keys(&mut votes.list, &name);

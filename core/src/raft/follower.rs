@@ -60,7 +60,7 @@ impl Raft {
             return None;
         }
         let accepted = self.maybe_accept(from, request, out);
-        self.maybe_settle_log(out);
+        self.maybe_recover_log(out);
         accepted
     }
 
@@ -114,7 +114,7 @@ impl Raft {
         for entry in entries {
             assert!(
                 entry.place.lsn <= out.lsn,
-                "blocks stand in runs opened by now"
+                "no block is in a future write batch"
             );
             self.push(*entry);
         }
@@ -130,7 +130,7 @@ impl Raft {
             out,
         );
         self.maybe_commit_verified(appending.commit, out);
-        self.maybe_settle_log(out);
+        self.maybe_recover_log(out);
     }
 
     /// Handles a heartbeat. The commit index advances only as far as the log is known to match the
@@ -168,18 +168,21 @@ impl Raft {
 
     /// Follows `from` as the leader of `term`. Returns false if that term already has another leader.
     pub(super) fn maybe_follow(&mut self, from: NodeId, term: Term, out: &mut Outbox) -> bool {
-        assert!(term >= self.hard.term, "older leaders are refused before");
+        assert!(
+            term >= self.hard.term,
+            "requests of older terms were rejected earlier"
+        );
         if term > self.hard.term {
             self.become_follower(HardState { term, vote: None }, Some(from), out);
         }
         match &self.role {
-            RoleState::Leader(_) => return self.disagree(),
+            RoleState::Leader(_) => return self.on_safety_violation(),
             RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 self.become_follower(self.hard, Some(from), out);
             }
             RoleState::Follower { .. } => {
                 if self.leader.is_some_and(|leader| leader != from) {
-                    return self.disagree();
+                    return self.on_safety_violation();
                 }
             }
         }
@@ -197,27 +200,27 @@ impl Raft {
         if self.heard_at.is_some_and(|heard_at| heard_at < at) {
             self.heard_at = Some(at);
             self.timers
-                .set(Timer::Election, at.after(self.election_span()));
+                .set(Timer::Election, at.after(self.election_timeout()));
         }
     }
 
     /// Counts a violation of Raft's safety properties, caused by a faulty disk or two nodes with one
     /// identity. Returns false. The sender gets no acknowledgement, so it cannot count this replica.
-    fn disagree(&mut self) -> bool {
+    fn on_safety_violation(&mut self) -> bool {
         self.faults.disagreement_count += 1;
         false
     }
 
     /// Restarts the election timer with new jitter.
     pub(super) fn wait_for_leader(&mut self) {
-        self.lot = self.chance.next() as u32;
+        self.jitter = self.random.next() as u32;
         self.timers
-            .set(Timer::Election, self.now.after(self.election_span()));
+            .set(Timer::Election, self.now.after(self.election_timeout()));
     }
 
     /// The election timeout plus the current jitter.
-    pub(super) fn election_span(&self) -> Nanos {
-        let part = (u128::from(self.timeouts.spread.0) * u128::from(self.lot)) >> 32;
+    pub(super) fn election_timeout(&self) -> Nanos {
+        let part = (u128::from(self.timeouts.spread.0) * u128::from(self.jitter)) >> 32;
         self.timeouts.election.after(Nanos(part as u64))
     }
 
@@ -230,7 +233,7 @@ impl Raft {
 
     fn on_conflict(&mut self, from: NodeId, request: &AppendRequest<'_>, out: &mut Outbox) {
         if request.prev_index <= self.known_index() {
-            self.disagree();
+            self.on_safety_violation();
             return;
         }
         let (prev_index, prev_term) = (request.prev_index, request.prev_term);
@@ -260,7 +263,7 @@ impl Raft {
             // Truncate only at a block whose term differs, never because a request is short: it may
             // be a delayed one, and the blocks after it may have been acknowledged (thesis 3.5).
             if from_index <= self.known_index() {
-                self.disagree();
+                self.on_safety_violation();
                 return None;
             }
             self.truncate(from_index, out);
@@ -269,7 +272,7 @@ impl Raft {
         self.verified = self.verified.max(matched);
         assert!(
             self.verified <= self.tail.last_index().max(self.commit),
-            "verified is here"
+            "the verified index is within the log"
         );
         if skip == blocks.len() {
             self.ack_append(from, matched.max(self.commit), request.prev_index, out);
@@ -285,7 +288,7 @@ impl Raft {
             "new blocks follow the last"
         );
         let RoleState::Follower { appending } = &mut self.role else {
-            panic!("whoever follows is a follower");
+            panic!("only a follower accepts blocks");
         };
         *appending = Some(Appending {
             leader: from,
@@ -310,7 +313,7 @@ impl Raft {
     pub(super) fn ack_append(&self, to: NodeId, index: Index, prev_index: Index, out: &mut Outbox) {
         assert!(
             index <= self.known_index(),
-            "only what matches is acknowledged"
+            "only matching blocks are acknowledged"
         );
         let term = self.hard.term;
         let message = Message::AppendAck {

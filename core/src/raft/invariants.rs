@@ -61,15 +61,18 @@ pub fn check(before: &Seen, after: &Raft) {
 fn check_state(raft: &Raft) {
     let (base, last) = (raft.tail.base().index, raft.tail.last_index());
     assert!(base <= raft.commit, "the base is committed");
-    assert!(raft.commit <= last, "what is committed is here");
-    assert!(raft.durable() <= last, "what is durable is here");
+    assert!(raft.commit <= last, "the commit index is within the log");
+    assert!(
+        raft.durable() <= last,
+        "the durable index is within the log"
+    );
     assert!(
         raft.durable() >= base || raft.installing.is_some(),
         "segments are durable"
     );
     assert!(
         raft.verified <= last.max(raft.commit),
-        "what is verified is here"
+        "the verified index is within the log"
     );
     assert!(
         raft.tail.last_term() <= raft.hard.term,
@@ -81,25 +84,28 @@ fn check_state(raft: &Raft) {
         assert!(entry.term >= term, "terms never go down in a log");
         term = entry.term;
     }
-    if raft.doubting.is_some() {
-        assert!(raft.doubt().is_any(), "whoever doubts doubts something");
+    if raft.recovery.is_some() {
+        assert!(raft.doubt().is_any(), "an unsure replica has a loss flag");
         assert!(
             matches!(raft.role, RoleState::Follower { .. }),
-            "whoever doubts does not campaign"
+            "an unsure replica does not campaign"
         );
     }
     match &raft.role {
         RoleState::Leader(leader) => {
             assert!(
                 raft.leader == Some(raft.config.me),
-                "a leader follows itself"
+                "a leader's known leader is itself"
             );
             assert!(
                 raft.hard.vote == Some(raft.config.me),
                 "a leader voted for itself"
             );
             assert!(raft.hard_pending.is_none(), "a leader's term is durable");
-            assert!(raft.heard_at.is_none(), "a leader hears no leader");
+            assert!(
+                raft.heard_at.is_none(),
+                "a leader has no contact with another leader"
+            );
             assert!(
                 leader
                     .peers
@@ -108,7 +114,7 @@ fn check_state(raft: &Raft) {
                     .eq(raft.membership().others()),
                 "a leader tracks exactly the other members"
             );
-            leader.assert_sound(last);
+            leader.assert_valid(last);
         }
         RoleState::Candidate(_) => {
             assert!(raft.leader.is_none(), "a candidate follows nobody");
@@ -127,7 +133,7 @@ fn check_state(raft: &Raft) {
             );
             assert!(
                 raft.heard_at.is_none() || raft.leader.is_some(),
-                "contact is with a leader"
+                "leader contact implies a known leader"
             );
         }
     }
@@ -144,7 +150,7 @@ fn check_delta(before: &Seen, after: &Seen, raft: &Raft) {
     let is_same = raft.tail.term_at(before.commit) == before.commit_term;
     assert!(
         is_same || before.commit < after.base,
-        "what is committed is never changed"
+        "committed blocks never change"
     );
     if after.hard.term > before.hard.term {
         return;
@@ -156,17 +162,14 @@ fn check_delta(before: &Seen, after: &Seen, raft: &Raft) {
     }
     assert!(
         after.role != Role::Leader || before.role != Role::Follower,
-        "leaders are elected"
+        "only a candidate becomes leader"
     );
     if before.role == Role::Leader {
         assert!(after.last >= before.last, "a leader only appends");
         let term = raft.tail.term_at(before.last);
         let same = term == Some(before.last_term) || before.last < after.base;
         assert!(same, "a leader changes no block");
-        assert!(
-            after.role != Role::Candidate,
-            "a leader does not run against itself"
-        );
+        assert!(after.role != Role::Candidate, "a leader does not campaign");
     }
     if before.role == Role::Leader && after.role == Role::Leader {
         let mut pairs = before.matched.iter().filter_map(|(node, was)| {

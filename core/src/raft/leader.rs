@@ -26,12 +26,12 @@ pub(super) struct Leader {
     pub(super) reads: Reads,
     pub(super) handover: Option<Handover>,
     /// Bytes of blocks above the commit index.
-    undecided_size: u64,
+    uncommitted_size: u64,
 }
 
 /// A follower's reply to AppendEntries in the current term.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AppendAnswer {
+pub(super) struct AppendReply {
     pub(super) matched: bool,
     pub(super) index: Index,
     pub(super) conflict_term: Term,
@@ -86,19 +86,19 @@ impl Leader {
         deadlines.min()
     }
 
-    pub(super) fn assert_sound(&self, last: Index) {
+    pub(super) fn assert_valid(&self, last: Index) {
         for progress in self.progresses() {
-            progress.assert_sound();
+            progress.assert_valid();
             assert!(
                 progress.matched() <= last,
-                "a peer has no more than its leader"
+                "a match index is within the leader's log"
             );
             assert!(
                 progress.next() <= last.next(),
-                "no more is sent than there is"
+                "a next index is at most one past the leader's log"
             );
         }
-        self.reads.assert_sound();
+        self.reads.assert_valid();
     }
 }
 
@@ -106,7 +106,7 @@ impl Raft {
     pub(super) fn become_leader(&mut self, out: &mut Outbox) {
         assert!(
             matches!(self.role, RoleState::Candidate(_)),
-            "leaders are elected"
+            "only a candidate becomes leader"
         );
         assert!(
             self.hard.vote == Some(self.config.me),
@@ -120,9 +120,9 @@ impl Raft {
             .others()
             .map(|peer| (peer, Progress::new(self.now, next)))
             .collect();
-        let mut undecided_size = 0;
+        let mut uncommitted_size = 0;
         for index in self.commit.0 + 1..next.0 {
-            undecided_size += self
+            uncommitted_size += self
                 .tail
                 .entry(Index(index))
                 .map_or(0, |entry| entry.size.into());
@@ -132,7 +132,7 @@ impl Raft {
             peers,
             reads,
             handover: None,
-            undecided_size,
+            uncommitted_size,
         };
         self.role = RoleState::Leader(Box::new(leader));
         self.leader = Some(self.config.me);
@@ -151,7 +151,7 @@ impl Raft {
     pub fn propose(&mut self, entry: Entry) -> Index {
         assert!(
             entry.term == self.hard.term,
-            "a leader makes blocks of its own term"
+            "a leader proposes blocks of its own term"
         );
         assert!(
             entry.size as usize <= BLOCK_SIZE_MAX,
@@ -164,7 +164,7 @@ impl Raft {
             leader.handover.is_none(),
             "nothing is proposed during a transfer"
         );
-        leader.undecided_size += u64::from(entry.size);
+        leader.uncommitted_size += u64::from(entry.size);
         self.push(entry);
         self.tail.last_index()
     }
@@ -180,7 +180,7 @@ impl Raft {
         if leader.handover.is_some() {
             return Err(ProposeRefusal::Transferring);
         }
-        if leader.undecided_size > self.config.bounds.undecided_size_full {
+        if leader.uncommitted_size > self.config.bounds.undecided_size_full {
             return Err(ProposeRefusal::Full);
         }
         Ok(())
@@ -238,13 +238,13 @@ impl Raft {
         };
         progress.answered_round(round);
         self.on_match(from, ack.durable, out);
-        self.maybe_remind(from, ack.durable, out);
+        self.maybe_probe_restarted(from, ack.durable, out);
         self.serve_reads(out);
     }
 
     /// Sends an empty append to a restarted peer of an idle log. The peer has forgotten how far its
     /// log matches, and accepts no commit index until it knows.
-    fn maybe_remind(&mut self, to: NodeId, known: Index, out: &mut Outbox) {
+    fn maybe_probe_restarted(&mut self, to: NodeId, known: Index, out: &mut Outbox) {
         let last = BlockId {
             index: self.tail.last_index(),
             term: self.tail.last_term(),
@@ -306,7 +306,10 @@ impl Raft {
     /// Reports that a peer was told to fetch the committed blocks through `through` from another replica.
     pub fn referred(&mut self, now: Nanos, peer: NodeId, through: Index) {
         self.pass(now);
-        assert!(through <= self.commit, "only what is decided is given so");
+        assert!(
+            through <= self.commit,
+            "a referral covers only committed blocks"
+        );
         let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress_mut(peer)
@@ -377,7 +380,7 @@ impl Raft {
     pub(super) fn tick_leader(&mut self, out: &mut Outbox) {
         let now = self.now;
         let RoleState::Leader(leader) = &self.role else {
-            panic!("only for leaders")
+            panic!("this node leads")
         };
         // Check-quorum: a leader that cannot reach a quorum may have been replaced. It steps down,
         // so that it neither keeps clients waiting nor refuses its vote to a successor.
@@ -390,7 +393,7 @@ impl Raft {
         }
         let mut position = 0;
         while let Some(peer) = self.peer_at(position) {
-            self.maybe_stall(peer, out);
+            self.maybe_retransmit(peer, out);
             position += 1;
         }
         self.maybe_abort_handover(out);
@@ -398,14 +401,14 @@ impl Raft {
 
     /// Retransmits after a timeout. If much is in flight, an empty append first checks whether it
     /// arrived.
-    fn maybe_stall(&mut self, to: NodeId, out: &mut Outbox) {
+    fn maybe_retransmit(&mut self, to: NodeId, out: &mut Outbox) {
         let (now, timeouts) = (self.now, self.timeouts);
         let RoleState::Leader(leader) = &mut self.role else {
-            panic!("only for leaders")
+            panic!("this node leads")
         };
-        let progress = leader.progress_mut(to).expect("asked for peers");
-        if progress.maybe_stall(now, &timeouts)
-            && let Some(last) = progress.question()
+        let progress = leader.progress_mut(to).expect("the node is a peer");
+        if progress.maybe_retransmit(now, &timeouts)
+            && let Some(last) = progress.loss_check()
         {
             self.send_empty(to, last, out);
         }
@@ -423,33 +426,33 @@ impl Raft {
         });
     }
 
-    pub(super) fn on_append_ack(&mut self, from: NodeId, answer: AppendAnswer, out: &mut Outbox) {
+    pub(super) fn on_append_ack(&mut self, from: NodeId, reply: AppendReply, out: &mut Outbox) {
         let (now, last) = (self.now, self.tail.last_index());
         let Some(progress) = self.hear(from) else {
             return;
         };
-        if answer.matched {
-            progress.took_nothing(answer.index);
-            self.on_match(from, answer.index, out);
+        if reply.matched {
+            progress.on_nothing_stored(reply.index);
+            self.on_match(from, reply.index, out);
             return;
         }
-        if answer.prev_index == Index(0) {
+        if reply.prev_index == Index(0) {
             return; // Index 0 always matches, so this rejects a request from an older term.
         }
-        if answer.prev_index > last {
+        if reply.prev_index > last {
             self.is_well_formed(false);
             return;
         }
         let hint = conflict::Hint {
-            index: answer.index,
-            term: answer.conflict_term,
+            index: reply.index,
+            term: reply.conflict_term,
         };
-        let next = conflict::next(&self.tail, answer.prev_index, hint);
+        let next = conflict::next(&self.tail, reply.prev_index, hint);
         let RoleState::Leader(leader) = &mut self.role else {
-            panic!("heard as leader")
+            panic!("this node leads")
         };
-        let progress = leader.progress_mut(from).expect("heard as peer");
-        progress.maybe_refuse(now, answer.prev_index, next);
+        let progress = leader.progress_mut(from).expect("the sender is a peer");
+        progress.on_rejected(now, reply.prev_index, next);
     }
 
     /// Records that a peer was following at `at`, from a heartbeat that omitted this group.
@@ -479,9 +482,9 @@ impl Raft {
         }
         let now = self.now;
         let RoleState::Leader(leader) = &mut self.role else {
-            panic!("heard as leader")
+            panic!("this node leads")
         };
-        let progress = leader.progress_mut(from).expect("heard as peer");
+        let progress = leader.progress_mut(from).expect("the sender is a peer");
         if progress.maybe_match(now, index) {
             self.maybe_commit(out);
             self.maybe_hand_over(out);
@@ -500,7 +503,7 @@ impl Raft {
             self.durable()
         };
         let RoleState::Leader(leader) = &self.role else {
-            panic!("only a leader counts")
+            panic!("only a leader counts acknowledgements")
         };
         let mut index = leader.reached(self.commit_membership(), own, Progress::matched);
         if bugs::is_on(Bug::NonVoterAckCounted) && !self.configuration().is_joint() {
@@ -517,7 +520,7 @@ impl Raft {
             return;
         }
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.undecided_size -= self.tail.size_between(self.commit, index);
+            leader.uncommitted_size -= self.tail.size_between(self.commit, index);
         }
         self.advance_commit(index, out);
     }
@@ -527,7 +530,7 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let progress = leader.progress_mut(to).expect("asked for peers");
+        let progress = leader.progress_mut(to).expect("the node is a peer");
         for _ in 0..FLUSH_MESSAGE_COUNT_MAX {
             let (first, last) = (progress.next(), self.tail.last_index());
             let Some(room) = progress.room().filter(|_| first <= last) else {
@@ -557,7 +560,7 @@ impl Raft {
                 return; // The next block is larger than what is left of the window.
             }
             let last = Index(end.0 - 1);
-            let term = self.tail.term_at(last).expect("its entry was seen");
+            let term = self.tail.term_at(last).expect("the entry exists");
             progress.sent(self.now, BlockId { index: last, term }, size);
             out.list.push(Output::Replicate {
                 to,

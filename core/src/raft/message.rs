@@ -4,7 +4,7 @@ use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::limits::{BLOCK_SIZE_MAX, TAIL_KEEP_COUNT, UNDECIDED_SIZE_MAX, VOTER_COUNT_MAX};
 use crate::log::{Doubt, HardState};
 
-use super::doubt::Report;
+use super::unsure::Report;
 
 /// The settings that a replica starts with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,19 +40,13 @@ impl Bounds {
 }
 
 impl Config {
-    pub(super) fn assert_sane(&self) {
-        assert!(
-            self.voters.len() <= VOTER_COUNT_MAX,
-            "more voters than a group may have"
-        );
-        assert!(self.voters.contains(&self.me), "only voters take part");
-        assert!(
-            self.voters.is_sorted(),
-            "ranks need one order of voters on all nodes"
-        );
+    pub(super) fn assert_valid(&self) {
+        assert!(self.voters.len() <= VOTER_COUNT_MAX, "too many voters");
+        assert!(self.voters.contains(&self.me), "this node is a voter");
+        assert!(self.voters.is_sorted(), "the voters are sorted");
         assert!(
             self.voters.windows(2).all(|pair| pair[0] != pair[1]),
-            "one vote per voter"
+            "the voters are distinct"
         );
     }
 }

@@ -27,7 +27,6 @@ mod candidate;
 mod change;
 mod configuration;
 mod conflict;
-mod doubt;
 #[cfg(feature = "sim")]
 pub mod essence;
 mod follower;
@@ -39,17 +38,17 @@ mod message;
 mod progress;
 pub mod quorum;
 mod read;
-mod restore;
 mod scope;
 mod senders;
+mod snapshot;
 mod timer;
 mod transfer;
+mod unsure;
 
 #[doc(hidden)]
 pub use change::{ChangeRefusal, StoredReplica};
 #[doc(hidden)]
 pub use configuration::{Configuration, ConfigurationEntry, InvalidConfiguration};
-pub use doubt::Report;
 pub use loss::Loss;
 pub(crate) use membership::Membership;
 pub use message::{
@@ -60,14 +59,15 @@ pub use progress::{Progress, State as ProgressState};
 #[doc(hidden)]
 pub use scope::ConfigurationReport;
 pub use timer::Timeouts;
+pub use unsure::Report;
 
-use candidate::{VoteAnswer, VoteQuestion, Votes};
+use candidate::{VoteReply, VoteRequest, Votes};
 use configuration::History;
-use doubt::Doubting;
 use follower::Appending;
-use leader::{AppendAnswer, Leader};
-use restore::Installing;
-use timer::{Chance, Timer, Timers};
+use leader::{AppendReply, Leader};
+use snapshot::Installing;
+use timer::{Random, Timer, Timers};
+use unsure::Recovery;
 
 use crate::bugs::{self, Bug};
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
@@ -114,7 +114,7 @@ pub struct Raft {
     timeouts: Timeouts,
     /// The latest time seen. Monotonic.
     now: Nanos,
-    chance: Chance,
+    random: Random,
     timers: Timers,
     /// The paper's `currentTerm` and `votedFor`. May not be durable yet.
     hard: HardState,
@@ -141,7 +141,7 @@ pub struct Raft {
     /// Why the previous leader was lost. Cleared when a leader is heard.
     loss: Option<Loss>,
     /// Election jitter, as a fraction of 2^32.
-    lot: u32,
+    jitter: u32,
     /// Election timeouts since a leader was last heard. Sets the backoff after a lost election.
     attempt_count: u32,
     /// Candidacies since a leader was last heard, including the current one.
@@ -149,8 +149,8 @@ pub struct Raft {
     /// The latest ReadIndex round. Never reset; see `read.rs`.
     round: u64,
     faults: Faults,
-    /// Present while the replica may have lost acknowledged state; see `doubt.rs`. It then never campaigns.
-    doubting: Option<Box<Doubting>>,
+    /// Present while the replica may have lost acknowledged state; see `unsure.rs`. It then never campaigns.
+    recovery: Option<Box<Recovery>>,
     role: RoleState,
 }
 
@@ -159,7 +159,7 @@ impl Raft {
     /// through `commit`.
     #[must_use]
     pub fn new(now: Nanos, config: Config, hard: HardState, tail: Tail, commit: Index) -> Self {
-        config.assert_sane();
+        config.assert_valid();
         let founders = Configuration::new(&config.voters, &[], &[]).expect("checked above");
         let history = History::new(ConfigurationEntry::founding(founders));
         Self::start(now, &config, history, hard, tail, commit)
@@ -179,17 +179,17 @@ impl Raft {
         );
         assert!(
             (tail.base().index..=tail.last_index()).contains(&commit),
-            "what is committed is here, or in segments"
+            "the commit index is within the log"
         );
         // A relocated block may be stored after its successors.
         let indexes = tail.base().index.0 + 1..=tail.last_index().0;
         let places = indexes.filter_map(|index| tail.entry(Index(index)));
         let last_place = places.map(|entry| entry.place.lsn).max();
-        let chance = Chance::new(config.seed ^ config.me.0 ^ (u64::from(config.group.0) << 32));
+        let random = Random::new(config.seed ^ config.me.0 ^ (u64::from(config.group.0) << 32));
         let mut raft = Self {
             timeouts: Timeouts::DEFAULT,
             now,
-            chance,
+            random,
             timers: Timers::default(),
             hard,
             hard_pending: None,
@@ -203,12 +203,12 @@ impl Raft {
             leader: None,
             heard_at: None,
             loss: None,
-            lot: 0,
+            jitter: 0,
             attempt_count: 0,
             candidacy_count: 0,
             round: 0,
             faults: Faults::default(),
-            doubting: None,
+            recovery: None,
             role: RoleState::Follower { appending: None },
             config: Settings {
                 group: config.group,
@@ -254,13 +254,13 @@ impl Raft {
                 last_term,
                 ..
             } => {
-                let question = VoteQuestion {
+                let request = VoteRequest {
                     term,
                     last_index,
                     last_term,
                     transfer: false,
                 };
-                self.on_pre_vote_request(from, question, out);
+                self.on_pre_vote_request(from, request, out);
             }
             Message::VoteRequest {
                 pre: false,
@@ -269,18 +269,18 @@ impl Raft {
                 last_index,
                 last_term,
             } => {
-                let question = VoteQuestion {
+                let request = VoteRequest {
                     term,
                     last_index,
                     last_term,
                     transfer,
                 };
-                self.on_vote_request(from, question, out);
+                self.on_vote_request(from, request, out);
             }
             Message::VoteReply {
                 pre, granted, term, ..
             } => {
-                self.on_vote_reply(from, VoteAnswer { pre, granted, term }, out);
+                self.on_vote_reply(from, VoteReply { pre, granted, term }, out);
             }
             Message::AppendAck {
                 term,
@@ -289,7 +289,7 @@ impl Raft {
                 conflict_term,
                 prev_index,
             } => {
-                let answer = AppendAnswer {
+                let reply = AppendReply {
                     matched,
                     index,
                     conflict_term,
@@ -297,7 +297,7 @@ impl Raft {
                 };
                 // A reply from an older term may refer to blocks that have since been truncated.
                 if term == self.hard.term || bugs::is_on(Bug::StaleReplyCounted) {
-                    self.on_append_ack(from, answer, out);
+                    self.on_append_ack(from, reply, out);
                 }
             }
             Message::TimeoutNow { term } => {
@@ -361,7 +361,7 @@ impl Raft {
         let durable = self.durable();
         let waits = || match &self.role {
             RoleState::Leader(leader) => leader.would_commit(self) > self.commit,
-            _ => self.doubting.is_some(),
+            _ => self.recovery.is_some(),
         };
         self.hard_pending.is_some()
             || self.installing.is_some()
@@ -392,7 +392,7 @@ impl Raft {
                 if stored.is_some() {
                     self.on_vote_stored();
                 }
-                self.maybe_settle_log(out);
+                self.maybe_recover_log(out);
             }
             RoleState::PreCandidate(_) => {}
         }
@@ -424,27 +424,27 @@ impl Raft {
 
     /// Records that the block at `index` was durably relocated to `place`.
     pub fn carried(&mut self, index: Index, place: Place) {
-        assert!(place.lsn < self.durable, "the copy is durable");
+        assert!(place.lsn < self.durable, "the relocated block is durable");
         self.tail.set_place(index, place);
     }
 
     /// Applies new timeouts. A follower's election timer is recomputed; without a leader it can
     /// only be shortened.
     pub fn set_timeouts(&mut self, timeouts: Timeouts) {
-        timeouts.assert_sane();
+        timeouts.assert_valid();
         self.timeouts = timeouts;
         if let Some(heard_at) = self.heard_at {
             self.timers
-                .set(Timer::Election, heard_at.after(self.election_span()));
+                .set(Timer::Election, heard_at.after(self.election_timeout()));
         } else {
             let span = match self.role {
-                RoleState::Candidate(_) => self.votes_span(),
-                _ => self.election_span(),
+                RoleState::Candidate(_) => self.vote_timeout(),
+                _ => self.election_timeout(),
             };
-            self.timers.hurry(Timer::Election, self.now.after(span));
+            self.timers.expedite(Timer::Election, self.now.after(span));
         }
         self.timers
-            .hurry(Timer::Report, self.now.after(timeouts.election));
+            .expedite(Timer::Report, self.now.after(timeouts.election));
     }
 
     /// Sets the measured round-trip time to a peer. Only a leader uses it.
@@ -629,13 +629,13 @@ impl Raft {
         );
         assert!(
             entry.term <= self.hard.term,
-            "no block is newer than its leader"
+            "no block is newer than the current term"
         );
         // LSNs must follow log order, because a durable block implies that all earlier ones are durable.
         let last = self.tail.entry(self.tail.last_index());
         assert!(
             last.is_none_or(|last| last.place.lsn <= entry.place.lsn),
-            "new blocks stand in new runs"
+            "LSNs ascend with the log"
         );
         self.tail.push(entry);
     }
@@ -657,7 +657,7 @@ impl Raft {
         // Changing or withdrawing a vote could elect two leaders in one term (thesis 3.4).
         assert!(
             new_term || self.hard.vote.is_none(),
-            "a vote is given once in a term"
+            "a term has at most one vote"
         );
         assert!(
             new_term || hard.vote.is_some(),
@@ -673,8 +673,8 @@ impl Raft {
     /// snapshot are durable. Each may be in a different write batch.
     fn after(&self, index: Index) -> After {
         let place = self.tail.entry(index).map(|entry| entry.place.lsn);
-        let vouched = bugs::is_on(Bug::DurableIndexNotTruncated) && index <= self.durable();
-        let entry_pending = place.filter(|lsn| *lsn >= self.durable && !vouched);
+        let skips_wait = bugs::is_on(Bug::DurableIndexNotTruncated) && index <= self.durable();
+        let entry_pending = place.filter(|lsn| *lsn >= self.durable && !skips_wait);
         let installing = self.installing.map(|installing| installing.lsn);
         match entry_pending.max(self.hard_pending).max(installing) {
             Some(lsn) => After::Stored(lsn),
@@ -686,7 +686,7 @@ impl Raft {
         assert!(index > self.commit, "the commit index never goes down");
         assert!(
             index <= self.tail.last_index(),
-            "only what is here is committed"
+            "the commit index is within the log"
         );
         self.commit = index;
         out.list.push(Output::Committed { index });

@@ -33,10 +33,10 @@ use crate::limits::{FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_COUNT, PEER_WINDOW_SIZE}
 const PROBE_SIZE_MAX: u64 = 64 << 10;
 
 /// Limit on the doublings of the retransmission timeout.
-const STALL_COUNT_MAX: u32 = 4;
+const TIMEOUT_COUNT_MAX: u32 = 4;
 
 /// How long a referred follower may make no progress: twice its timeout for one fetch.
-const REFERRED_PATIENCE: Nanos = Nanos::from_millis(2_000);
+const REFERRAL_TIMEOUT: Nanos = Nanos::from_millis(2_000);
 
 // A probe must fit in one frame.
 const _: () = assert!(PROBE_SIZE_MAX <= FRAME_PAYLOAD_SIZE_MAX as u64);
@@ -65,7 +65,7 @@ pub enum State {
 
 /// An unacknowledged AppendEntries message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Flight {
+struct InFlight {
     last: BlockId,
     size: u64,
     /// Whether it is a catch-up chunk, which later messages could overtake on their own connection.
@@ -82,10 +82,10 @@ pub struct Progress {
     next: Index,
     state: State,
     /// Unacknowledged messages, oldest first. Invariant: their `last` indexes increase and exceed `matched`.
-    in_flight: VecDeque<Flight>,
+    in_flight: VecDeque<InFlight>,
     in_flight_size: u64,
     /// The unacknowledged probe, if it exceeds `PROBE_SIZE_MAX`, as one large block or a chunk can.
-    large_probe: Option<Flight>,
+    large_probe: Option<InFlight>,
     /// Sending is paused until the follower acknowledges some of what is in flight.
     is_held: bool,
     /// When the peer last answered in this term.
@@ -93,11 +93,11 @@ pub struct Progress {
     /// When the follower last confirmed this leader through a heartbeat that omitted this group.
     known_at: Nanos,
     /// The start of the retransmission timeout: the last acknowledgement, or a send with nothing in flight.
-    pub(super) moved_at: Nanos,
+    pub(super) progress_at: Nanos,
     /// The typical round-trip time to the follower; 0 until measured.
     round_trip: Nanos,
     /// Consecutive retransmission timeouts. Each doubles the next.
-    pub(super) stall_count: u32,
+    pub(super) timeout_count: u32,
     /// The highest ReadIndex round that the follower has acknowledged.
     round: u64,
     /// How often the follower has lost acknowledged blocks.
@@ -124,9 +124,9 @@ impl Progress {
             is_held: false,
             heard_at: now,
             known_at: Nanos(0),
-            moved_at: now,
+            progress_at: now,
             round_trip: Nanos(0),
-            stall_count: 0,
+            timeout_count: 0,
             round: 0,
             forgotten_count: 0,
             is_contradicted: false,
@@ -189,7 +189,7 @@ impl Progress {
     /// once; a large amount is first checked with an empty append.
     pub(super) fn heard(&mut self, now: Nanos, timeouts: &Timeouts) {
         if now.since(self.heard_at) > self.resend(timeouts) {
-            self.stall_count = 0;
+            self.timeout_count = 0;
             if let State::Probe { sent } = &mut self.state
                 && self.large_probe.is_none()
             {
@@ -201,9 +201,9 @@ impl Progress {
 
     /// Resets the backoff if the follower replied to a probe but stored nothing, because its journal is full.
     /// Otherwise this group would retry ever less often, while other groups take the space that frees up.
-    pub(super) fn took_nothing(&mut self, index: Index) {
+    pub(super) fn on_nothing_stored(&mut self, index: Index) {
         if index == self.matched && self.state == (State::Probe { sent: true }) {
-            self.stall_count = 0;
+            self.timeout_count = 0;
             self.large_probe = None;
         }
     }
@@ -222,14 +222,14 @@ impl Progress {
         self.matched = index;
         self.is_contradicted = false;
         self.is_held = false;
-        self.moved_at = now;
-        self.stall_count = 0;
+        self.progress_at = now;
+        self.timeout_count = 0;
         while self
             .in_flight
             .front()
             .is_some_and(|flight| flight.last.index <= index)
         {
-            let flight = self.in_flight.pop_front().expect("seen just now");
+            let flight = self.in_flight.pop_front().expect("checked above");
             self.in_flight_size -= flight.size;
         }
         // An acknowledgement below `next - 1` may come from a heartbeat, and does not answer the probe.
@@ -241,25 +241,25 @@ impl Progress {
             self.state = State::Replicate;
         }
         self.next = self.next.max(index.next());
-        self.assert_sound();
+        self.assert_valid();
         true
     }
 
     /// Handles a rejection of `prev_index`; returns false if it is stale. Otherwise probing resumes
     /// at `next`, but above the match index, unless the follower repeatedly rejects that index too.
-    pub(super) fn maybe_refuse(&mut self, now: Nanos, prev_index: Index, next: Index) -> bool {
-        let is_probed_there =
+    pub(super) fn on_rejected(&mut self, now: Nanos, prev_index: Index, next: Index) -> bool {
+        let is_probing_below =
             matches!(self.state, State::Probe { .. }) && self.matched.next() == self.next;
-        if prev_index == self.matched && prev_index > Index(0) && is_probed_there {
-            self.contradict(now, next);
+        if prev_index == self.matched && prev_index > Index(0) && is_probing_below {
+            self.on_match_rejected(now, next);
             return true;
         }
         if prev_index <= self.matched {
             return false; // Stale: the follower has since acknowledged that index.
         }
-        let is_question = self.question().map(|last| last.index) == Some(prev_index);
-        let is_answer = is_question || prev_index.next() == self.next;
-        if matches!(self.state, State::Probe { .. }) && !is_answer {
+        let is_loss_check = self.loss_check().map(|last| last.index) == Some(prev_index);
+        let is_reply = is_loss_check || prev_index.next() == self.next;
+        if matches!(self.state, State::Probe { .. }) && !is_reply {
             return false; // It rejects an earlier probe, or a window that was abandoned.
         }
         if matches!(self.state, State::Referred { .. }) {
@@ -267,14 +267,14 @@ impl Progress {
         }
         self.become_probe(now);
         self.next = next.min(prev_index).max(self.matched.next());
-        self.assert_sound();
+        self.assert_valid();
         true
     }
 
     /// Handles a rejection of the match index itself. The first may be a delayed message. A second, with no
     /// acknowledgement in between, means that the follower restarted and its disk silently lost acknowledged
     /// blocks. The match index is then reset, or this leader would never resend them.
-    fn contradict(&mut self, now: Nanos, next: Index) {
+    fn on_match_rejected(&mut self, now: Nanos, next: Index) {
         if !std::mem::replace(&mut self.is_contradicted, true) {
             self.become_probe(now);
             return;
@@ -294,7 +294,7 @@ impl Progress {
     /// follower that restarts too quickly for `heard` to reset the backoff would have to wait it out.
     pub(super) fn reconnected(&mut self, now: Nanos) {
         self.become_probe(now);
-        self.stall_count = 0;
+        self.timeout_count = 0;
     }
 
     /// Treats all messages in flight as lost, and probes from the match index.
@@ -304,8 +304,8 @@ impl Progress {
         self.in_flight.clear();
         self.in_flight_size = 0;
         self.large_probe = None;
-        self.moved_at = now;
-        self.assert_sound();
+        self.progress_at = now;
+        self.assert_valid();
     }
 
     /// Resets the match index of a follower that has lost acknowledged blocks, and whose log now
@@ -322,7 +322,7 @@ impl Progress {
         self.forgotten_count += 1;
         self.become_probe(now);
         self.next = next;
-        self.assert_sound();
+        self.assert_valid();
     }
 
     pub(super) fn forgotten_count(&self) -> u32 {
@@ -365,7 +365,7 @@ impl Progress {
 
     /// Records that the blocks from `next` through `last`, of `size` bytes, were sent.
     pub(super) fn sent(&mut self, now: Nanos, last: BlockId, size: u64) {
-        let flight = Flight {
+        let flight = InFlight {
             last,
             size,
             is_chunk: false,
@@ -373,11 +373,11 @@ impl Progress {
         self.note_sent(now, flight);
     }
 
-    fn note_sent(&mut self, now: Nanos, flight: Flight) {
-        let Flight { last, size, .. } = flight;
+    fn note_sent(&mut self, now: Nanos, flight: InFlight) {
+        let InFlight { last, size, .. } = flight;
         assert!(last.index >= self.next, "only new blocks are sent");
         if self.in_flight.is_empty() {
-            self.moved_at = now;
+            self.progress_at = now;
         }
         self.is_held = false;
         match &mut self.state {
@@ -391,10 +391,10 @@ impl Progress {
                 self.in_flight_size += size;
                 self.next = last.index.next();
             }
-            State::CatchUp { .. } => panic!("the shard sends to a peer that catches up"),
-            State::Referred { .. } => panic!("another replica does"),
+            State::CatchUp { .. } => panic!("a peer in catch-up gets only chunks"),
+            State::Referred { .. } => panic!("a referred peer is sent nothing"),
         }
-        self.assert_sound();
+        self.assert_valid();
     }
 
     /// Records that the shard was asked for a chunk starting at `next`.
@@ -405,8 +405,8 @@ impl Progress {
                 true
             }
             State::Replicate => false,
-            State::CatchUp { .. } => panic!("a chunk was asked for already"),
-            State::Referred { .. } => panic!("another replica gives it"),
+            State::CatchUp { .. } => panic!("a chunk is already requested"),
+            State::Referred { .. } => panic!("a referred peer needs no chunk"),
         };
         self.state = State::CatchUp { probing };
     }
@@ -422,13 +422,13 @@ impl Progress {
         if first <= self.matched || first > self.next {
             return false;
         }
-        self.take_back(first);
+        self.rewind(first);
         self.large_probe = None;
         if self.holds_back() {
             return false;
         }
         self.state = State::CatchUp { probing };
-        self.assert_sound();
+        self.assert_valid();
         true
     }
 
@@ -447,19 +447,19 @@ impl Progress {
         if let Some(chunk) = newest_first.find(|flight| flight.is_chunk)
             && self.state == State::Replicate
         {
-            self.take_back(chunk.last.index.next());
+            self.rewind(chunk.last.index.next());
             self.is_held = true;
-            self.assert_sound();
+            self.assert_valid();
         }
     }
 
-    fn take_back(&mut self, first: Index) {
+    fn rewind(&mut self, first: Index) {
         while self
             .in_flight
             .back()
             .is_some_and(|flight| flight.last.index >= first)
         {
-            let flight = self.in_flight.pop_back().expect("seen just now");
+            let flight = self.in_flight.pop_back().expect("checked above");
             self.in_flight_size -= flight.size;
         }
         self.next = first;
@@ -481,7 +481,7 @@ impl Progress {
         } else {
             State::Replicate
         };
-        let flight = Flight {
+        let flight = InFlight {
             last,
             size,
             is_chunk: true,
@@ -501,14 +501,17 @@ impl Progress {
 
     /// Records that the follower was told to fetch the blocks through `through` from another replica.
     pub(super) fn referred(&mut self, now: Nanos, through: Index) {
-        assert!(self.may_be_referred(), "it would not know what they follow");
-        self.moved_at = now;
+        assert!(
+            self.may_be_referred(),
+            "a referred peer's log must be known to match"
+        );
+        self.progress_at = now;
         self.state = if through > self.matched {
             State::Referred { through }
         } else {
             State::Replicate // A heartbeat reply has already acknowledged those blocks.
         };
-        self.assert_sound();
+        self.assert_valid();
     }
 
     /// Resumes probing after a referral. Fetched blocks that are not yet acknowledged are resent.
@@ -524,7 +527,7 @@ impl Progress {
             self.become_probe(now);
             self.next = base.next().max(self.next);
             self.state = State::Probe { sent: true };
-            self.assert_sound();
+            self.assert_valid();
         }
     }
 
@@ -544,17 +547,17 @@ impl Progress {
             State::Probe { sent } => sent,
             State::Replicate => !self.in_flight.is_empty(),
             State::CatchUp { .. } => false,
-            State::Referred { .. } => return Some(self.moved_at.after(REFERRED_PATIENCE)),
+            State::Referred { .. } => return Some(self.progress_at.after(REFERRAL_TIMEOUT)),
         };
         waits.then(|| {
-            self.moved_at
-                .after(Nanos(self.resend(timeouts).0 << self.stall_count))
+            self.progress_at
+                .after(Nanos(self.resend(timeouts).0 << self.timeout_count))
         })
     }
 
     /// The last block in flight, if so much is in flight that an empty append should check for loss before it
     /// is resent. Resending would further delay a slow link. For a small amount it is cheaper than checking.
-    pub(super) fn question(&self) -> Option<BlockId> {
+    pub(super) fn loss_check(&self) -> Option<BlockId> {
         match self.state {
             State::Probe { .. } => self.large_probe.map(|probe| probe.last),
             State::Replicate if self.in_flight_size > PROBE_SIZE_MAX => {
@@ -565,25 +568,25 @@ impl Progress {
     }
 
     /// Returns whether the retransmission deadline has passed. If so, backs off and returns to
-    /// probing, unless `question` calls for an empty append first.
-    pub(super) fn maybe_stall(&mut self, now: Nanos, timeouts: &Timeouts) -> bool {
+    /// probing, unless `loss_check` calls for an empty append first.
+    pub(super) fn maybe_retransmit(&mut self, now: Nanos, timeouts: &Timeouts) -> bool {
         if self
             .deadline(timeouts)
             .is_none_or(|deadline| deadline > now)
         {
             return false;
         }
-        self.stall_count = (self.stall_count + 1).min(STALL_COUNT_MAX);
-        if self.question().is_some() {
+        self.timeout_count = (self.timeout_count + 1).min(TIMEOUT_COUNT_MAX);
+        if self.loss_check().is_some() {
             self.is_held = true;
-            self.moved_at = now;
+            self.progress_at = now;
             return true;
         }
         match &mut self.state {
             // Probe the same index again: perhaps only the reply was lost.
             State::Probe { sent } => {
                 *sent = false;
-                self.moved_at = now;
+                self.progress_at = now;
             }
             State::Replicate | State::CatchUp { .. } | State::Referred { .. } => {
                 self.become_probe(now);
@@ -592,10 +595,10 @@ impl Progress {
         true
     }
 
-    pub(super) fn assert_sound(&self) {
+    pub(super) fn assert_valid(&self) {
         assert!(
             self.matched < self.next,
-            "what a peer has is not sent again"
+            "the next index is above the match index"
         );
         assert!(
             self.in_flight.len() <= PEER_WINDOW_COUNT,
@@ -604,11 +607,14 @@ impl Progress {
         if let (Some(first), Some(last)) = (self.in_flight.front(), self.in_flight.back()) {
             assert!(
                 first.last.index > self.matched,
-                "answered messages leave the window"
+                "acknowledged messages leave the window"
             );
-            assert!(last.last.index < self.next, "what is in flight was sent");
+            assert!(
+                last.last.index < self.next,
+                "messages in flight are below the next index"
+            );
         } else {
-            assert!(self.in_flight_size == 0, "an empty window weighs nothing");
+            assert!(self.in_flight_size == 0, "an empty window has size 0");
         }
     }
 }

@@ -18,10 +18,7 @@ pub enum Outcome {
 #[must_use]
 pub fn size(voter_count: usize) -> usize {
     assert!(voter_count > 0, "a group has voters");
-    assert!(
-        voter_count <= VOTER_COUNT_MAX,
-        "more voters than a group may have"
-    );
+    assert!(voter_count <= VOTER_COUNT_MAX, "too many voters");
     voter_count / 2 + 1
 }
 
@@ -78,7 +75,7 @@ mod tests {
     }
 
     /// Computes the commit index by brute force, over every majority.
-    fn committed_slowly(acks: &[Index]) -> Index {
+    fn committed_by_brute_force(acks: &[Index]) -> Index {
         let count = acks.len();
         let majorities = (0u32..1 << count).filter(|set| 2 * set.count_ones() as usize > count);
         let lowest = |set: u32| {
@@ -91,18 +88,22 @@ mod tests {
     }
 
     #[test]
-    fn committed_agrees_with_trying_every_majority() {
+    fn the_commit_index_matches_brute_force() {
         for count in 1..=VOTER_COUNT_MAX {
             // Only the order of the indexes matters, so `count` distinct values cover all cases.
             each(count, count, |digits| {
                 let acks: Vec<_> = digits.iter().map(|digit| Index(*digit as u64)).collect();
-                assert_eq!(committed(&acks), committed_slowly(&acks), "{acks:?}");
+                assert_eq!(
+                    committed(&acks),
+                    committed_by_brute_force(&acks),
+                    "{acks:?}"
+                );
             });
         }
     }
 
     /// Computes the outcome by brute force, over every way the remaining voters could vote.
-    fn outcome_slowly(votes: &[Option<bool>]) -> Outcome {
+    fn outcome_by_brute_force(votes: &[Option<bool>]) -> Outcome {
         let open: Vec<_> = (0..votes.len()).filter(|i| votes[*i].is_none()).collect();
         let mut seen = [false; 2];
         for future in 0u32..1 << open.len() {
@@ -121,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn outcome_agrees_with_playing_out_every_future() {
+    fn the_election_outcome_matches_brute_force() {
         for count in 1..=VOTER_COUNT_MAX {
             each(count, 3, |digits| {
                 let votes: Vec<_> = digits
                     .iter()
                     .map(|digit| [None, Some(true), Some(false)][*digit])
                     .collect();
-                assert_eq!(outcome(&votes), outcome_slowly(&votes), "{votes:?}");
+                assert_eq!(outcome(&votes), outcome_by_brute_force(&votes), "{votes:?}");
             });
         }
     }

@@ -49,7 +49,7 @@ impl Reads {
     /// Moves all waiting reads into `round`. The heartbeats must be sent *after* this: a reply to
     /// an earlier one could predate a newer leader's first commit.
     pub(super) fn begin(&mut self, round: u64, index: Index) {
-        assert!(self.is_waiting(), "a round serves some read");
+        assert!(self.is_waiting(), "a round has a read");
         if let Some(last) = self.batches.back() {
             let is_fresh = round > last.round || bugs::is_on(Bug::ReadRoundReused);
             assert!(is_fresh, "a round's number is used once");
@@ -80,7 +80,7 @@ impl Reads {
             .chain(waiting)
     }
 
-    pub(super) fn assert_sound(&self) {
+    pub(super) fn assert_valid(&self) {
         let batched: usize = self.batches.iter().map(|batch| batch.ids.len()).sum();
         assert!(
             batched + self.waiting.len() == self.count,
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_round_answers_for_the_earlier_ones() {
+    fn a_later_round_confirms_earlier_ones() {
         let mut reads = Reads::default();
         assert!(reads.maybe_wait(7) && reads.maybe_wait(7));
         reads.begin(1, Index(4));
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(reads.take_ready(2), Some((Index(4), vec![7, 7])));
         assert_eq!(reads.take_ready(2), Some((Index(6), vec![9])));
         assert_eq!(reads.take_ready(2), None);
-        reads.assert_sound();
+        reads.assert_valid();
     }
 
     #[test]
@@ -176,6 +176,6 @@ mod tests {
         assert!(!reads.maybe_wait(0));
         assert_eq!(reads.take_all().count(), READ_PENDING_MAX);
         assert!(reads.maybe_wait(0));
-        reads.assert_sound();
+        reads.assert_valid();
     }
 }

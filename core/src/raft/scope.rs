@@ -2,7 +2,7 @@
 //!
 //! The replica may have lost configurations, so it cannot rely on its own. Each report therefore
 //! carries the sender's committed and latest configuration. The *scope* is the newest committed
-//! one, K, plus every newer one that a member of K holds. The rules in `doubt.rs` apply once all
+//! one, K, plus every newer one that a member of K holds. The rules in `unsure.rs` apply once all
 //! members of these have reported, and the unsure ones are no majority of the voters of any.
 //! "Voters" means the new voters of a joint configuration.
 //!

@@ -21,7 +21,7 @@ impl Raft {
         if self.is_fixed || from == self.config.me {
             return self.admits_member(from);
         }
-        self.ask_outsider(from, out);
+        self.request_outside_report(from, out);
         true
     }
 

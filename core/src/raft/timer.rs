@@ -45,15 +45,15 @@ impl Timeouts {
         Nanos((2 * self.heartbeat.0).max(4 * self.rtt.0))
     }
 
-    pub(super) fn assert_sane(&self) {
+    pub(super) fn assert_valid(&self) {
         assert!(
             self.election.0 > 0,
             "an election timeout of zero would depose every leader"
         );
-        assert!(self.heartbeat.0 > 0, "heartbeats need a pause");
+        assert!(self.heartbeat.0 > 0, "the heartbeat interval is positive");
         assert!(
             self.heartbeat < self.patience && self.patience <= self.election,
-            "a leader must be heard within T"
+            "the heartbeat interval is shorter than the election timeout"
         );
     }
 }
@@ -71,7 +71,7 @@ pub(super) enum Timer {
     Election,
     /// Aborts a leadership transfer (thesis 3.10).
     Transfer,
-    /// Makes an unsure replica request state reports from its peers; see `doubt.rs`.
+    /// Makes an unsure replica request state reports from its peers; see `unsure.rs`.
     Report,
 }
 
@@ -86,7 +86,7 @@ impl Timers {
     }
 
     /// Brings a running timer's deadline forward to `latest`, if it is later.
-    pub(super) fn hurry(&mut self, timer: Timer, latest: Nanos) {
+    pub(super) fn expedite(&mut self, timer: Timer, latest: Nanos) {
         if let Some(deadline) = &mut self.deadlines[timer as usize] {
             *deadline = latest.min(*deadline);
         }
@@ -111,15 +111,15 @@ impl Timers {
 
 /// A seeded generator for election jitter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Chance(SplitMix64);
+pub(super) struct Random(SplitMix64);
 
-impl Hash for Chance {
+impl Hash for Random {
     fn hash<H: Hasher>(&self, state: &mut H) {
         u64::from_le_bytes(self.0.state()).hash(state);
     }
 }
 
-impl Chance {
+impl Random {
     pub(super) fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
     }
@@ -140,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chance_stays_below_its_bound_and_spreads() {
-        let mut chance = Chance::new(7);
+    fn jitter_is_bounded_and_evenly_spread() {
+        let mut random = Random::new(7);
         let mut low_count = 0;
         for _ in 0..1000 {
-            let span = chance.below(Nanos(1000));
+            let span = random.below(Nanos(1000));
             assert!(span < Nanos(1000));
             low_count += usize::from(span < Nanos(500));
         }
         assert!((400..600).contains(&low_count), "{low_count}");
-        assert_eq!(chance.below(Nanos(0)), Nanos(0));
+        assert_eq!(random.below(Nanos(0)), Nanos(0));
     }
 
     #[test]

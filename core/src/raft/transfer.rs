@@ -9,7 +9,7 @@ use crate::id::{Nanos, NodeId};
 pub(super) struct Handover {
     pub(super) to: NodeId,
     /// Whether TimeoutNow has been sent.
-    told: bool,
+    is_timeout_now_sent: bool,
 }
 
 impl Raft {
@@ -44,7 +44,10 @@ impl Raft {
         if heard_at.after(election) <= self.now {
             return Err(TransferRefusal::Silent { heard_at });
         }
-        leader.handover = Some(Handover { to, told: false });
+        leader.handover = Some(Handover {
+            to,
+            is_timeout_now_sent: false,
+        });
         self.timers.set(Timer::Transfer, self.now.after(election));
         self.maybe_hand_over(out);
         Ok(())
@@ -61,7 +64,7 @@ impl Raft {
         if let Some(handover) = leader
             .handover
             .as_mut()
-            .filter(|handover| is_voter && !handover.told)
+            .filter(|handover| is_voter && !handover.is_timeout_now_sent)
         {
             handover.to = to;
             self.maybe_hand_over(out);
@@ -74,14 +77,21 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let Some(Handover { to, told: false }) = leader.handover else {
+        let Some(Handover {
+            to,
+            is_timeout_now_sent: false,
+        }) = leader.handover
+        else {
             return;
         };
         if leader
             .progress(to)
             .is_some_and(|progress| progress.matched() == last)
         {
-            leader.handover = Some(Handover { to, told: true });
+            leader.handover = Some(Handover {
+                to,
+                is_timeout_now_sent: true,
+            });
             let message = Message::TimeoutNow {
                 term: self.hard.term,
             };
@@ -120,7 +130,7 @@ impl Raft {
         // After an accepted loss a learner may have the newest log. It is then asked to lead until
         // the voters have that log; its own vote does not count.
         let is_called_learner = self.leader.is_none()
-            && self.doubting.is_none()
+            && self.recovery.is_none()
             && !self.configuration().is_voter(self.config.me);
         if matches!(self.role, RoleState::Follower { .. })
             && follows

@@ -171,7 +171,9 @@ impl Shard {
             None if skips_handshake => {
                 self.on_client_message(connection, &message, frame);
             }
-            Some(Party::Replaced(_) | Party::Refused) => unreachable!("it may send no frame"),
+            Some(Party::Replaced(_) | Party::Refused) => {
+                unreachable!("this connection may not send frames")
+            }
             None => {
                 let is_gone = self.is_gone();
                 self.peers().on_first_message(connection, &message, is_gone);

@@ -46,7 +46,7 @@ impl Shard {
     }
 
     /// Whether no divergence was found.
-    pub(crate) fn are_alike(&self) -> bool {
+    pub(crate) fn has_no_divergence(&self) -> bool {
         let groups = &self.replicas.groups;
         let agrees =
             |slot| !groups[slot].is_stopped() && self.repair.agreement(slot).has_no_difference();
@@ -83,7 +83,7 @@ impl Shard {
 
     /// Whether all groups sleep.
     #[cfg(test)]
-    pub(crate) fn is_still(&self) -> bool {
+    pub(crate) fn is_asleep(&self) -> bool {
         self.replicas
             .groups
             .next_awake(&mut Default::default())

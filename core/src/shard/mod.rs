@@ -151,7 +151,7 @@ impl Shard {
     }
 
     /// Call it when a peer refuses a link as `wrong_incarnation`. If that shows that this node has lost its
-    /// history, the shard stops serving and returns why. The caller must then stop the node for good.
+    /// history, the shard stops serving and returns why. The caller must then stop the node permanently.
     #[doc(hidden)]
     pub fn on_wrong_incarnation(
         &mut self,

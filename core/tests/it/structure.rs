@@ -25,7 +25,7 @@ const NET: &[&str] = &[
     "security",
     "notices threading",
     "ring",
-    "clock",
+    "clock skip",
 ];
 
 /// The shard's components, and exactly those that each one uses.

@@ -88,7 +88,7 @@ impl Future for PendingBatch {
 
 impl Client {
     /// A clone whose appends carry a fencing token; 0 means none. Once a log has committed a token, it
-    /// refuses lower ones for good, with `Fenced` or [`AppendError::StaleToken`].
+    /// always refuses lower ones, with `Fenced` or [`AppendError::StaleToken`].
     #[must_use]
     pub fn with_token(&self, token: u64) -> Self {
         Self {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::error::{ConnectError, Failed};
 use super::link::{Link, Read};
-use super::pending::Fate;
+use super::pending::SharedOutcome;
 use super::queue::{Command, LogQueue, Shared};
 use crate::clock;
 
@@ -31,7 +31,10 @@ const PASS_COUNT: usize = 16;
 
 /// The recipient of a token's result.
 enum Waiter {
-    Batch { fate: Arc<Fate>, cost: usize },
+    Batch {
+        shared_outcome: Arc<SharedOutcome>,
+        cost: usize,
+    },
     Fetch(oneshot::Sender<Result<Fetched, Failed>>),
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
@@ -67,10 +70,10 @@ pub(super) struct Driver {
     next_token: u64,
     /// Logs with batches that have not been submitted to `core` yet.
     queues: Vec<Arc<LogQueue>>,
-    /// Logs were added to `queues` since the last `maybe_gather`.
+    /// Logs were added to `queues` since the last `should_yield`.
     fresh: bool,
     /// The previous pass yielded to other tasks.
-    gathered: bool,
+    has_yielded: bool,
     sleep: Pin<Box<Sleep>>,
     /// The deadline that `sleep` is set to.
     asleep_until: Option<Nanos>,
@@ -97,7 +100,7 @@ impl Driver {
             next_token: 0,
             queues: Vec::new(),
             fresh: false,
-            gathered: false,
+            has_yielded: false,
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
             ready: Some(ready),
@@ -183,11 +186,11 @@ impl Driver {
     /// to follow. On a multi-threaded runtime this task would otherwise outrun the tasks that it has just
     /// woken, and form small batches. Measured with 1,024 tasks, yielding raises an append from 25 to 190
     /// records and doubles the throughput.
-    fn maybe_gather(&mut self) -> bool {
-        let gather = self.fresh && !self.gathered && !self.waiters.is_empty();
+    fn should_yield(&mut self) -> bool {
+        let yields = self.fresh && !self.has_yielded && !self.waiters.is_empty();
         self.fresh = false;
-        self.gathered = gather;
-        gather
+        self.has_yielded = yields;
+        yields
     }
 
     /// Submits batches for the logs whose window has room. Returns whether there were any.
@@ -200,8 +203,14 @@ impl Driver {
                     return false;
                 };
                 let token = self.token();
-                let (fate, cost) = (batch.fate, batch.cost);
-                self.waiters.insert(token, Waiter::Batch { fate, cost });
+                let (shared_outcome, cost) = (batch.shared_outcome, batch.cost);
+                self.waiters.insert(
+                    token,
+                    Waiter::Batch {
+                        shared_outcome,
+                        cost,
+                    },
+                );
                 self.core.submit(
                     clock::now(),
                     queue.group,
@@ -239,17 +248,17 @@ impl Driver {
                 Read::Ended(fault) => Some(fault),
             };
             any = true;
-            let is_sound = fault.is_none();
+            let is_valid = fault.is_none();
             if let Some(fault) = fault {
                 let closed = Input::Closed { connection, fault };
                 core.step(clock::now(), closed, effects);
             }
-            is_sound
+            is_valid
         });
         any
     }
 
-    /// Sends what is queued.
+    /// Writes the queued frames.
     fn write(&mut self, cx: &mut Context<'_>) {
         let mut broken = Vec::new();
         for (connection, link) in &mut self.links {
@@ -300,12 +309,16 @@ impl Driver {
                 }
                 Effect::Welcomed => self.on_welcomed(),
                 Effect::Appended { token, outcome } => {
-                    if let Some(Waiter::Batch { fate, cost }) = self.waiters.remove(&token) {
+                    if let Some(Waiter::Batch {
+                        shared_outcome,
+                        cost,
+                    }) = self.waiters.remove(&token)
+                    {
                         self.shared.on_settled(cost);
                         if let Some(error) = error {
-                            fate.error.get_or_init(|| *error);
+                            shared_outcome.error.get_or_init(|| *error);
                         }
-                        fate.settle(outcome);
+                        shared_outcome.settle(outcome);
                     }
                 }
                 // A send fails only if the caller has dropped the request.
@@ -349,7 +362,7 @@ impl Driver {
     }
 
     /// Fails `connect` once every address has failed, or no cluster can be chosen.
-    fn judge_reach(&mut self) {
+    fn check_reachable(&mut self) {
         let core = &self.core;
         let has_failed = |_: &mut _| core.conflict().is_some() || core.is_unreachable();
         let Some(ready) = self.ready.take_if(has_failed) else {
@@ -415,7 +428,7 @@ impl Future for Driver {
                 busy = true;
             }
             busy |= this.perform();
-            if this.maybe_gather() {
+            if this.should_yield() {
                 this.write(cx);
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -424,7 +437,7 @@ impl Future for Driver {
             busy |= this.perform();
             this.write(cx);
             busy |= this.perform();
-            this.judge_reach();
+            this.check_reachable();
             if this.is_over(cx) {
                 return Poll::Ready(());
             }
@@ -445,8 +458,8 @@ impl Drop for Driver {
             self.perform();
         }
         for waiter in std::mem::take(&mut self.waiters).into_values() {
-            if let Waiter::Batch { fate, .. } = waiter {
-                fate.settle(Outcome::Unknown);
+            if let Waiter::Batch { shared_outcome, .. } = waiter {
+                shared_outcome.settle(Outcome::Unknown);
             }
         }
         self.shared.end();
@@ -457,7 +470,7 @@ impl Drop for Driver {
     }
 }
 
-/// Hands all whole frames to core.
+/// Passes all complete frames to `core`.
 fn take_frames(
     connection: ConnectionId,
     link: &mut Link,

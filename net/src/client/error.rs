@@ -166,7 +166,7 @@ impl From<AskError> for FetchError {
             AskError::Damaged => Self::Damaged,
             AskError::NoLeader => Self::NoLeader,
             AskError::Unreachable => Self::Unreachable,
-            // The other three are answers to a transfer and never to a fetch.
+            // The other variants occur only for transfers.
             AskError::TimedOut | AskError::NotVoter | AskError::Busy | AskError::NotTakenOver => {
                 Self::TimedOut
             }
@@ -220,7 +220,7 @@ impl From<AskError> for TransferError {
             AskError::NotTakenOver => Self::NotTakenOver,
             AskError::NoLeader => Self::NoLeader,
             AskError::Unreachable => Self::Unreachable,
-            // The other three are answers to a fetch and never to a transfer.
+            // The other variants occur only for fetches and trims.
             AskError::TimedOut
             | AskError::BeyondEnd { .. }
             | AskError::Trimmed { .. }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringwood_core::id::GroupId;
 
-use super::{Asked, Client, FetchError, Messages, ReadMode};
+use super::{Client, FetchError, Messages, PendingFetch, ReadMode};
 
 /// How long a poll stays open after its log has left the set.
 const WAIT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ struct Position {
     group: Option<GroupId>,
     from: u64,
     mode: ReadMode,
-    asked: Option<Asked>,
+    request: Option<PendingFetch>,
 }
 
 impl Client {
@@ -54,7 +54,7 @@ impl FetchSet {
                     group: self.client.group(log),
                     from,
                     mode: ReadMode::Committed,
-                    asked: None,
+                    request: None,
                 },
             );
         }
@@ -107,15 +107,15 @@ impl Position {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Messages, FetchError>> {
         loop {
-            let asked = match &mut self.asked {
-                Some(asked) => asked,
+            let request = match &mut self.request {
+                Some(request) => request,
                 None => self
-                    .asked
-                    .insert(client.ask_for(self.group, self.from, size_max, WAIT, self.mode)?),
+                    .request
+                    .insert(client.start_fetch(self.group, self.from, size_max, WAIT, self.mode)?),
             };
-            let blocks = ready!(pin!(asked.blocks()).poll(cx));
-            let result = blocks.and_then(|blocks| asked.messages(&blocks));
-            self.asked = None;
+            let blocks = ready!(pin!(request.blocks()).poll(cx));
+            let result = blocks.and_then(|blocks| request.messages(&blocks));
+            self.request = None;
             match (
                 std::mem::replace(&mut self.mode, ReadMode::Committed),
                 result,

@@ -189,19 +189,19 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<Fetched, FetchError>> + Send + use<> {
-        let asked = self.ask_for(self.group(log), from, size_max, wait, mode);
-        async move { asked?.answer().await }
+        let pending = self.start_fetch(self.group(log), from, size_max, wait, mode);
+        async move { pending?.answer().await }
     }
 
     /// Starts a fetch.
-    fn ask_for(
+    fn start_fetch(
         &self,
         group: Option<GroupId>,
         from: u64,
         size_max: u32,
         wait: Duration,
         mode: ReadMode,
-    ) -> Result<Asked, FetchError> {
+    ) -> Result<PendingFetch, FetchError> {
         let group = group.ok_or(FetchError::UnknownLog)?;
         let from = Offset(from);
         let request = FetchRequest {
@@ -216,7 +216,7 @@ impl Client {
             request,
             answer,
         });
-        Ok(Asked {
+        Ok(PendingFetch {
             group,
             from,
             result,
@@ -350,13 +350,13 @@ impl Client {
 
 /// A fetch in progress.
 #[derive(Debug)]
-struct Asked {
+struct PendingFetch {
     group: GroupId,
     from: Offset,
     result: oneshot::Receiver<Result<protocol::Fetched, error::Failed>>,
 }
 
-impl Asked {
+impl PendingFetch {
     /// Waits for the records. Cancel safe, but must not be called again after it completes.
     async fn answer(&mut self) -> Result<Fetched, FetchError> {
         let blocks = self.blocks().await?;

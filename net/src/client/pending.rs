@@ -11,7 +11,7 @@ use ringwood_core::client::Outcome;
 
 /// A batch's outcome, set once.
 #[derive(Debug, Default)]
-pub(super) struct Fate {
+pub(super) struct SharedOutcome {
     /// The outcome of the first record; the others have consecutive offsets.
     outcome: OnceLock<Outcome>,
     /// The details of a failure, set before the outcome.
@@ -19,7 +19,7 @@ pub(super) struct Fate {
     wakers: Mutex<Vec<Waker>>,
 }
 
-impl Fate {
+impl SharedOutcome {
     /// Sets the outcome and wakes all waiters.
     pub(super) fn settle(&self, outcome: Outcome) {
         assert!(self.outcome.set(outcome).is_ok(), "a batch has one outcome");
@@ -45,9 +45,9 @@ pub struct Pending {
 enum State {
     Refused(Box<AppendError>),
     Waiting {
-        fate: Arc<Fate>,
+        shared_outcome: Arc<SharedOutcome>,
         /// The record's index in its batch.
-        place: u64,
+        index: u64,
         /// The index of this future's waker, once registered.
         waker: Option<usize>,
     },
@@ -60,11 +60,11 @@ impl Pending {
         }
     }
 
-    pub(super) fn waiting(fate: Arc<Fate>, place: u64) -> Self {
+    pub(super) fn waiting(shared_outcome: Arc<SharedOutcome>, index: u64) -> Self {
         Self {
             state: State::Waiting {
-                fate,
-                place,
+                shared_outcome,
+                index,
                 waker: None,
             },
         }
@@ -75,9 +75,13 @@ impl Pending {
     pub fn outcome(&self) -> Option<Outcome> {
         match &self.state {
             State::Refused(error) => Some(error.outcome()),
-            State::Waiting { fate, place, .. } => {
-                let first = fate.outcome.get();
-                first.map(|first| first.further(*place))
+            State::Waiting {
+                shared_outcome,
+                index,
+                ..
+            } => {
+                let first = shared_outcome.outcome.get();
+                first.map(|first| first.further(*index))
             }
         }
     }
@@ -91,19 +95,25 @@ impl Pending {
 
     /// The same for `count` records from this one on.
     pub(super) fn error_for(&self, count: u64) -> Option<AppendError> {
-        let (fate, place) = match &self.state {
+        let (shared_outcome, index) = match &self.state {
             State::Refused(error) => return Some(**error),
-            State::Waiting { fate, place, .. } => (fate, *place),
+            State::Waiting {
+                shared_outcome,
+                index,
+                ..
+            } => (shared_outcome, *index),
         };
-        Some(match (*fate.outcome.get()?, fate.error.get()) {
-            (Outcome::Committed { .. }, _) => return None,
-            (_, Some(AppendError::Unknown(receipt))) => {
-                AppendError::Unknown(receipt.map(|it| it.part(place, count)))
-            }
-            (_, Some(error)) => *error,
-            (Outcome::NotCommitted(reason), None) => AppendError::NotCommitted(reason),
-            (Outcome::Unknown, None) => AppendError::Unknown(None),
-        })
+        Some(
+            match (*shared_outcome.outcome.get()?, shared_outcome.error.get()) {
+                (Outcome::Committed { .. }, _) => return None,
+                (_, Some(AppendError::Unknown(receipt))) => {
+                    AppendError::Unknown(receipt.map(|it| it.part(index, count)))
+                }
+                (_, Some(error)) => *error,
+                (Outcome::NotCommitted(reason), None) => AppendError::NotCommitted(reason),
+                (Outcome::Unknown, None) => AppendError::Unknown(None),
+            },
+        )
     }
 }
 
@@ -115,9 +125,14 @@ impl Future for Pending {
             return Poll::Ready(outcome);
         }
         let this = &mut *self;
-        if let State::Waiting { fate, waker, .. } = &mut this.state {
-            let mut wakers = fate.wakers();
-            if fate.outcome.get().is_none() {
+        if let State::Waiting {
+            shared_outcome,
+            waker,
+            ..
+        } = &mut this.state
+        {
+            let mut wakers = shared_outcome.wakers();
+            if shared_outcome.outcome.get().is_none() {
                 match *waker {
                     Some(at) => wakers[at].clone_from(cx.waker()),
                     None => {
@@ -151,9 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn each_waiter_is_woken_once_however_often_it_asked_and_gets_its_own_offset() {
-        let fate = Arc::new(Fate::default());
-        let mut pending = [0, 1].map(|place| Pending::waiting(Arc::clone(&fate), place));
+    fn each_waiter_is_woken_once_and_gets_its_own_offset() {
+        let shared_outcome = Arc::new(SharedOutcome::default());
+        let mut pending = [0, 1].map(|index| Pending::waiting(Arc::clone(&shared_outcome), index));
         let counts = [Arc::new(Count::default()), Arc::new(Count::default())];
         for _ in 0..3 {
             for (pending, count) in pending.iter_mut().zip(&counts) {
@@ -162,15 +177,15 @@ mod tests {
                 assert!(Pin::new(pending).poll(&mut cx).is_pending());
             }
         }
-        fate.settle(Outcome::Committed {
+        shared_outcome.settle(Outcome::Committed {
             offset: 40,
             term: 1,
             durability: Durability::Quorum,
         });
-        for (place, count) in counts.iter().enumerate() {
+        for (index, count) in counts.iter().enumerate() {
             assert_eq!(count.0.load(Ordering::Relaxed), 1);
-            let offset = pending[place].outcome().and_then(|o| o.offset());
-            assert_eq!(offset, Some(40 + place as u64));
+            let offset = pending[index].outcome().and_then(|o| o.offset());
+            assert_eq!(offset, Some(40 + index as u64));
         }
     }
 }

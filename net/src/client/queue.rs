@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 use super::calls::Calls;
 use super::error::Failed;
 use super::lease::Keeper;
-use super::pending::{Fate, Pending};
+use super::pending::{Pending, SharedOutcome};
 use crate::clock;
 use crate::threading::lock;
 
@@ -39,7 +39,7 @@ struct Filling {
     count: u64,
     cost: usize,
     since: Nanos,
-    fate: Arc<Fate>,
+    shared_outcome: Arc<SharedOutcome>,
 }
 
 /// A finished batch, ready to submit.
@@ -51,7 +51,7 @@ pub(super) struct Batch {
     pub(super) since: Nanos,
     /// Its share of the queue limit, in bytes.
     pub(super) cost: usize,
-    pub(super) fate: Arc<Fate>,
+    pub(super) shared_outcome: Arc<SharedOutcome>,
 }
 
 #[derive(Debug, Default)]
@@ -115,20 +115,20 @@ impl LogQueue {
                 count: 0,
                 cost: 0,
                 since: now,
-                fate: Arc::default(),
+                shared_outcome: Arc::default(),
             });
         }
         let last = batches.list.back_mut().expect("one was just added");
         for message in &mut *messages {
             last.builder.push_message(std::mem::take(message));
         }
-        let pending = Pending::waiting(Arc::clone(&last.fate), last.count);
+        let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
         last.count += messages.len() as u64;
         last.cost += cost;
         last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
-        let tell = !std::mem::replace(&mut batches.listed, true);
-        Ok((pending, tell))
+        let must_notify = !std::mem::replace(&mut batches.listed, true);
+        Ok((pending, must_notify))
     }
 
     /// Removes and finishes the oldest batch.
@@ -148,7 +148,7 @@ impl LogQueue {
             options: filled.options,
             since: filled.since,
             cost: filled.cost,
-            fate: filled.fate,
+            shared_outcome: filled.shared_outcome,
         })
     }
 }
@@ -271,9 +271,9 @@ impl Shared {
             },
         }
         match queue.push(messages, options, size, cost) {
-            Ok((pending, tell)) => {
-                if tell {
-                    self.tell(|inbox| inbox.queues.push(queue));
+            Ok((pending, must_notify)) => {
+                if must_notify {
+                    self.must_notify(|inbox| inbox.queues.push(queue));
                 }
                 pending
             }
@@ -286,10 +286,10 @@ impl Shared {
 
     /// Sends a command to the driver. If the driver has ended, the command and its reply channel are dropped.
     pub(super) fn command(&self, command: Command) {
-        self.tell(|inbox| inbox.commands.push(command));
+        self.must_notify(|inbox| inbox.commands.push(command));
     }
 
-    fn tell(&self, put: impl FnOnce(&mut Inbox)) {
+    fn must_notify(&self, put: impl FnOnce(&mut Inbox)) {
         let mut inbox = lock(&self.inbox);
         if inbox.ended {
             // Refuse work that arrives after the driver has ended.
@@ -398,6 +398,6 @@ impl Shared {
 pub(super) fn refuse_all(queue: &LogQueue) {
     while let Some(batch) = queue.take() {
         let stopping = NotCommittedReason::Stopping;
-        batch.fate.settle(Outcome::NotCommitted(stopping));
+        batch.shared_outcome.settle(Outcome::NotCommitted(stopping));
     }
 }

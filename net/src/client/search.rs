@@ -8,7 +8,7 @@ use ringwood_core::limits::FETCH_SIZE_MAX;
 use thiserror::Error;
 
 use super::{
-    AppendError, Asked, Client, FetchError, PendingBatch, ReadMode, Receipt, Resolution,
+    AppendError, Client, FetchError, PendingBatch, PendingFetch, ReadMode, Receipt, Resolution,
     StoredMessage,
 };
 
@@ -39,7 +39,7 @@ pub enum ResolveError {
     Fetch(#[from] FetchError),
 }
 
-impl Asked {
+impl PendingFetch {
     pub(super) fn messages(&self, fetched: &protocol::Fetched) -> Result<Messages, FetchError> {
         let messages = fetched
             .messages(self.group, self.from)
@@ -65,7 +65,7 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<Messages, FetchError>> + Send + use<> {
-        let asked = self.ask_for(self.group(log), from, size_max, wait, mode);
+        let asked = self.start_fetch(self.group(log), from, size_max, wait, mode);
         async move {
             let mut asked = asked?;
             let blocks = asked.blocks().await?;
@@ -127,7 +127,7 @@ impl Client {
         Ok(None)
     }
 
-    /// Decides for good whether records with an unknown outcome are stored. Any client can do this, at
+    /// Determines whether records with an unknown outcome are stored. Any client can do this, at
     /// any later time. It reads the log from the last end that the writer had seen.
     ///
     /// It ends the producer's epoch. That matters only after [`Batch::sequenced`](super::Batch::sequenced),
@@ -184,7 +184,7 @@ impl Client {
         from: u64,
         size_max: u32,
     ) -> Result<protocol::Fetched, FetchError> {
-        self.ask_for(
+        self.start_fetch(
             Some(group),
             from,
             size_max,

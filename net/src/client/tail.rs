@@ -14,7 +14,7 @@ use ringwood_core::id::Offset;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 
 use super::StoredMessage;
-use super::{Asked, Client, FetchError, Fetched, Record};
+use super::{Client, FetchError, Fetched, PendingFetch, Record};
 
 /// How long one fetch waits at the log's end. Bounds how late a leader that has frozen while
 /// nothing was appended is noticed.
@@ -41,7 +41,7 @@ pub struct Tail {
     last_block: Option<BlockMark>,
     step: Step,
     /// The outstanding request of `step`.
-    asked: Option<Asked>,
+    request: Option<PendingFetch>,
 }
 
 /// What the next request is for.
@@ -79,7 +79,7 @@ impl Tail {
             blocks: None,
             last_block: None,
             step: Step::Start,
-            asked: None,
+            request: None,
         }
     }
 
@@ -168,19 +168,19 @@ impl Tail {
     }
 
     async fn advance(&mut self) -> Result<(), FetchError> {
-        if self.asked.is_none() {
-            self.asked = Some(self.ask()?);
+        if self.request.is_none() {
+            self.request = Some(self.ask()?);
         }
-        let asked = self.asked.as_mut().expect("asked just now");
-        let answer = asked.blocks().await.and_then(|blocks| {
+        let request = self.request.as_mut().expect("a request is outstanding");
+        let answer = request.blocks().await.and_then(|blocks| {
             Ok(Batch {
-                fetched: asked.decode(&blocks)?,
-                first_block: blocks.marks(asked.from).next(),
-                last_block: blocks.marks(asked.from).last(),
+                fetched: request.decode(&blocks)?,
+                first_block: blocks.marks(request.from).next(),
+                last_block: blocks.marks(request.from).last(),
                 blocks: blocks.clone(),
             })
         });
-        self.asked = None;
+        self.request = None;
         match answer {
             Err(error) if error.is_retryable() => Err(error),
             answer => self.on_answer(answer),
@@ -245,12 +245,12 @@ impl Tail {
         self.blocks = Some(batch.blocks);
         // Read ahead while the caller handles this batch.
         if self.from < self.end_offset {
-            self.asked = Some(self.ask()?);
+            self.request = Some(self.ask()?);
         }
         Ok(())
     }
 
-    fn ask(&mut self) -> Result<Asked, FetchError> {
+    fn ask(&mut self) -> Result<PendingFetch, FetchError> {
         use ReadMode::{Committed, Linearizable};
         let (from, size_max, wait, mode) = match self.step {
             Step::Start => (self.from, FETCH_SIZE_MAX, Duration::ZERO, Committed),
@@ -259,6 +259,7 @@ impl Tail {
             Step::ConfirmEnd => (u64::MAX, 0, Duration::ZERO, Linearizable),
         };
         self.group = self.group.or_else(|| self.client.group(&self.log));
-        self.client.ask_for(self.group, from, size_max, wait, mode)
+        self.client
+            .start_fetch(self.group, from, size_max, wait, mode)
     }
 }

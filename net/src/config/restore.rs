@@ -185,7 +185,7 @@ mod tests {
         init(&home, &layout()).expect("a new directory");
         let identity = Identity::read(&home).expect("just written");
         let whole = fs::read(home.join(IDENTITY_FILE)).expect("it is there");
-        assert_eq!(restore(&home).expect("both are sound"), None);
+        assert_eq!(restore(&home).expect("both files are valid"), None);
         let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
         for (name, at) in names
             .iter()
@@ -203,8 +203,11 @@ mod tests {
                 continue;
             }
             fs::write(home.join(name), &damaged).expect("writable");
-            assert_eq!(Identity::read(&home).expect("the other tells"), identity);
-            assert!(restore(&home).expect("the other tells").is_some());
+            assert_eq!(
+                Identity::read(&home).expect("the other file is valid"),
+                identity
+            );
+            assert!(restore(&home).expect("the other file is valid").is_some());
             let [first, second] = names.map(|name| fs::read(home.join(name)).expect("there"));
             assert!(first == second, "{name} {at}");
             assert_eq!(Identity::read(&home).expect("sound"), identity);
@@ -214,14 +217,19 @@ mod tests {
         }
         for name in names {
             fs::remove_file(home.join(name)).expect("it is there");
-            assert_eq!(Identity::read(&home).expect("the other tells"), identity);
-            assert!(restore(&home).expect("the other tells").is_some());
+            assert_eq!(
+                Identity::read(&home).expect("the other file is valid"),
+                identity
+            );
+            assert!(restore(&home).expect("the other file is valid").is_some());
         }
         // Both files are valid but come from different directories.
         let other = dir.path().join("other");
         init(&other, &layout()).expect("a new directory");
         fs::copy(other.join(IDENTITY_FILE), home.join(IDENTITY_FILE)).expect("it is there");
-        let error = restore(&home).expect_err("nobody knows which").to_string();
+        let error = restore(&home)
+            .expect_err("two valid files cannot be reconciled")
+            .to_string();
         assert!(error.contains("belongs to another directory"), "{error}");
         // Files corrupt at different bytes are merged.
         for name in names {
@@ -239,8 +247,15 @@ mod tests {
             fs::write(home.join(name), &damaged).expect("writable");
             assert!(Identity::read_file(&home, name).is_err(), "{name}");
         }
-        assert_eq!(Identity::read(&home).expect("the two tell"), identity);
-        assert!(restore(&home).expect("the two tell").is_some());
+        assert_eq!(
+            Identity::read(&home).expect("the two files can be merged"),
+            identity
+        );
+        assert!(
+            restore(&home)
+                .expect("the two files can be merged")
+                .is_some()
+        );
         assert_eq!(
             names.map(|name| fs::read(home.join(name)).expect("there")),
             [(); 2].map(|()| whole.clone())
@@ -251,7 +266,10 @@ mod tests {
         fs::write(home.join(names[0]), &damaged).expect("writable");
         let moved = String::from_utf8_lossy(&whole).replace(":7402", ":7403");
         fs::write(home.join(names[1]), moved).expect("writable");
-        assert_eq!(Identity::read(&home).expect("the two tell"), identity);
+        assert_eq!(
+            Identity::read(&home).expect("the two files can be merged"),
+            identity
+        );
         for name in names {
             fs::write(home.join(name), "format = 1").expect("writable");
         }

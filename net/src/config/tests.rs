@@ -14,7 +14,7 @@ pub(super) fn layout() -> Layout {
 }
 
 #[test]
-fn what_init_writes_reads_back() {
+fn an_identity_round_trips() {
     let dir = tempfile::tempdir().expect("a directory");
     let home = dir.path().join("node-2");
     init(&home, &layout()).expect("a new directory");
@@ -53,7 +53,7 @@ fn nodes_agree_on_the_cluster_whatever_the_order_of_voters() {
 }
 
 #[test]
-fn an_edited_name_is_found_and_an_edited_address_is_not_refused() {
+fn an_edited_name_is_rejected_and_an_edited_address_is_accepted() {
     let dir = tempfile::tempdir().expect("a directory");
     let home = dir.path().join("n");
     init(&home, &layout()).expect("a new directory");

@@ -96,7 +96,7 @@ pub(super) fn measure(
     };
     let mut ring = Ring::with_backend(&options, backend)?;
     let mut page = AlignedBuffer::zeroed(SECTOR_SIZE);
-    // Not zeros: some devices make those cheap.
+    // Non-zero data, because some devices write zeros faster.
     clock::fill_random(page.as_mut_slice());
     let page = page.into_bytes(SECTOR_SIZE);
     let mut spans = [Vec::new(), Vec::new()];
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_both_medians_and_the_choice() {
+    fn the_summary_has_both_medians_and_the_choice() {
         let calibration = Calibration {
             durable_median: Nanos(140_000),
             by_sync_median: Nanos(1_600_000),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_measured_the_line_says_so() {
+    fn the_summary_reports_a_missing_measurement() {
         let calibration = Calibration {
             durable_median: Nanos(0),
             by_sync_median: Nanos(0),

@@ -19,11 +19,11 @@ use crate::ring::{Family, File, IoError, Waker, WriteMode};
 use crate::threading::Worker;
 
 /// A marker file that shows the journal was created.
-const JOURNAL_MADE: &str = "journal.made";
-const JOURNAL_MADE_TEXT: &[u8] =
+const JOURNAL_MARKER: &str = "journal.made";
+const JOURNAL_MARKER_TEXT: &[u8] =
     b"This directory's journal has been created. If its files are missing, data was lost: \
          replace this node instead of restarting it.\n";
-const JOURNAL_MADE_SIZE_MAX: usize = 4096;
+const JOURNAL_MARKER_SIZE_MAX: usize = 4096;
 
 /// Delay before retrying a deletion after a resource shortage.
 const REMOVAL_RETRY_DELAY: Nanos = Nanos::from_millis(500);
@@ -139,13 +139,13 @@ impl Files {
     ) -> Result<Self, OpenError> {
         // Create the journal only once. Replacing a lost journal with an empty one would forget
         // votes and acknowledged records.
-        match directory.read_small(JOURNAL_MADE, JOURNAL_MADE_SIZE_MAX) {
+        match directory.read_small(JOURNAL_MARKER, JOURNAL_MARKER_SIZE_MAX) {
             Ok(_) => {}
             // The marker was lost. If the journal was too, opening it fails below.
             Err(DiskError::Missing { .. }) if directory.has_started()? => {}
             Err(DiskError::Missing { .. }) => {
                 directory.create_journal(JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE)?;
-                directory.replace_small(JOURNAL_MADE, JOURNAL_MADE_TEXT)?;
+                directory.replace_small(JOURNAL_MARKER, JOURNAL_MARKER_TEXT)?;
             }
             Err(error) => return Err(error.into()),
         }

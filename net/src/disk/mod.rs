@@ -178,7 +178,7 @@ impl Directory {
     fn make_child(&self, name: &str) -> Result<(Self, bool), DiskError> {
         assert!(
             !name.contains('/') && name != "." && name != "..",
-            "a child is a plain name"
+            "a subdirectory's name has no separator"
         );
         let path = self.path.join(name);
         let is_new = match rustix::fs::mkdirat(&self.fd, name, PRIVATE_DIRECTORY) {
@@ -493,7 +493,7 @@ fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError>
             Err(Errno::INTR) => {}
             Err(errno) => return Err(IoError::of(Family::File, errno.raw_os_error())),
         }
-        // A direct read that ends within a sector ended with the file.
+        // A direct read that stops within a sector has reached the end of the file.
         if file.is_direct() && !done.is_multiple_of(SECTOR_SIZE) {
             break;
         }

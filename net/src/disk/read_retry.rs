@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_looked_for_once() {
+    fn a_missing_file_is_not_retried() {
         let mut count = 0;
         let read = ReadRetry::new().read(|| {
             count += 1;
@@ -97,7 +97,10 @@ mod tests {
                 fault(libc::EIO)
             });
             assert_eq!(read, fault(libc::EIO));
-            assert!(sector != 0 || count > before + 1, "the first is waited for");
+            assert!(
+                sector != 0 || count > before + 1,
+                "the first read is retried"
+            );
         }
         assert!(retry.left.is_zero() && count < 110, "{count} reads");
     }

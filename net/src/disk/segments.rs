@@ -255,7 +255,7 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     #[test]
-    fn the_first_file_that_lacked_something_stays_until_nothing_is_lacking() {
+    fn the_first_corrupt_file_is_kept_until_the_segment_is_complete() {
         let dir = tempfile::tempdir().expect("a directory");
         let access = Access::BufferedForDevelopmentOnly;
         let directory = Directory::open(dir.path(), access).expect("it is there");

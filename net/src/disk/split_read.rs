@@ -180,7 +180,10 @@ mod tests {
         let size = 256 * SECTOR_SIZE;
         let all: Vec<usize> = (0..256).collect();
         let (found, failed_count) = read(size, usize::MAX, &all);
-        assert!(found.is_empty(), "nothing says that there is a file");
+        assert!(
+            found.is_empty(),
+            "a wholly unreadable range returns nothing"
+        );
         assert!(failed_count < 30, "{failed_count}");
         // The read stops after too many bad sectors.
         let (found, _) = read(size, usize::MAX, &all[1..20]);

@@ -1,35 +1,38 @@
 //! Tests against a real temporary directory.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 
 use super::*;
 use crate::ring::{IoBackend, Outcome, Ring, RingOptions, Token, WriteMode};
+use crate::skip::skip;
 
 const FILE_SIZE: u64 = 2 << 20;
 
 /// A temporary directory, removed on drop.
-struct Place(PathBuf);
+struct TempDir(PathBuf);
 
-impl Place {
+impl TempDir {
     fn new(name: &str) -> Self {
         let number = crate::clock::random_u64();
         Self(std::env::temp_dir().join(format!("ringwood-{name}-{number:016x}")))
     }
 }
 
-impl Drop for Place {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Direct where the build's disk offers it.
-fn directory(place: &Place) -> Directory {
-    match Directory::create(&place.0, Access::Direct) {
+/// Opens a directory with direct I/O, or buffered if the file system lacks it.
+fn directory(temp: &TempDir) -> Directory {
+    match Directory::create(&temp.0, Access::Direct) {
         Err(error @ (DiskError::NotDirect { .. } | DiskError::Volatile { .. })) => {
             println!("buffered only: {error}");
-            Directory::create(&place.0, Access::BufferedForDevelopmentOnly).unwrap()
+            Directory::create(&temp.0, Access::BufferedForDevelopmentOnly).unwrap()
         }
         other => other.unwrap(),
     }
@@ -37,14 +40,14 @@ fn directory(place: &Place) -> Directory {
 
 #[test]
 fn opening_creates_nothing() {
-    let place = Place::new("missing");
-    let refused = Directory::open(&place.0, Access::default());
+    let temp = TempDir::new("missing");
+    let refused = Directory::open(&temp.0, Access::default());
     assert!(
         matches!(refused, Err(DiskError::Missing { .. })),
         "{refused:?}"
     );
-    assert!(!place.0.exists());
-    let directory = directory(&place);
+    assert!(!temp.0.exists());
+    let directory = directory(&temp);
     assert!(matches!(
         directory.open_journal(1, FILE_SIZE),
         Err(DiskError::Missing { .. })
@@ -60,12 +63,12 @@ fn opening_creates_nothing() {
 }
 
 #[test]
-fn a_second_owner_is_refused_by_name_until_the_first_is_gone() {
-    let place = Place::new("lock");
-    let first = directory(&place);
+fn a_locked_directory_is_refused_with_the_holders_pid() {
+    let temp = TempDir::new("lock");
+    let first = directory(&temp);
     let child = first.child("shard-0").unwrap();
     for first in [Some(first), None] {
-        let refused = Directory::open(&place.0, child.access());
+        let refused = Directory::open(&temp.0, child.access());
         let Err(DiskError::Locked { holder, .. }) = refused else {
             panic!("{refused:?}")
         };
@@ -73,48 +76,45 @@ fn a_second_owner_is_refused_by_name_until_the_first_is_gone() {
         drop(first);
     }
     drop(child);
-    Directory::open(&place.0, Access::BufferedForDevelopmentOnly).unwrap();
+    Directory::open(&temp.0, Access::BufferedForDevelopmentOnly).unwrap();
 }
 
 #[test]
-fn a_file_system_in_memory_is_refused_unless_asked_for() {
+fn tmpfs_is_refused_without_buffered_io() {
     let path = Path::new("/dev/shm").join(format!("ringwood-{:x}", crate::clock::random_u64()));
-    let place = Place(path);
-    match Directory::create(&place.0, Access::Direct) {
+    let temp = TempDir(path);
+    match Directory::create(&temp.0, Access::Direct) {
         Err(DiskError::Volatile { kind: "tmpfs", .. }) => {}
-        other => {
-            println!("skipped: /dev/shm is no tmpfs here: {other:?}");
-            return;
-        }
+        other => return skip(format!("needs a tmpfs at /dev/shm: {other:?}")),
     }
     assert_eq!(
-        std::fs::read_dir(&place.0).unwrap().count(),
+        std::fs::read_dir(&temp.0).unwrap().count(),
         0,
         "nothing was changed"
     );
-    let directory = Directory::open(&place.0, Access::BufferedForDevelopmentOnly).unwrap();
+    let directory = Directory::open(&temp.0, Access::BufferedForDevelopmentOnly).unwrap();
     directory.create_journal(1, FILE_SIZE).unwrap();
     directory.calibrate().unwrap();
 }
 
 #[test]
-fn a_journal_is_made_whole_once_and_half_made_files_are_not_taken() {
-    let place = Place::new("journal");
-    let directory = directory(&place);
-    // As a power cut while filling would leave it.
-    std::fs::write(place.0.join("journal-1.new"), vec![9; 1000]).unwrap();
+fn journal_files_are_created_once_and_partial_ones_are_replaced() {
+    let temp = TempDir::new("journal");
+    let directory = directory(&temp);
+    // A partly filled file, as a power failure would leave it.
+    std::fs::write(temp.0.join("journal-1.new"), vec![9; 1000]).unwrap();
     directory.create_journal(2, FILE_SIZE).unwrap();
     let files = directory.open_journal(2, FILE_SIZE).unwrap();
     for file in &files {
         assert_eq!(size(file).unwrap(), FILE_SIZE);
         let bytes = read(file, FILE_SIZE - 8192, 16384).unwrap();
         assert!(bytes.len() == 8192 && bytes.iter().all(|byte| *byte == 0));
-        // Not sparse: its blocks are there and written.
+        // The file is not sparse.
         let blocks = rustix::fs::fstat(file).unwrap().st_blocks;
         assert!(u64::try_from(blocks).unwrap() * 512 >= FILE_SIZE);
     }
-    assert!(!place.0.join("journal-1.new").exists());
-    std::fs::write(place.0.join("journal-0"), vec![7; 4096]).unwrap();
+    assert!(!temp.0.join("journal-1.new").exists());
+    std::fs::write(temp.0.join("journal-0"), vec![7; 4096]).unwrap();
     for refused in [
         directory.create_journal(2, FILE_SIZE).unwrap_err(),
         directory.open_journal(2, FILE_SIZE).unwrap_err(),
@@ -129,18 +129,17 @@ fn a_journal_is_made_whole_once_and_half_made_files_are_not_taken() {
         ));
     }
     assert_eq!(
-        std::fs::read(place.0.join("journal-0")).unwrap(),
+        std::fs::read(temp.0.join("journal-0")).unwrap(),
         vec![7; 4096]
     );
 }
 
 #[test]
 fn direct_writes_are_visible_to_ring_and_blocking_reads() {
-    let place = Place::new("direct");
-    let directory = directory(&place);
+    let temp = TempDir::new("direct");
+    let directory = directory(&temp);
     if directory.access() != Access::Direct {
-        println!("skipped: no direct I/O here");
-        return;
+        return skip("needs a disk with direct I/O");
     }
     directory.create_journal(1, FILE_SIZE).unwrap();
     let file = directory.open_journal(1, FILE_SIZE).unwrap().remove(0);
@@ -182,25 +181,19 @@ fn direct_writes_are_visible_to_ring_and_blocking_reads() {
 }
 
 #[test]
-#[should_panic(expected = "a direct write is aligned")]
-fn a_direct_write_that_is_not_aligned_is_a_bug() {
-    let place = Place::new("unaligned");
-    let directory = directory(&place);
-    assert_eq!(
-        directory.access(),
-        Access::Direct,
-        "a direct write is aligned, where there is one"
-    );
+fn an_unaligned_direct_write_panics() {
+    let temp = TempDir::new("unaligned");
+    let directory = directory(&temp);
+    if directory.access() != Access::Direct {
+        return skip("needs a disk with direct I/O");
+    }
     directory.create_journal(1, FILE_SIZE).unwrap();
     let file = directory.open_journal(1, FILE_SIZE).unwrap().remove(0);
     let mut ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).unwrap();
-    ring.write(
-        Token(1),
-        &file,
-        0,
-        [Bytes::from_static(b"short")],
-        WriteMode::Plain,
-    );
+    let short = [Bytes::from_static(b"short")];
+    let write = AssertUnwindSafe(|| ring.write(Token(1), &file, 0, short, WriteMode::Plain));
+    let panic = catch_unwind(write).unwrap_err();
+    assert_eq!(panic.downcast_ref(), Some(&"a direct write is aligned"));
 }
 
 /// A sector for a segment that is not open.
@@ -230,37 +223,37 @@ fn store(directory: &Directory, segments: &[(u32, u32)], position: u64) -> Vec<u
 
 #[test]
 fn segments_are_found_again_in_order() {
-    let place = Place::new("segments");
-    let directory = directory(&place);
+    let temp = TempDir::new("segments");
+    let directory = directory(&temp);
     assert!(directory.segments(GroupId(3)).unwrap().is_empty());
     assert_eq!(
         store(&directory, &[(3, 12), (3, 0), (3, 1), (0, 5)], 0),
         [4096; 4]
     );
-    std::fs::write(place.0.join("log-3/segment-x"), b"not ours").unwrap();
+    std::fs::write(temp.0.join("log-3/segment-x"), b"not ours").unwrap();
     assert_eq!(directory.groups().unwrap(), [GroupId(0), GroupId(3)]);
     assert_eq!(directory.segments(GroupId(3)).unwrap(), [0, 1, 12]);
-    assert!(place.0.join("log-3/segment-00000012").exists());
+    assert!(temp.0.join("log-3/segment-00000012").exists());
     // An existing segment is not truncated.
     assert_eq!(store(&directory, &[(3, 12)], 4096), [8192]);
     for _ in 0..2 {
         directory.remove_segments(GroupId(3), 12).unwrap();
         assert_eq!(directory.segments(GroupId(3)).unwrap(), [12]);
     }
-    assert!(place.0.join("log-3/segment-x").exists());
+    assert!(temp.0.join("log-3/segment-x").exists());
     directory.remove_segments(GroupId(9), 4).unwrap();
     assert_eq!(directory.segments(GroupId(0)).unwrap(), [5]);
 }
 
 #[test]
 fn a_failed_write_does_not_fail_its_batch() {
-    let place = Place::new("together");
-    let directory = directory(&place);
+    let temp = TempDir::new("together");
+    let directory = directory(&temp);
     // Enough that they share a sync.
     let segments: Vec<(u32, u32)> = (0..80).map(|group| (group, 0)).collect();
     assert_eq!(store(&directory, &segments, 0), [4096; 80]);
     directory.sync_names().unwrap();
-    std::fs::write(place.0.join("log-99"), b"no directory").unwrap();
+    std::fs::write(temp.0.join("log-99"), b"no directory").unwrap();
     let writes = [7, 99, 8].map(|group| sector(group, 0, 4096));
     let stored = directory.store_together(writes.into());
     stored.synced.unwrap();
@@ -274,9 +267,9 @@ fn a_failed_write_does_not_fail_its_batch() {
 
 #[test]
 fn a_truncated_persist_record_is_recreated() {
-    let place = Place::new("persist");
-    let directory = directory(&place);
-    let path = place.0.join(PERSIST_FILE);
+    let temp = TempDir::new("persist");
+    let directory = directory(&temp);
+    let path = temp.0.join(PERSIST_FILE);
     for cut in [None, Some(0), Some(4096)] {
         if let Some(size) = cut {
             let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
@@ -289,9 +282,9 @@ fn a_truncated_persist_record_is_recreated() {
 }
 
 #[test]
-fn a_small_file_is_replaced_as_a_whole() {
-    let place = Place::new("small");
-    let directory = directory(&place);
+fn a_small_file_is_replaced_atomically() {
+    let temp = TempDir::new("small");
+    let directory = directory(&temp);
     directory
         .replace_small("identity", b"first and longer")
         .unwrap();
@@ -305,9 +298,9 @@ fn a_small_file_is_replaced_as_a_whole() {
 }
 
 #[test]
-fn a_calibration_chooses_by_what_it_measured_and_leaves_nothing() {
-    let place = Place::new("calibration");
-    let directory = directory(&place);
+fn calibration_chooses_by_measurement_and_leaves_no_file() {
+    let temp = TempDir::new("calibration");
+    let directory = directory(&temp);
     let calibration = directory.calibrate().unwrap();
     println!("{calibration}");
     let is_clearly_quicker = calibration.by_sync_median.0 * 5 <= calibration.durable_median.0 * 4;
@@ -316,7 +309,7 @@ fn a_calibration_chooses_by_what_it_measured_and_leaves_nothing() {
         is_clearly_quicker
     );
     assert!(calibration.durable_median.0 > 0);
-    assert!(!place.0.join("calibration").exists());
+    assert!(!temp.0.join("calibration").exists());
     let space = directory.space().unwrap();
     assert!(space.free_size > 0 && space.free_size <= space.total_size);
 }

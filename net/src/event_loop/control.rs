@@ -50,9 +50,9 @@ pub(crate) enum ShardEvent {
         term: Term,
         is_leader: bool,
     },
-    /// The node must stop for good, for this reason.
+    /// The node must stop permanently, for this reason.
     Excluded(String),
-    /// From the live page instead: fetch the recent elections of these nodes.
+    /// The live page requests the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Where and after when the write with this id was sent.
+    /// The connection that sent the write with this id, and the time of its handshake.
     pub(crate) fn origin(self, id: u64) -> Origin {
         Origin {
             id,

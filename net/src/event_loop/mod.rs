@@ -113,7 +113,7 @@ impl Job {
             9 => Self::Load(LoadId(number)),
             10 => Self::Write(Write::Pins),
             11 => Self::Write(Write::Persist),
-            kind => panic!("a token of kind {kind} was never given out"),
+            kind => panic!("unknown token kind {kind}"),
         }
     }
 }
@@ -397,7 +397,7 @@ impl EventLoop {
                 let (_, group, number) = self.segment_writes.swap_remove(at);
                 match result {
                     Ok(()) => Ok(Input::SegmentStored(write)),
-                    // The journal still holds the blocks; space freed lets the next try succeed.
+                    // The journal still holds the blocks; the write is retried once space is freed.
                     Err(IoError::DiskFull) => Ok(Input::SegmentRefused(write, Shortage::Space)),
                     Err(error) => {
                         let name = disk::segment_name(number);

@@ -96,14 +96,14 @@ impl Board {
         timeout: Duration,
         is_new: impl Fn(&Member) -> bool,
     ) -> Option<Arc<[Member]>> {
-        let has_news = |roster: &Roster| roster.members.iter().any(&is_new);
+        let has_changes = |roster: &Roster| roster.members.iter().any(&is_new);
         let (roster, _) = self
             .roster_changed
             .wait_timeout_while(lock(&self.roster), timeout, |it| {
-                !it.is_closed && !has_news(it)
+                !it.is_closed && !has_changes(it)
             })
             .unwrap_or_else(PoisonError::into_inner);
-        (!roster.is_closed || has_news(&roster)).then(|| roster.members.clone())
+        (!roster.is_closed || has_changes(&roster)).then(|| roster.members.clone())
     }
 
     /// The reply to a `MembersRequest`.

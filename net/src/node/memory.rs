@@ -91,7 +91,7 @@ mod tests {
         let fix = MemoryLock::Swappable.to_string();
         assert!(fix.contains("; fix: "), "{fix}");
         for lock in [MemoryLock::Locked, MemoryLock::NoSwap] {
-            assert!(!lock.to_string().contains("fix"), "nothing is to be done");
+            assert!(!lock.to_string().contains("fix"), "no fix is needed");
         }
     }
 }

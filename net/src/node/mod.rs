@@ -670,8 +670,8 @@ pub fn raise_descriptor_limit() {
 }
 
 /// Listens on the first of the node's own addresses that this machine has.
-fn listen(asked: Option<SocketAddr>, identity: &Identity) -> Result<Socket, StartError> {
-    if let Some(address) = asked {
+fn listen(requested: Option<SocketAddr>, identity: &Identity) -> Result<Socket, StartError> {
+    if let Some(address) = requested {
         return listen_on(address);
     }
     let unresolved = |error| StartError::Resolve {

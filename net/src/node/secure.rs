@@ -1,4 +1,4 @@
-//! A node's TLS settings, and the credentials that it lends to listeners beside it.
+//! A node's TLS settings, and the credentials that it shares with other listeners in its process.
 
 use super::{Node, NodeBuilder};
 use crate::client::ClientBuilder;

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_people_type_them() {
+    fn backend_names_are_parsed() {
         for backend in [IoBackend::Auto, IoBackend::IoUring, IoBackend::Epoll] {
             let name = backend.to_string();
             for text in [name.to_uppercase(), name.replace('_', "-"), name + " "] {

@@ -42,7 +42,7 @@ impl AlignedBuffer {
     /// If `size` is zero or the machine has no memory left.
     #[must_use]
     pub fn zeroed(size: usize) -> Self {
-        assert!(size > 0, "an aligned buffer holds something");
+        assert!(size > 0, "an aligned buffer is not empty");
         let size = size.next_multiple_of(SECTOR_SIZE);
         let layout = Self::layout(size);
         // SAFETY: the layout's size is not zero.
@@ -97,7 +97,7 @@ impl AsRef<[u8]> for AlignedBuffer {
 
 impl Drop for AlignedBuffer {
     fn drop(&mut self) {
-        // SAFETY: allocated in `zeroed` with this very layout, and freed only here.
+        // SAFETY: allocated in `zeroed` with the same layout, and freed only here.
         unsafe { dealloc(self.memory.as_ptr(), Self::layout(self.size)) };
     }
 }
@@ -196,10 +196,7 @@ impl Pool {
 
     /// Leases out buffer `id`, which the kernel took from the ring and filled with `size` bytes.
     pub(super) fn lease(self: &Rc<Self>, id: u16, size: u32) -> Lease {
-        assert!(
-            id < self.count,
-            "the kernel names a buffer the pool has not"
-        );
+        assert!(id < self.count, "the kernel returned an unknown buffer id");
         assert!(size <= self.size, "more bytes than the buffer holds");
         assert!(self.leased.get() < self.count, "more leases than buffers");
         self.leased.set(self.leased.get() + 1);
@@ -223,7 +220,10 @@ impl Pool {
     }
 
     fn give_back(&self, id: u16) {
-        assert!(self.leased.get() > 0, "a buffer came back that was not out");
+        assert!(
+            self.leased.get() > 0,
+            "a buffer was returned without a lease"
+        );
         let tail = self.tail.get();
         let entries = self.entries.as_mut_ptr().cast::<BufRingEntry>();
         // SAFETY: the index is below `count`, the number of entries allocated. The kernel does not
@@ -238,7 +238,7 @@ impl Pool {
         self.tail.set(tail.wrapping_add(1));
         self.leased.set(self.leased.get() - 1);
         // SAFETY: the tail lives in entry 0, is aligned to 2 bytes, and is only accessed as an
-        // atomic. Release: whoever sees the new tail sees the entry.
+        // atomic. Release: a reader that sees the new tail also sees the entry.
         unsafe {
             let tail = BufRingEntry::tail(entries).cast_mut();
             AtomicU16::from_ptr(tail).store(self.tail.get(), Ordering::Release);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "a buffer the pool has not")]
+    #[should_panic(expected = "an unknown buffer id")]
     fn a_buffer_of_another_pool_is_refused() {
         let _ = Pool::new(8, 64).lease(8, 1);
     }

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_means_what_its_family_says() {
+    fn an_errno_is_interpreted_by_operation() {
         let table = [
             (Family::Receive, libc::ENOBUFS, IoError::NoBuffers),
             (Family::Send, libc::ENOBUFS, IoError::NoMemory),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_says_something() {
+    fn every_error_has_a_message() {
         assert!(IoError::Other(libc::ELOOP).to_string().contains("os error"));
         assert!(IoError::DiskFull.to_string().contains("full"));
         assert!(IoError::Reset.is_peers() && !IoError::Device.is_peers());

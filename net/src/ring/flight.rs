@@ -25,7 +25,7 @@ impl OperationId {
 
     pub(super) fn of(user_data: u64) -> Self {
         let [slot, generation] = [user_data & 0xffff_ffff, user_data >> 32]
-            .map(|half| u32::try_from(half).expect("half of a u64"));
+            .map(|half| u32::try_from(half).expect("32 bits of the user data"));
         Self { slot, generation }
     }
 }
@@ -61,7 +61,7 @@ impl Flights {
         });
         if let Some(slot) = self.free.pop() {
             let at = &mut self.slots[slot as usize];
-            assert!(at.flight.is_none(), "a free slot is free");
+            assert!(at.flight.is_none(), "a slot on the free list is empty");
             at.flight = flight;
             return OperationId {
                 slot,
@@ -70,7 +70,7 @@ impl Flights {
         }
         assert!(
             self.slots.len() < FLIGHT_COUNT_MAX,
-            "operations in flight without bound"
+            "too many operations in flight"
         );
         let slot = u32::try_from(self.slots.len()).expect("bounded by FLIGHT_COUNT_MAX");
         self.slots.push(Slot {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_used_again_has_another_name() {
+    fn a_reused_slot_gets_a_new_id() {
         let mut flights = Flights::default();
         let first = flights.insert(Token(1), operation());
         assert_eq!(OperationId::of(first.user_data()), first);

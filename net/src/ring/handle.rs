@@ -297,11 +297,11 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_socket_is_as_its_listener() {
+    fn an_accepted_socket_inherits_the_listeners_options() {
         let listener = Socket::listen(([127, 0, 0, 1], 0).into()).expect("a port");
         let address = listener.local_address().expect("bound");
         let caller = std::net::TcpStream::connect(address).expect("it listens");
-        let accepted = rustix::net::accept(&listener).expect("somebody called");
+        let accepted = rustix::net::accept(&listener).expect("a connection is pending");
         assert_eq!(sockopt::tcp_nodelay(&accepted), Ok(true));
         assert_eq!(sockopt::tcp_user_timeout(&accepted), Ok(CALLER_SILENCE_MS));
         assert_eq!(sockopt::socket_keepalive(&accepted), Ok(true));

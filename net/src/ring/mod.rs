@@ -61,7 +61,7 @@ use flight::Flights;
 use op::{Operation, ReceiveMode, Step};
 use regions::Regions;
 use vectored::Vectored;
-use waker::Alarm;
+use waker::WakeState;
 
 /// Maximum number of `Vectored` lists cached for reuse by sends and writes.
 const SPARE_COUNT_MAX: usize = 64;
@@ -70,7 +70,7 @@ const SPARE_COUNT_MAX: usize = 64;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Polls of the completion queue between two clock reads while spinning.
-const LOOK_COUNT: u32 = 32;
+const POLL_COUNT: u32 = 32;
 
 /// Interval between `sched_yield` calls while spinning.
 const YIELD_NS: u64 = 2_000;
@@ -117,8 +117,7 @@ pub struct RingOptions {
 }
 
 impl Default for RingOptions {
-    /// 4 MiB of receive buffers, each of the largest size at which multishot receive is still a
-    /// gain.
+    /// 4 MiB of receive buffers. With larger buffers, multishot receive would not be faster.
     fn default() -> Self {
         Self {
             setup: RingSetup {
@@ -144,11 +143,11 @@ pub struct Ring {
     pool: Rc<Pool>,
     /// One buffer per receive, used without `Lever::SharedReceiveBuffers`.
     own_buffers: Vec<Rc<Pool>>,
-    alarm: Arc<Alarm>,
+    wake_state: Arc<WakeState>,
     spin: Spin,
     #[expect(
         clippy::vec_box,
-        reason = "they keep their address when they move in and out"
+        reason = "boxed lists keep their address when they move"
     )]
     spare: Vec<Box<Vectored>>,
     drained: Vec<RawCompletion>,
@@ -179,7 +178,7 @@ impl Ring {
             (Engine::Epoll(_), mode) if mode != SpinMode::Always => SpinMode::Never,
             (_, mode) => mode,
         };
-        let alarm = Alarm::new().map_err(|errno| {
+        let wake_state = WakeState::new().map_err(|errno| {
             let error = std::io::Error::from_raw_os_error(errno.raw_os_error());
             RingError::of("creating an eventfd", &error)
         })?;
@@ -188,7 +187,7 @@ impl Ring {
             flights: Flights::default(),
             pool,
             own_buffers: Vec::new(),
-            alarm: Arc::clone(&alarm),
+            wake_state: Arc::clone(&wake_state),
             spin: Spin::new(spin),
             spare: Vec::new(),
             drained: Vec::new(),
@@ -196,7 +195,7 @@ impl Ring {
             thread: PhantomData,
         };
         ring.expect_regions();
-        ring.launch(Token::WAKER, Operation::Alarm { alarm });
+        ring.launch(Token::WAKER, Operation::WakeState { wake_state });
         Ok(ring)
     }
 
@@ -209,7 +208,7 @@ impl Ring {
     /// Returns a handle with which another thread can wake this ring.
     #[must_use]
     pub fn waker(&self) -> Waker {
-        self.alarm.waker()
+        self.wake_state.waker()
     }
 
     /// Number of operations whose last completion has not been delivered.
@@ -264,84 +263,84 @@ impl Ring {
 
     /// Submits, and returns once something can be collected or `timeout` is over.
     fn wait(&mut self, now: Nanos, timeout: Option<Duration>) -> Result<(), RingError> {
-        if timeout == Some(Duration::ZERO) || self.has_news() {
+        if timeout == Some(Duration::ZERO) || self.has_events() {
             return self.submit();
         }
         let mut timeout = timeout;
         let span_ns = self.spin.next_span(now);
         if span_ns > 0 {
             self.submit()?;
-            if self.look(now, span_ns, timeout)? {
+            if self.spin_poll(now, span_ns, timeout)? {
                 return Ok(());
             }
             timeout = timeout.map(|timeout| timeout.saturating_sub(span(now, clock::now())));
         }
-        if !self.alarm.fall_asleep() {
+        if !self.wake_state.prepare_sleep() {
             return self.submit();
         }
         self.engine.submit_and_wait(1, timeout)
     }
 
-    fn has_news(&self) -> bool {
-        self.alarm.is_notified() || self.engine.ready() > 0
+    fn has_events(&self) -> bool {
+        self.wake_state.is_notified() || self.engine.ready() > 0
     }
 
     /// Spins for at most `span_ns` and `timeout`. Returns whether a completion or wake-up arrived.
-    fn look(
+    fn spin_poll(
         &mut self,
         started: Nanos,
         span_ns: u64,
         timeout: Option<Duration>,
     ) -> Result<bool, RingError> {
         let limit_ns = timeout.map_or(u64::MAX, nanos).min(span_ns);
-        let mut offered_at = started;
+        let mut yielded_at = started;
         // If the last completion came from a thread on this core, yield first so that it can run
         // again.
-        let mut offers = self.spin.offers_first();
+        let mut yields = self.spin.offers_first();
         let (end, now) = loop {
-            if offers {
+            if yields {
                 let before = clock::now();
                 rustix::thread::sched_yield();
-                offered_at = clock::now();
-                let taken = offered_at.since(before).0;
-                let news = self.has_taskrun_news()?;
-                if news && taken > HANDED_NS {
-                    break (SpinEnd::Handed, offered_at);
+                yielded_at = clock::now();
+                let taken = yielded_at.since(before).0;
+                let events = self.has_events_after_task_work()?;
+                if events && taken > HANDED_NS {
+                    break (SpinEnd::Handed, yielded_at);
                 }
-                if !news && taken > CONTENDED_NS && span_ns != u64::MAX {
-                    break (SpinEnd::Contended, offered_at);
+                if !events && taken > CONTENDED_NS && span_ns != u64::MAX {
+                    break (SpinEnd::Contended, yielded_at);
                 }
             }
-            for _ in 0..LOOK_COUNT {
-                if self.has_taskrun_news()? {
+            for _ in 0..POLL_COUNT {
+                if self.has_events_after_task_work()? {
                     break;
                 }
                 std::hint::spin_loop();
             }
             let now = clock::now();
-            if self.has_news() {
+            if self.has_events() {
                 break (SpinEnd::Hit, now);
             }
             if now.since(started).0 >= limit_ns {
                 break (SpinEnd::Miss, now);
             }
-            offers = now.since(offered_at).0 >= YIELD_NS;
+            yields = now.since(yielded_at).0 >= YIELD_NS;
         };
         self.spin.learn(end, now.since(started).0, now);
         Ok(matches!(end, SpinEnd::Hit | SpinEnd::Handed))
     }
 
-    /// Like `has_news`, but first runs the kernel's pending task work. Makes a system call only if
+    /// Like `has_events`, but first runs the kernel's pending task work. Makes a system call only if
     /// there is any.
-    fn has_taskrun_news(&mut self) -> Result<bool, RingError> {
+    fn has_events_after_task_work(&mut self) -> Result<bool, RingError> {
         if self.engine.has_taskrun() {
             self.engine.submit_and_wait(0, None)?;
         }
-        Ok(self.has_news())
+        Ok(self.has_events())
     }
 
     fn collect(&mut self, completions: &mut Vec<Completion>) {
-        if self.alarm.take() {
+        if self.wake_state.take() {
             let result = Ok(Outcome::Woken);
             completions.push(Completion {
                 token: Token::WAKER,
@@ -374,8 +373,8 @@ impl Ring {
         };
         let token = flight.token;
         let step = match &mut flight.operation {
-            Operation::Accept { .. } => op::step_shots(raw.more, accepted(raw.result)),
-            Operation::Receive { .. } => op::step_shots(raw.more, received(raw.result, lease)),
+            Operation::Accept { .. } => op::step_multishot(raw.more, accepted(raw.result)),
+            Operation::Receive { .. } => op::step_multishot(raw.more, received(raw.result, lease)),
             operation => operation.step(raw.result, raw.more, flight.cancelled),
         };
         match step {
@@ -422,10 +421,7 @@ impl Ring {
 
     /// Queues an operation's next entry. The kernel must not be working on the operation.
     fn push(&mut self, id: OperationId) {
-        let flight = self
-            .flights
-            .find(id)
-            .expect("only what is in flight is pushed");
+        let flight = self.flights.find(id).expect("the operation is in flight");
         // SAFETY: what the entry points to is owned by the operation, on the heap, and its
         // descriptor by a handle in it. The operation stays in `flights`, unchanged, until the
         // completion of this entry is drained: only `finish` removes, on the last completion, and
@@ -477,7 +473,7 @@ fn received(result: i32, lease: Option<Lease>) -> Result<Outcome, IoError> {
     match (op::count(Family::Receive, result)?, lease) {
         (0, _) => Ok(Outcome::Ended),
         (_, Some(lease)) => Ok(Outcome::Received(lease)),
-        (_, None) => unreachable!("bytes received into no buffer"),
+        (_, None) => unreachable!("a receive completed without a buffer"),
     }
 }
 

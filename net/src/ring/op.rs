@@ -17,7 +17,7 @@ use super::errno::{Family, IoError};
 use super::handle::{File, Socket};
 use super::uring::BUFFER_GROUP;
 use super::vectored::Vectored;
-use super::waker::Alarm;
+use super::waker::WakeState;
 
 /// What the completion of a write guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,8 +123,8 @@ pub(super) enum Operation {
     Cancel {
         what: Cancelled,
     },
-    Alarm {
-        alarm: Arc<Alarm>,
+    WakeState {
+        wake_state: Arc<WakeState>,
     },
 }
 
@@ -134,7 +134,7 @@ pub(super) enum ReceiveMode {
     Multishot,
     /// To a shared buffer, once.
     Once,
-    /// To a buffer that is this receive's alone, once.
+    /// To a private buffer, once.
     OnceIntoOwn(Rc<Pool>),
 }
 
@@ -201,9 +201,9 @@ impl Operation {
             Self::Sync { file } => sync_entry(file),
             Self::Read(read) => read.entry(),
             Self::Cancel { what } => opcode::AsyncCancel2::new(what.builder()).build(),
-            Self::Alarm { alarm } => {
+            Self::WakeState { wake_state } => {
                 let events = u32::from(libc::POLLIN.unsigned_abs());
-                opcode::PollAdd::new(Fd(alarm.eventfd().as_raw_fd()), events)
+                opcode::PollAdd::new(Fd(wake_state.eventfd().as_raw_fd()), events)
                     .multi(true)
                     .build()
             }
@@ -215,12 +215,12 @@ impl Operation {
         let cancelled = cancelled || self.socket().is_some_and(Socket::is_closing);
         match self {
             Self::Accept { .. } | Self::Receive { .. } => {
-                unreachable!("the ring takes what came with these: sockets and leases")
+                unreachable!("the ring itself handles accepted sockets and received buffers")
             }
             Self::Cancel { .. } => Step::Quiet,
-            Self::Alarm { .. } if more => Step::Wait,
-            Self::Alarm { .. } if cancelled => Step::Quiet,
-            Self::Alarm { .. } => Step::Again,
+            Self::WakeState { .. } if more => Step::Wait,
+            Self::WakeState { .. } if cancelled => Step::Quiet,
+            Self::WakeState { .. } => Step::Again,
             Self::Connect { .. } => {
                 Step::Done(count(Family::Connect, result).map(|_| Outcome::Connected))
             }
@@ -250,7 +250,7 @@ impl Operation {
 
     /// Whether a caller started this operation, as opposed to the ring itself.
     pub(super) fn is_callers(&self) -> bool {
-        !matches!(self, Self::Cancel { .. } | Self::Alarm { .. })
+        !matches!(self, Self::Cancel { .. } | Self::WakeState { .. })
     }
 
     /// Takes the buffer list of a finished send or write, for reuse.
@@ -263,7 +263,7 @@ impl Operation {
 }
 
 /// The step after a completion of an accept or receive, which may be multishot.
-pub(super) fn step_shots(more: bool, result: Result<Outcome, IoError>) -> Step {
+pub(super) fn step_multishot(more: bool, result: Result<Outcome, IoError>) -> Step {
     match more {
         true => Step::More(result),
         false => Step::Done(result),

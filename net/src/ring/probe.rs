@@ -129,8 +129,8 @@ impl Probe {
         self.levers.push((lever, state));
     }
 
-    /// Marks a lever that was recorded as used as unused.
-    pub(super) fn give_up(&mut self, lever: Lever, why: String) {
+    /// Records that a lever is not used after all.
+    pub(super) fn disable(&mut self, lever: Lever, why: String) {
         self.levers.retain(|(at, _)| *at != lever);
         self.note(lever, Use::Unused(why));
     }
@@ -267,7 +267,7 @@ pub struct RingSetup {
 
 /// Creates an io_uring with every setup flag that the kernel accepts, and checks for required
 /// features.
-pub(super) fn set_up(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
+pub(super) fn create(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     assert!(setup.submission_count.is_power_of_two() && setup.completion_count.is_power_of_two());
     assert!(setup.completion_count >= setup.submission_count);
     let mut probe = Probe {
@@ -315,7 +315,7 @@ pub(super) fn set_up(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     }
     probe.submission_count = uring.params().sq_entries();
     probe.completion_count = uring.params().cq_entries();
-    check_needs(&uring)?;
+    check_requirements(&uring)?;
     Ok((uring, probe))
 }
 
@@ -342,7 +342,7 @@ fn build(setup: &RingSetup, flags: &[Lever]) -> io::Result<IoUring> {
 }
 
 /// Checks that the kernel supports all required operations and features.
-fn check_needs(uring: &IoUring) -> Result<(), RingError> {
+fn check_requirements(uring: &IoUring) -> Result<(), RingError> {
     let mut known = io_uring::Probe::new();
     uring
         .submitter()
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn errnos_are_told_apart() {
+    fn setup_errnos_are_classified() {
         let of = |errno| RingError::of("setup", &io::Error::from_raw_os_error(errno));
         assert!(matches!(of(libc::EPERM), RingError::Forbidden { .. }));
         assert_eq!(of(libc::ENOSYS), RingError::Missing);

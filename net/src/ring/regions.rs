@@ -34,7 +34,7 @@ impl Ring {
             && engine.probe().uses(Lever::RegisteredBuffers)
             && let Err(error) = engine.expect_regions(REGION_COUNT_MAX)
         {
-            engine.give_up(Lever::RegisteredBuffers, &error);
+            engine.disable(Lever::RegisteredBuffers, &error);
         }
     }
 
@@ -67,7 +67,7 @@ impl Ring {
                 self.regions.list.push(region);
                 None
             }
-            Err(error) => Some(engine.give_up(Lever::RegisteredBuffers, &error)),
+            Err(error) => Some(engine.disable(Lever::RegisteredBuffers, &error)),
         }
     }
 }

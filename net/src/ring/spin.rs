@@ -42,7 +42,7 @@ const QUIET_SHARE: u64 = 64;
 const WHOLE: u32 = 1024;
 
 /// Each consecutive failed trial doubles the credit needed for the next, at most this many times.
-const PRICE_SHIFT_MAX: u32 = 6;
+const FAILED_TRIAL_COUNT_MAX: u32 = 6;
 
 /// Minimum adaptive spin. A shorter one would end before another core could reply.
 const SPAN_NS_MIN: u64 = 4_000;
@@ -86,11 +86,11 @@ pub struct Spin {
     /// Moving average of hits among spins, 0..=WHOLE.
     hit_share: u32,
     /// Moving average of the time a hit took.
-    reach_ns: u64,
+    hit_delay_ns: u64,
     /// Remaining budget for misses, in nanoseconds.
     credit_ns: u64,
-    /// Failed trials in a row, up to `PRICE_SHIFT_MAX`.
-    price_shift: u32,
+    /// Failed trials in a row, up to `FAILED_TRIAL_COUNT_MAX`.
+    failed_trial_count: u32,
     accrued_at: Option<Nanos>,
     /// The last spin ended with `SpinEnd::Handed`.
     offers_first: bool,
@@ -111,9 +111,9 @@ impl Spin {
             mode,
             limit_ns,
             hit_share: 0,
-            reach_ns: limit_ns,
+            hit_delay_ns: limit_ns,
             credit_ns: limit_ns,
-            price_shift: 0,
+            failed_trial_count: 0,
             accrued_at: None,
             offers_first: false,
             quiet_until: Nanos(0),
@@ -133,12 +133,12 @@ impl Spin {
         let (span, price) = if self.hit_share >= WHOLE / 2 {
             let span_min = SPAN_NS_MIN.min(self.limit_ns);
             let span = self
-                .reach_ns
+                .hit_delay_ns
                 .saturating_mul(3)
                 .clamp(span_min, self.limit_ns);
             (span, span)
         } else {
-            (self.limit_ns, self.limit_ns << self.price_shift)
+            (self.limit_ns, self.limit_ns << self.failed_trial_count)
         };
         if self.credit_ns >= price { span } else { 0 }
     }
@@ -158,12 +158,13 @@ impl Spin {
             // A hit after the spin limit means that the thread was descheduled: treat it as
             // contention.
             SpinEnd::Hit | SpinEnd::Handed if spent_ns > self.limit_ns => {
-                self.fall_quiet(spent_ns, now);
+                self.pause(spent_ns, now);
             }
             SpinEnd::Hit | SpinEnd::Handed => {
                 self.hit_share += (WHOLE - self.hit_share) / 4;
-                self.reach_ns = (self.reach_ns.saturating_mul(7) / 8).saturating_add(spent_ns / 8);
-                self.price_shift = 0;
+                self.hit_delay_ns =
+                    (self.hit_delay_ns.saturating_mul(7) / 8).saturating_add(spent_ns / 8);
+                self.failed_trial_count = 0;
                 self.earn(SLEEP_NS);
             }
             SpinEnd::Miss => {
@@ -172,17 +173,18 @@ impl Spin {
                 } else {
                     // A failed trial uses up all credit and doubles the credit needed for the next.
                     self.credit_ns = 0;
-                    self.reach_ns = self.limit_ns;
-                    self.price_shift = (self.price_shift + 1).min(PRICE_SHIFT_MAX);
+                    self.hit_delay_ns = self.limit_ns;
+                    self.failed_trial_count =
+                        (self.failed_trial_count + 1).min(FAILED_TRIAL_COUNT_MAX);
                 }
                 self.hit_share -= self.hit_share / 4;
             }
-            SpinEnd::Contended => self.fall_quiet(spent_ns, now),
+            SpinEnd::Contended => self.pause(spent_ns, now),
         }
         assert!(self.hit_share <= WHOLE);
     }
 
-    fn fall_quiet(&mut self, spent_ns: u64, now: Nanos) {
+    fn pause(&mut self, spent_ns: u64, now: Nanos) {
         self.quiet_until = now.after(Nanos(spent_ns.saturating_mul(QUIET_SHARE)));
     }
 
@@ -193,7 +195,7 @@ impl Spin {
     }
 
     fn earn(&mut self, credit_ns: u64) {
-        let credit_ns_max = self.limit_ns << PRICE_SHIFT_MAX;
+        let credit_ns_max = self.limit_ns << FAILED_TRIAL_COUNT_MAX;
         self.credit_ns = self.credit_ns.saturating_add(credit_ns).min(credit_ns_max);
     }
 }
@@ -202,17 +204,17 @@ impl Spin {
 mod tests {
     use super::*;
 
-    /// Simulates waits of `answer_ns` each, with `gap_ns` of work between them. Returns the number
+    /// Simulates waits of `reply_ns` each, with `gap_ns` of work between them. Returns the number
     /// of sleeps and the nanoseconds spent on misses.
-    fn run(spin: &mut Spin, waits: u32, answer_ns: u64, gap_ns: u64) -> (u32, u64) {
+    fn run(spin: &mut Spin, waits: u32, reply_ns: u64, gap_ns: u64) -> (u32, u64) {
         let mut now = Nanos(spin.accrued_at.map_or(1, |at| at.0));
         let mut sleeps = 0;
         let mut wasted = 0;
         for _ in 0..waits {
             now = now.after(Nanos(gap_ns));
             let span = spin.next_span(now);
-            if span > answer_ns {
-                spin.learn(SpinEnd::Hit, answer_ns, now.after(Nanos(answer_ns)));
+            if span > reply_ns {
+                spin.learn(SpinEnd::Hit, reply_ns, now.after(Nanos(reply_ns)));
             } else {
                 sleeps += 1;
                 if span > 0 {
@@ -220,13 +222,13 @@ mod tests {
                     spin.learn(SpinEnd::Miss, span, now.after(Nanos(span)));
                 }
             }
-            now = now.after(Nanos(answer_ns.max(span)));
+            now = now.after(Nanos(reply_ns.max(span)));
         }
         (sleeps, wasted)
     }
 
     #[test]
-    fn quick_answers_are_spun_for_and_the_span_follows_them() {
+    fn the_spin_adapts_to_quick_replies() {
         let mut spin = Spin::new(SpinMode::default());
         let (sleeps, _) = run(&mut spin, 1_000, 8_000, 5_000);
         assert!(sleeps < 50, "{sleeps} sleeps");
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_when_quick_answers_do() {
+    fn spinning_resumes_when_replies_become_quick() {
         let mut spin = Spin::new(SpinMode::default());
         run(&mut spin, 10_000, 1_000_000, 1_000);
         let (sleeps, _) = run(&mut spin, 20_000, 10_000, 5_000);
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn contention_ends_spinning_for_as_long_as_it_cost() {
+    fn contention_pauses_spinning_in_proportion_to_the_time_lost() {
         let mut spin = Spin::new(SpinMode::default());
         run(&mut spin, 1_000, 8_000, 5_000);
         let mut now = spin.accrued_at.unwrap();
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn news_that_come_with_a_late_return_count_as_contention() {
+    fn a_late_hit_counts_as_contention() {
         let mut spin = Spin::new(SpinMode::default());
         run(&mut spin, 1_000, 8_000, 5_000);
         let now = spin.accrued_at.unwrap();
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_extremes_do_not_learn() {
+    fn the_fixed_modes_do_not_adapt() {
         let mut never = Spin::new(SpinMode::Never);
         let mut always = Spin::new(SpinMode::Always);
         assert_eq!(never.next_span(Nanos(1)), 0);

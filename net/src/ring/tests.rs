@@ -84,10 +84,10 @@ impl Drop for Counted {
 }
 
 #[test]
-fn the_probe_says_what_is_used_and_why_not() {
+fn the_probe_explains_unused_optimisations() {
     let ring = ring();
     if let Some(cause) = ring.probe().fallback_cause() {
-        return println!("skipped: {cause}");
+        return crate::skip::skip(format!("needs io_uring: {cause}"));
     }
     let text = ring.probe().to_string();
     assert_eq!(ring.probe().levers().count(), Lever::ALL.len(), "{text}");
@@ -122,7 +122,7 @@ fn the_probe_says_what_is_used_and_why_not() {
 }
 
 #[test]
-fn a_ring_without_any_lever_works() {
+fn a_ring_works_without_optimisations() {
     let setup = RingSetup {
         without: Lever::ALL.to_vec(),
         ..RingOptions::default().setup
@@ -184,7 +184,7 @@ fn a_waker_ends_a_sleep_from_another_thread() {
 }
 
 #[test]
-fn a_wait_with_nothing_to_come_ends_with_its_timeout() {
+fn an_idle_wait_times_out() {
     for spin in [SpinMode::Never, SpinMode::default(), SpinMode::Always] {
         let mut ring = open(&RingOptions {
             spin,

@@ -14,7 +14,7 @@ use ringwood_core::log::arena::Region;
 
 use super::backend::RawCompletion;
 use super::buffer::Pool;
-use super::probe::{Lever, Probe, RingError, RingSetup, Use, set_up};
+use super::probe::{Lever, Probe, RingError, RingSetup, Use, create};
 
 /// The buffer ring's group number: there is one per ring.
 pub(super) const BUFFER_GROUP: u16 = 0;
@@ -31,7 +31,7 @@ pub(super) struct Engine {
 
 impl Engine {
     pub(super) fn new(setup: &RingSetup) -> Result<Self, RingError> {
-        let (uring, mut probe) = set_up(setup)?;
+        let (uring, mut probe) = create(setup)?;
         for lever in &Lever::ALL[Lever::SETUP_COUNT..] {
             let lacks = |other| !probe.uses(other);
             let state = if setup.without.contains(lever) {
@@ -59,12 +59,12 @@ impl Engine {
     }
 
     /// Marks `lever` as unused from now on, and returns the reason as text.
-    pub(super) fn give_up(&mut self, lever: Lever, why: &io::Error) -> String {
+    pub(super) fn disable(&mut self, lever: Lever, why: &io::Error) -> String {
         let why = match why.raw_os_error() {
             Some(libc::ENOMEM) => "the locked memory limit is reached (ulimit -l)".to_owned(),
             _ => why.to_string(),
         };
-        self.probe.give_up(lever, why.clone());
+        self.probe.disable(lever, why.clone());
         why
     }
 

@@ -113,7 +113,7 @@ impl Vectored {
         self.done += count as u64;
         assert!(
             self.done <= self.size,
-            "the kernel took more than there was"
+            "the kernel reported more bytes than were submitted"
         );
     }
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_count_is_continued_where_it_ended() {
+    fn a_short_transfer_resumes_where_it_ended() {
         let mut data = Vectored::new();
         let parts = ["abc", "", "defgh", "i"].map(|part| Bytes::from_static(part.as_bytes()));
         data.load(parts.clone());
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_goes_in_windows() {
+    fn a_long_list_takes_several_submissions() {
         let mut data = Vectored::new();
         data.load((0..3000).map(|_| Bytes::from_static(b"xy")));
         assert_eq!(window(&mut data).len(), WINDOW_COUNT_MAX);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cleared_is_let_go() {
+    fn clearing_drops_the_buffers() {
         let mut data = Vectored::new();
         let part = Bytes::from(vec![1; 10]);
         data.load([part.clone()]);

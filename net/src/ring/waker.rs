@@ -26,16 +26,16 @@ const NOTIFIED: u8 = 2;
 /// Wakes its ring from any thread. Wake-ups that arrive before the ring checks are coalesced.
 #[derive(Clone, Debug)]
 pub struct Waker {
-    alarm: Arc<Alarm>,
+    wake_state: Arc<WakeState>,
 }
 
 impl Waker {
     /// Wakes the ring. Memory writes before this call are visible to the ring's thread when it gets
     /// `Outcome::Woken`. Harmless if the ring has been dropped.
     pub fn wake(&self) {
-        if self.alarm.state.swap(NOTIFIED, Ordering::AcqRel) == ASLEEP {
-            // It cannot fail: the counter, never read, holds 2^64 - 2 wake-ups.
-            let written = rustix::io::write(&self.alarm.eventfd, &1u64.to_ne_bytes());
+        if self.wake_state.state.swap(NOTIFIED, Ordering::AcqRel) == ASLEEP {
+            // This cannot fail: the counter is never read, but overflows only after 2^64 - 2 wake-ups.
+            let written = rustix::io::write(&self.wake_state.eventfd, &1u64.to_ne_bytes());
             debug_assert_eq!(written, Ok(8));
         }
     }
@@ -43,12 +43,12 @@ impl Waker {
 
 /// The state shared by a ring and its wakers.
 #[derive(Debug)]
-pub(super) struct Alarm {
+pub(super) struct WakeState {
     state: AtomicU8,
     eventfd: OwnedFd,
 }
 
-impl Alarm {
+impl WakeState {
     pub(super) fn new() -> Result<Arc<Self>, Errno> {
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         Ok(Arc::new(Self {
@@ -59,7 +59,7 @@ impl Alarm {
 
     pub(super) fn waker(self: &Arc<Self>) -> Waker {
         Waker {
-            alarm: Arc::clone(self),
+            wake_state: Arc::clone(self),
         }
     }
 
@@ -74,7 +74,7 @@ impl Alarm {
 
     /// Marks the ring as asleep, so that wakers write the eventfd. Returns false if a wake-up is
     /// already pending; the ring must then not sleep.
-    pub(super) fn fall_asleep(&self) -> bool {
+    pub(super) fn prepare_sleep(&self) -> bool {
         self.state
             .compare_exchange(AWAKE, ASLEEP, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
@@ -93,16 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wake_up_before_sleep_prevents_it_and_many_are_one() {
-        let alarm = Alarm::new().unwrap();
-        let waker = alarm.waker();
-        assert!(!alarm.take());
+    fn wake_ups_are_coalesced_and_prevent_sleep() {
+        let wake_state = WakeState::new().unwrap();
+        let waker = wake_state.waker();
+        assert!(!wake_state.take());
         waker.wake();
         waker.clone().wake();
-        assert!(alarm.is_notified() && !alarm.fall_asleep());
-        assert!(alarm.take() && !alarm.take());
-        assert!(alarm.fall_asleep());
+        assert!(wake_state.is_notified() && !wake_state.prepare_sleep());
+        assert!(wake_state.take() && !wake_state.take());
+        assert!(wake_state.prepare_sleep());
         waker.wake();
-        assert!(alarm.take() && !alarm.is_notified());
+        assert!(wake_state.take() && !wake_state.is_notified());
     }
 }

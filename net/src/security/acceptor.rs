@@ -37,7 +37,7 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// How often the thread checks whether the node has failed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The end of a certificate is announced this long before, or in the last fifth of a shorter life.
+/// Warnings start this long before a certificate expires, or in the last fifth of a shorter validity.
 const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 

@@ -164,8 +164,8 @@ impl Connections {
         let result = route(connection, &self.guard, effects);
         self.budget.reserve(connection);
         let phase = connection.timeouts.phase();
-        let is_known_now = phase != Phase::Handshake && self.handshaking.remove(&id);
-        if is_known_now && phase == Phase::Client {
+        let has_finished_handshake = phase != Phase::Handshake && self.handshaking.remove(&id);
+        if has_finished_handshake && phase == Phase::Client {
             self.clients.insert(id);
         }
         Some(result)
@@ -193,21 +193,22 @@ impl Connections {
         }
         // A burst of requests gets `Busy`, but does not make the client a slow reader.
         let queued = connection.outbox.size();
-        let is_too_much = queued > 0 && queued + frame.size() > CONNECTION_QUEUE_SIZE_MAX;
+        let is_queue_full = queued > 0 && queued + frame.size() > CONNECTION_QUEUE_SIZE_MAX;
         let quarters = if queued > SMALL_SIZE { 2 } else { 4 };
         let is_over_budget =
             queued + frame.size() > SMALL_SIZE && !self.budget.fits(frame.size(), quarters);
         // Large replies that cannot be put off, such as statuses, must not pile up either.
-        let is_hoarding =
+        let is_piling_up =
             or_busy.is_none() && queued.min(frame.size()) > SMALL_SIZE && !self.budget.fits(0, 4);
-        match or_busy.filter(|_| is_too_much || is_over_budget) {
+        match or_busy.filter(|_| is_queue_full || is_over_budget) {
             Some(busy) => connection.outbox.push(busy()),
             None => connection.outbox.push(frame),
         }
         self.budget.charge(connection);
         let outbox = &connection.outbox;
         let is_stuck = outbox.is_sending_since(now, READER_PATIENCE);
-        let is_slow = is_hoarding || is_too_much && (is_stuck || outbox.size() > QUEUE_SIZE_FULL);
+        let is_slow =
+            is_piling_up || is_queue_full && (is_stuck || outbox.size() > QUEUE_SIZE_FULL);
         // Report only once, so that queueing the refusal does not trigger another.
         is_slow && !std::mem::replace(&mut connection.is_slow, is_slow)
     }
@@ -446,7 +447,10 @@ mod tests {
         }
         let late = in_time.after(Nanos(1));
         assert!(answer(&mut connections, late, id, 64));
-        assert!(!answer(&mut connections, late, id, 64), "it is told once");
+        assert!(
+            !answer(&mut connections, late, id, 64),
+            "a slow reader is reported once"
+        );
     }
 
     #[test]

@@ -139,7 +139,7 @@ mod tests {
                 names.take(),
                 Some((NodeId(2), expected.into_iter().map(at).collect()))
             );
-            assert!(names.pending.is_empty(), "one question, one answer");
+            assert!(names.pending.is_empty(), "each lookup has one result");
         }
     }
 }

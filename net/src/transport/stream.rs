@@ -107,10 +107,7 @@ impl Outbox {
     }
 
     fn whole(&mut self, bytes: Bytes) -> Slice {
-        assert!(
-            !bytes.is_empty(),
-            "an empty slice would never be seen to leave"
-        );
+        assert!(!bytes.is_empty(), "an empty slice cannot be sent");
         self.size += bytes.len();
         Slice {
             bytes,
@@ -233,7 +230,7 @@ mod tests {
         outbox.push_bytes(Bytes::from_static(b"three"));
         let mut second = Vec::new();
         outbox.take_batch(Nanos(2), &mut second);
-        assert!(second.is_empty(), "two sends of one socket could mix");
+        assert!(second.is_empty(), "only one send is in flight");
         outbox.on_sent();
         assert_eq!(outbox.size(), 5);
         outbox.take_batch(Nanos(2), &mut second);
@@ -243,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_begins_with_what_was_pushed_to_its_front() {
+    fn the_handshake_is_sent_before_queued_frames() {
         let mut outbox = Outbox::new();
         outbox.push_bytes(Bytes::from_static(b"waited"));
         outbox.push_first(Bytes::from_static(b"hello"));
@@ -270,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_leaves_whole_frames_behind() {
+    fn dropping_unsent_frames_keeps_the_one_in_progress() {
         let frame = |count: usize| Outgoing {
             head: Bytes::from_static(b"head"),
             payload: InlineVec::from_elem(Bytes::from_static(b"slice"), count),
@@ -286,7 +283,7 @@ mod tests {
         outbox.on_sent();
         batch.clear();
         outbox.take_batch(Nanos(2), &mut batch);
-        assert_eq!(batch, ["slice", "why"], "the rest of the frame under way");
+        assert_eq!(batch, ["slice", "why"], "the rest of the frame in progress");
         outbox.on_sent();
         assert!(outbox.is_empty());
         outbox.push(frame(1));

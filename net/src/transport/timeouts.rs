@@ -83,7 +83,10 @@ impl Timeouts {
     }
 
     pub(crate) fn enter(&mut self, now: Nanos, phase: Phase) {
-        assert!(self.phase != Phase::Closing, "nothing comes after closing");
+        assert!(
+            self.phase != Phase::Closing,
+            "a closing connection stays closing"
+        );
         self.phase = phase;
         self.since = now;
     }
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_a_second_does_not_keep_a_frame_alive() {
+    fn a_trickling_frame_times_out() {
         for (phase, is_told) in [(Phase::Client, true), (Phase::Peer, false)] {
             let mut timeouts = at(phase);
             for second in 0..10 {
@@ -217,12 +220,12 @@ mod tests {
             timeouts.on_received(BEGIN, 0, true);
             let now = BEGIN.after(freeze);
             assert!(timeouts.overdue(now, true).is_some(), "{phase:?}");
-            timeouts.extend_deadlines(now, stall(freeze).expect("it is one"));
+            timeouts.extend_deadlines(now, stall(freeze).expect("this is a stall"));
             assert_eq!(timeouts.overdue(now, true), None, "{phase:?}");
             let late = now.after(FRAME);
             assert!(timeouts.overdue(late, true).is_some(), "{phase:?}");
         }
-        assert_eq!(stall(SWEEP_INTERVAL), None, "a busy turn is no freeze");
+        assert_eq!(stall(SWEEP_INTERVAL), None, "a busy turn is not a stall");
         // A connection accepted after the stall gets no extra time.
         let mut late = at(Phase::Handshake);
         late.extend_deadlines(BEGIN, freeze);

@@ -1,10 +1,10 @@
 //! Chooses the cluster at a client's start, because an endpoint may lead to another cluster or to an
 //! outdated node.
 //!
-//! Welcomes are held until every endpoint has answered or failed, or a short grace has passed. If they
+//! Welcomes are held until every endpoint has answered or failed, or a grace period has passed. If they
 //! come from several clusters, one needs a majority of all endpoints. Its highest revision is used first.
 
-use super::{Cluster, LinkFault, Place, Session, read_welcome, wrong_cluster};
+use super::{Cluster, Endpoint, LinkFault, Session, read_welcome, wrong_cluster};
 use crate::frame::Kind;
 use crate::frame::greeting::Welcome;
 use crate::frame::v2::Message;
@@ -17,10 +17,10 @@ const GRACE_WITH_MAJORITY: Nanos = Nanos::from_millis(100);
 
 /// A welcome that is held.
 #[derive(Debug)]
-pub(in crate::client) struct Offer {
+pub(in crate::client) struct HeldWelcome {
     pub(in crate::client) welcome: Welcome,
     /// The latest `Addresses` and `Changed` that followed it.
-    pub(in crate::client) followers: [Option<Message>; 2],
+    pub(in crate::client) later_messages: [Option<Message>; 2],
     cluster: Cluster,
     revision: u64,
     received_at: Nanos,
@@ -32,14 +32,14 @@ pub(super) struct Choice {
     name: Option<String>,
     has_met_other_name: bool,
     grace_max: Nanos,
-    /// When the grace ends, while it is waited for.
+    /// When the grace period ends, while it runs.
     pub(super) deadline: Option<Nanos>,
     /// What the endpoints led to when no cluster had a majority.
     conflict: Option<String>,
 }
 
 impl Choice {
-    /// The grace leaves half of the caller's timeout.
+    /// The grace period takes at most half of the caller's timeout.
     pub(super) fn new(timeout: Nanos) -> Self {
         Self {
             name: None,
@@ -73,8 +73,8 @@ impl Session {
         welcome: Welcome,
     ) -> Result<(), LinkFault> {
         let at = self.by_connection(connection).ok_or(LinkFault::Stopped)?;
-        let place = &mut self.places[at];
-        if !place.is_greeted() || place.offer.is_some() {
+        let endpoint = &mut self.endpoints[at];
+        if !endpoint.is_greeted() || endpoint.held.is_some() {
             return Err(LinkFault::Unexpected(Kind::Welcome));
         }
         let cluster = read_welcome(welcome.clone()).ok_or(LinkFault::Senseless(Kind::Welcome))?;
@@ -85,52 +85,58 @@ impl Session {
                 "it belongs to cluster {found}, not {name}"
             )));
         }
-        place.offer = Some(Box::new(Offer {
+        endpoint.held = Some(Box::new(HeldWelcome {
             welcome,
-            followers: [None, None],
+            later_messages: [None, None],
             cluster,
-            revision: place.settings.as_ref().map_or(0, |it| it.revision),
+            revision: endpoint.settings.as_ref().map_or(0, |it| it.revision),
             received_at: now,
         }));
         Ok(())
     }
 
     /// Keeps a message with the connection's held welcome. Returns it if there is none.
-    pub(in crate::client) fn hold_follower(
+    pub(in crate::client) fn hold_message(
         &mut self,
         connection: ConnectionId,
         message: Message,
     ) -> Option<Message> {
         let at = self.by_connection(connection)?;
-        match (&mut self.places[at].offer, &message) {
-            (Some(offer), Message::Addresses(_)) => offer.followers[0] = Some(message),
-            (Some(offer), Message::Changed(_)) => offer.followers[1] = Some(message),
+        match (&mut self.endpoints[at].held, &message) {
+            (Some(held), Message::Addresses(_)) => held.later_messages[0] = Some(message),
+            (Some(held), Message::Changed(_)) => held.later_messages[1] = Some(message),
             _ => return Some(message),
         }
         None
     }
 
     /// The next held welcome to act on: the chosen one, and after it the rest, to be checked against it.
-    pub(in crate::client) fn release(&mut self, now: Nanos) -> Option<(ConnectionId, Box<Offer>)> {
+    pub(in crate::client) fn release(
+        &mut self,
+        now: Nanos,
+    ) -> Option<(ConnectionId, Box<HeldWelcome>)> {
         let at = match self.cluster {
-            Some(_) => self.places.iter().position(|it| it.offer.is_some())?,
+            Some(_) => self.endpoints.iter().position(|it| it.held.is_some())?,
             None => self.choose(now)?,
         };
-        let place = &mut self.places[at];
-        place.connection().zip(place.offer.take())
+        let endpoint = &mut self.endpoints[at];
+        endpoint.connection().zip(endpoint.held.take())
     }
 
-    fn offers(&self) -> impl Iterator<Item = (usize, &Offer)> {
-        let places = self.places.iter().enumerate();
-        places.filter_map(|(at, place)| Some((at, place.offer.as_deref()?)))
+    fn held_welcomes(&self) -> impl Iterator<Item = (usize, &HeldWelcome)> {
+        let endpoints = self.endpoints.iter().enumerate();
+        endpoints.filter_map(|(at, endpoint)| Some((at, endpoint.held.as_deref()?)))
     }
 
     fn choose(&mut self, now: Nanos) -> Option<usize> {
         self.choice.deadline = None;
-        let first_at = self.offers().map(|(_, it)| it.received_at).min()?;
-        let is_majority = |count: usize| 2 * count > self.places.len();
-        let is_pending = |place: &Place| place.offer.is_none() && place.fault.is_none();
-        let (count, has_pending) = (self.offers().count(), self.places.iter().any(is_pending));
+        let first_at = self.held_welcomes().map(|(_, it)| it.received_at).min()?;
+        let is_majority = |count: usize| 2 * count > self.endpoints.len();
+        let is_pending = |endpoint: &Endpoint| endpoint.held.is_none() && endpoint.fault.is_none();
+        let (count, has_pending) = (
+            self.held_welcomes().count(),
+            self.endpoints.iter().any(is_pending),
+        );
         let grace = match is_majority(count) {
             true => GRACE_WITH_MAJORITY,
             false => GRACE,
@@ -145,10 +151,10 @@ impl Session {
         let chosen = clusters
             .iter()
             .find(|it| is_undisputed || is_majority(it.len()));
-        if let Some(offers) = chosen {
-            return Some(offers[0].0);
+        if let Some(held_welcomes) = chosen {
+            return Some(held_welcomes[0].0);
         }
-        // A pending endpoint may still settle it, and fails at the latest with its greeting.
+        // A pending endpoint may still decide it, and fails at its handshake timeout at the latest.
         if !has_pending && clusters.len() > 1 {
             let described: Vec<String> = clusters.iter().map(|it| self.describe(it)).collect();
             self.choice.conflict = Some(described.join("; "));
@@ -156,28 +162,31 @@ impl Session {
         None
     }
 
-    /// The offers by cluster, each with the highest revision first.
-    fn clusters(&self) -> Vec<Vec<(usize, &Offer)>> {
-        let mut offers: Vec<_> = self.offers().collect();
-        offers.sort_by_key(|(_, offer)| std::cmp::Reverse(offer.revision));
-        let mut clusters: Vec<Vec<(usize, &Offer)>> = Vec::new();
-        for (at, offer) in offers {
+    /// The held welcomes by cluster, each with the highest revision first.
+    fn clusters(&self) -> Vec<Vec<(usize, &HeldWelcome)>> {
+        let mut held_welcomes: Vec<_> = self.held_welcomes().collect();
+        held_welcomes.sort_by_key(|(_, held)| std::cmp::Reverse(held.revision));
+        let mut clusters: Vec<Vec<(usize, &HeldWelcome)>> = Vec::new();
+        for (at, held) in held_welcomes {
             // The id comes from names alone, so two clusters can share it.
-            let own = clusters.iter_mut().find(|offers| {
-                let newest = &offers[0].1.cluster;
-                newest.id == offer.cluster.id && !newest.has_other_logs(&offer.cluster)
+            let own = clusters.iter_mut().find(|held_welcomes| {
+                let newest = &held_welcomes[0].1.cluster;
+                newest.id == held.cluster.id && !newest.has_other_logs(&held.cluster)
             });
             match own {
-                Some(offers) => offers.push((at, offer)),
-                None => clusters.push(vec![(at, offer)]),
+                Some(held_welcomes) => held_welcomes.push((at, held)),
+                None => clusters.push(vec![(at, held)]),
             }
         }
         clusters
     }
 
-    fn describe(&self, offers: &[(usize, &Offer)]) -> String {
-        let Cluster { id, name, .. } = &offers[0].1.cluster;
-        let addresses: Vec<&str> = offers.iter().map(|(at, _)| self.address(*at)).collect();
+    fn describe(&self, held_welcomes: &[(usize, &HeldWelcome)]) -> String {
+        let Cluster { id, name, .. } = &held_welcomes[0].1.cluster;
+        let addresses: Vec<&str> = held_welcomes
+            .iter()
+            .map(|(at, _)| self.address(*at))
+            .collect();
         let (name, addresses) = (name.escape_debug(), addresses.join(", "));
         format!("{name} ({:032x}) at {addresses}", id.0)
     }

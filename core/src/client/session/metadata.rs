@@ -1,6 +1,6 @@
 //! Keeps a client's list of nodes and logs up to date while the cluster changes.
 
-use super::{Cluster, LinkFault, Place, Session, State, wrong_cluster};
+use super::{Cluster, Endpoint, LinkFault, Session, State, wrong_cluster};
 use crate::client::effects::{Effect, Effects};
 use crate::frame::header::ClusterTag;
 use crate::frame::v2::{Message, MetadataRequest};
@@ -56,11 +56,11 @@ impl Session {
         if self.refresh_at().is_none_or(|at| at > now) {
             return;
         }
-        let at = self.freshness.cursor % self.places.len();
+        let at = self.freshness.cursor % self.endpoints.len();
         (self.freshness.cursor, self.freshness.retry_at) = (at + 1, now.after(RETRY_INTERVAL));
-        match (&self.places[at], &self.cluster) {
+        match (&self.endpoints[at], &self.cluster) {
             (
-                Place {
+                Endpoint {
                     state: State::Open { connection, .. },
                     node: Some(node),
                     ..
@@ -75,7 +75,7 @@ impl Session {
                     payload: Vec::new(),
                 });
             }
-            _ => self.want_place(now, at, effects),
+            _ => self.dial_endpoint(now, at, effects),
         }
     }
 
@@ -101,17 +101,18 @@ impl Session {
     }
 
     fn set_other_history(&mut self, at: usize, is_other: bool) {
-        let was_other = std::mem::replace(&mut self.places[at].has_other_history, is_other);
+        let was_other = std::mem::replace(&mut self.endpoints[at].has_other_history, is_other);
         self.freshness.have_addresses_changed |= was_other != is_other;
     }
 
     /// A connection that was accepted before the client learned of a recovery.
     pub(in crate::client) fn take_outdated(&mut self) -> Option<(ConnectionId, LinkFault)> {
         let era = era_of(self.revision());
-        let is_outdated = |place: &Place| place.open().is_some() && era_of(place.revision) < era;
-        let at = self.places.iter().position(is_outdated)?;
+        let is_outdated =
+            |endpoint: &Endpoint| endpoint.open().is_some() && era_of(endpoint.revision) < era;
+        let at = self.endpoints.iter().position(is_outdated)?;
         self.set_other_history(at, true);
-        Some((self.places[at].open()?, wrong_cluster(SHUT_OUT)))
+        Some((self.endpoints[at].open()?, wrong_cluster(SHUT_OUT)))
     }
 
     /// Whether an address has left or rejoined [`addresses`](Self::addresses) since the last call.
@@ -122,15 +123,15 @@ impl Session {
     /// The addresses of the nodes; connected ones first. Catalog requests check only the cluster's id,
     /// so nodes with another history are left out.
     pub(in crate::client) fn addresses(&self) -> Vec<String> {
-        let mut places: Vec<&Place> = self
-            .places
+        let mut endpoints: Vec<&Endpoint> = self
+            .endpoints
             .iter()
-            .filter(|place| place.shard.0 == 0 && !place.has_other_history)
+            .filter(|endpoint| endpoint.shard.0 == 0 && !endpoint.has_other_history)
             .collect();
-        places.sort_by_key(|place| (place.open().is_none(), place.fault.is_some()));
-        places
+        endpoints.sort_by_key(|endpoint| (endpoint.open().is_none(), endpoint.fault.is_some()));
+        endpoints
             .into_iter()
-            .map(|place| place.address.clone())
+            .map(|endpoint| endpoint.address.clone())
             .collect()
     }
 }

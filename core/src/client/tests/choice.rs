@@ -6,16 +6,16 @@ use crate::topology::era_of;
 const OTHER_CLUSTER: u128 = 0xD2;
 
 /// A client of A, B and C that has sent all three its hello.
-fn start() -> (Rig, [ConnectionId; 3]) {
-    let mut rig = Rig::new(Config {
+fn start() -> (Harness, [ConnectionId; 3]) {
+    let mut harness = Harness::new(Config {
         addresses: [A, B, C].map(address).to_vec(),
         ..config(ms(30_000), 1)
     });
-    let connections = [0; 3].map(|_| rig.dials.pop_front().unwrap().0);
+    let connections = [0; 3].map(|_| harness.dials.pop_front().unwrap().0);
     for connection in connections {
-        rig.input(Input::Connected { connection });
+        harness.input(Input::Connected { connection });
     }
-    (rig, connections)
+    (harness, connections)
 }
 
 fn other_cluster(node: NodeId) -> Welcome {
@@ -26,11 +26,11 @@ fn other_cluster(node: NodeId) -> Welcome {
     }
 }
 
-fn chosen(rig: &Rig) -> Option<ClusterId> {
-    rig.client.cluster().map(|cluster| cluster.id)
+fn chosen(harness: &Harness) -> Option<ClusterId> {
+    harness.client.cluster().map(|cluster| cluster.id)
 }
 
-fn welcome_at(rig: &mut Rig, connection: ConnectionId, node: NodeId, revision: u64) {
+fn welcome_at(harness: &mut Harness, connection: ConnectionId, node: NodeId, revision: u64) {
     let settings = Settings {
         revision,
         log_shards: vec![0],
@@ -38,9 +38,10 @@ fn welcome_at(rig: &mut Rig, connection: ConnectionId, node: NodeId, revision: u
         next_group: 8,
         shard_count: 1,
     };
-    rig.client
+    harness
+        .client
         .step_v2(connection, v2::Message::Settings(settings));
-    rig.reply(connection, &welcome(node));
+    harness.reply(connection, &welcome(node));
 }
 
 #[test]
@@ -48,57 +49,60 @@ fn another_cluster_that_answers_first_is_outvoted() {
     let mut same_id = welcome(A);
     same_id.logs[0].name = b"other".to_vec();
     for first in [other_cluster(A), same_id] {
-        let (mut rig, [a, b, c]) = start();
-        rig.reply(a, &first);
-        rig.reply(b, &welcome(B));
-        rig.pass(ms(900));
-        assert_eq!((chosen(&rig), rig.client.conflict()), (None, None));
-        rig.reply(c, &welcome(C));
-        assert_eq!(chosen(&rig), Some(CLUSTER));
-        assert_eq!(rig.client.cluster().unwrap().logs[0].name, "log-0");
-        assert_eq!(rig.closed, [a]);
+        let (mut harness, [a, b, c]) = start();
+        harness.reply(a, &first);
+        harness.reply(b, &welcome(B));
+        harness.pass(ms(900));
+        assert_eq!((chosen(&harness), harness.client.conflict()), (None, None));
+        harness.reply(c, &welcome(C));
+        assert_eq!(chosen(&harness), Some(CLUSTER));
+        assert_eq!(harness.client.cluster().unwrap().logs[0].name, "log-0");
+        assert_eq!(harness.closed, [a]);
     }
 }
 
 #[test]
 fn a_tie_names_both_clusters_and_is_not_won_by_default() {
-    let (mut rig, [a, b, c]) = start();
-    rig.reply(a, &other_cluster(A));
-    rig.reply(b, &welcome(B));
-    rig.close(c);
-    let conflict = rig.client.conflict().unwrap();
+    let (mut harness, [a, b, c]) = start();
+    harness.reply(a, &other_cluster(A));
+    harness.reply(b, &welcome(B));
+    harness.close(c);
+    let conflict = harness.client.conflict().unwrap();
     assert!(
         conflict.contains("other (") && conflict.contains("test ("),
         "{conflict}"
     );
-    rig.close(b);
-    rig.pass(ms(3_000));
-    assert_eq!(chosen(&rig), None);
+    harness.close(b);
+    harness.pass(ms(3_000));
+    assert_eq!(chosen(&harness), None);
 }
 
 #[test]
-fn silent_endpoints_cost_only_the_grace() {
+fn silent_endpoints_delay_the_start_only_by_the_grace_period() {
     for (count, grace) in [(1, 500), (2, 100)] {
-        let (mut rig, connections) = start();
+        let (mut harness, connections) = start();
         for (connection, node) in connections.into_iter().zip([A, B]).take(count) {
-            rig.reply(connection, &welcome(node));
+            harness.reply(connection, &welcome(node));
         }
-        assert_eq!(rig.client.deadline(), Some(rig.now.after(ms(grace))));
-        assert_eq!(chosen(&rig), None);
-        rig.pass(ms(grace));
-        assert_eq!(chosen(&rig), Some(CLUSTER));
+        assert_eq!(
+            harness.client.deadline(),
+            Some(harness.now.after(ms(grace)))
+        );
+        assert_eq!(chosen(&harness), None);
+        harness.pass(ms(grace));
+        assert_eq!(chosen(&harness), Some(CLUSTER));
     }
 }
 
 #[test]
-fn a_name_beats_a_majority() {
-    let (mut rig, [a, b, c]) = start();
-    rig.client.require_cluster("test".into());
-    rig.reply(a, &other_cluster(A));
-    rig.reply(b, &other_cluster(B));
-    rig.reply(c, &welcome(C));
-    assert_eq!(chosen(&rig), Some(CLUSTER));
-    assert_eq!(rig.closed, [a, b]);
+fn a_required_name_overrides_the_majority() {
+    let (mut harness, [a, b, c]) = start();
+    harness.client.require_cluster("test".into());
+    harness.reply(a, &other_cluster(A));
+    harness.reply(b, &other_cluster(B));
+    harness.reply(c, &welcome(C));
+    assert_eq!(chosen(&harness), Some(CLUSTER));
+    assert_eq!(harness.closed, [a, b]);
 }
 
 #[test]
@@ -109,14 +113,14 @@ fn the_newest_catalog_wins_and_nodes_of_an_earlier_era_are_dropped() {
         .unwrap();
     // The recovered node answers within the grace, or after it.
     for delay in [0, 200] {
-        let (mut rig, [a, b, c]) = start();
-        welcome_at(&mut rig, a, A, 5);
-        welcome_at(&mut rig, b, B, 9);
-        rig.pass(ms(delay));
-        assert_eq!(rig.client.revision(), if delay == 0 { 0 } else { 9 });
-        welcome_at(&mut rig, c, C, recovered);
-        assert_eq!(rig.client.revision(), recovered);
-        assert_eq!(rig.closed, [a, b]);
-        assert_eq!(rig.client.addresses(), [address(C)]);
+        let (mut harness, [a, b, c]) = start();
+        welcome_at(&mut harness, a, A, 5);
+        welcome_at(&mut harness, b, B, 9);
+        harness.pass(ms(delay));
+        assert_eq!(harness.client.revision(), if delay == 0 { 0 } else { 9 });
+        welcome_at(&mut harness, c, C, recovered);
+        assert_eq!(harness.client.revision(), recovered);
+        assert_eq!(harness.closed, [a, b]);
+        assert_eq!(harness.client.addresses(), [address(C)]);
     }
 }

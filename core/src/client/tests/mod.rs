@@ -1,13 +1,13 @@
 //! Tests of the client state machine against scripted nodes.
 //!
-//! `appends` and `questions` have one scenario per test. `model` runs random schedules against model servers
+//! `appends` and `requests` have one scenario per test. `model` runs random schedules against model servers
 //! with the guarantees that `produce` relies on. This module has the shared clock and frame codec.
 
 mod appends;
 mod choice;
 mod failures;
 mod model;
-mod questions;
+mod requests;
 
 use std::collections::VecDeque;
 
@@ -98,14 +98,14 @@ fn decode(head: &Bytes, payload: &[Bytes]) -> Sent {
         .for_each(|chunk| assembler.push(chunk.clone()));
     let frame = assembler
         .next()
-        .expect("a sound frame")
-        .expect("a whole one");
+        .expect("a valid frame")
+        .expect("a complete frame");
     let sum = frame.payload().sum();
     assert_eq!(
         frame.header.payload_sum, sum,
-        "the payload is what was summed"
+        "the payload matches its checksum"
     );
-    match frame.message().expect("a sound body") {
+    match frame.message().expect("a valid body") {
         Message::Hello(body) => Sent::Hello(Hello::owned(body).unwrap()),
         Message::Append(body) => {
             let payload = frame.payload().contiguous().into_owned();
@@ -141,13 +141,13 @@ fn deliver<B: Body>(
     assembler.push(bytes.freeze());
     let frame = assembler
         .next()
-        .expect("a sound frame")
-        .expect("a whole one");
+        .expect("a valid frame")
+        .expect("a complete frame");
     client.step(now, Input::Received { connection, frame }, effects);
 }
 
 /// A client whose effects are recorded for the test.
-struct Rig {
+struct Harness {
     client: Client,
     effects: Effects,
     now: Nanos,
@@ -161,9 +161,9 @@ struct Rig {
     surveyed: Vec<Vec<NodeReport>>,
 }
 
-impl Rig {
+impl Harness {
     fn new(config: Config) -> Self {
-        let mut rig = Self {
+        let mut harness = Self {
             client: Client::new(config),
             effects: Effects::new(),
             now: ms(1_000),
@@ -176,8 +176,8 @@ impl Rig {
             trimmed: Vec::new(),
             surveyed: Vec::new(),
         };
-        rig.input(Input::Tick);
-        rig
+        harness.input(Input::Tick);
+        harness
     }
 
     fn input(&mut self, input: Input<'_>) {
@@ -347,7 +347,7 @@ fn is_committed(outcome: Option<Outcome>, at: u64) -> bool {
     outcome.and_then(|outcome| outcome.offset()) == Some(at)
 }
 
-impl Rig {
+impl Harness {
     /// A client that is connected to A, which leads in term 1.
     fn led() -> (Self, ConnectionId) {
         Self::led_with(config(TIMEOUT, 5))
@@ -361,10 +361,10 @@ impl Rig {
     }
 
     fn led_with(config: Config) -> (Self, ConnectionId) {
-        let mut rig = Self::new(config);
-        let (a, node) = rig.accept();
+        let mut harness = Self::new(config);
+        let (a, node) = harness.accept();
         assert_eq!(node, A);
-        rig.input(Input::Fetch {
+        harness.input(Input::Fetch {
             group: GROUP,
             token: u64::MAX,
             request: FetchRequest {
@@ -374,12 +374,12 @@ impl Rig {
                 mode: ReadMode::Committed,
             },
         });
-        rig.answer_probe(FetchOutcome::BeyondEnd, 1, 0);
-        let (_, fetch) = rig.take_fetch();
-        rig.reply(a, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
-        assert_eq!(rig.fetched.len(), 1);
-        rig.fetched.clear();
-        (rig, a)
+        harness.answer_probe(FetchOutcome::BeyondEnd, 1, 0);
+        let (_, fetch) = harness.take_fetch();
+        harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
+        assert_eq!(harness.fetched.len(), 1);
+        harness.fetched.clear();
+        (harness, a)
     }
 
     fn answer_probe(&mut self, outcome: FetchOutcome, term: u64, leader: u64) -> ConnectionId {
@@ -392,7 +392,7 @@ impl Rig {
         connection
     }
 
-    /// Connects to whoever is dialled, answers probes with "B leads in term 2", and returns the
+    /// Connects to each dialled node, answers probes with "B leads in term 2", and returns the
     /// connection to B.
     fn fail_over_to_b(&mut self) -> ConnectionId {
         let mut to_b = None;

@@ -20,7 +20,7 @@ enum Event {
     FetchReply(ConnectionId, FetchReply),
     Welcome(ConnectionId, NodeId),
     Break(ConnectionId),
-    Offer,
+    HeldWelcome,
     Commit,
     Trouble,
 }
@@ -49,7 +49,7 @@ struct World {
     /// Entries below this index are ignored for deduplication.
     forgotten: usize,
     /// No node is reachable before this time.
-    dark_until: Nanos,
+    unreachable_until: Nanos,
     links: BTreeMap<ConnectionId, NodeId>,
     /// The arrival time of each connection's last request, to keep requests in order.
     arrivals: BTreeMap<ConnectionId, Nanos>,
@@ -90,7 +90,7 @@ impl World {
             nodes,
             committed: 0,
             forgotten: 0,
-            dark_until: Nanos(0),
+            unreachable_until: Nanos(0),
             links: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             offered: 0,
@@ -146,7 +146,7 @@ impl World {
                     assert_eq!(before, None, "one outcome for append {token}");
                 }
                 Effect::Welcomed => {}
-                other => panic!("nothing else was asked for: {other:?}"),
+                other => panic!("unexpected: {other:?}"),
             }
         }
     }
@@ -163,7 +163,7 @@ impl World {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Dialled(connection, node) => {
-                if self.chance(100) || self.now < self.dark_until {
+                if self.chance(100) || self.now < self.unreachable_until {
                     let fault = LinkFault::Unreachable("refused".to_owned());
                     return self.step(Input::Closed { connection, fault });
                 }
@@ -178,9 +178,9 @@ impl World {
                 let fault = LinkFault::Closed;
                 self.step(Input::Closed { connection, fault });
             }
-            Event::Offer => self.offer(),
+            Event::HeldWelcome => self.offer(),
             Event::Commit => self.commit(),
-            Event::Trouble => self.trouble(),
+            Event::Trouble => self.start_outage(),
         }
     }
 
@@ -231,7 +231,7 @@ impl World {
     }
 
     /// Runs ten milliseconds without injecting faults.
-    fn calm(&mut self) {
+    fn run_without_faults(&mut self) {
         [A, B, C].into_iter().for_each(|node| self.notice(node));
         self.soon(1_000, Event::Commit);
         let end = self.now.after(ms(10));
@@ -245,7 +245,7 @@ impl World {
         let tokens: Vec<u64> = log.iter().flat_map(|entry| entry.tokens.clone()).collect();
         assert!(
             tokens.is_sorted_by(|a, b| a < b),
-            "seed {seed}: doubled or out of order: {tokens:?}"
+            "seed {seed}: duplicated or reordered: {tokens:?}"
         );
         assert_eq!(self.outcomes.len() as u64, self.offered, "seed {seed}");
         for (token, outcome) in &self.outcomes {
@@ -255,7 +255,10 @@ impl World {
                     assert_eq!(place, Ok(*offset as usize), "seed {seed}: append {token}");
                 }
                 Outcome::NotCommitted(reason) => {
-                    assert!(place.is_err(), "seed {seed}: {token} is in, but {reason}");
+                    assert!(
+                        place.is_err(),
+                        "seed {seed}: {token} is stored, but was reported as {reason}"
+                    );
                 }
                 Outcome::Unknown => {}
             }
@@ -277,7 +280,7 @@ fn run_faults(world: &mut World) {
     let bursts = 40;
     for _ in 0..bursts {
         for _ in 0..world.random.next() % 6 {
-            world.soon(9_000, Event::Offer);
+            world.soon(9_000, Event::HeldWelcome);
         }
         world.soon(1_000, Event::Commit);
         world.soon(10_000, Event::Commit);
@@ -290,9 +293,9 @@ fn run_faults(world: &mut World) {
     // Without faults, all pending appends must finish.
     world.faults.lose_reply = 0;
     world.faults.refuse = 0;
-    world.dark_until = Nanos(0);
+    world.unreachable_until = Nanos(0);
     for _ in 0..1_000 {
-        world.calm();
+        world.run_without_faults();
         if world.outcomes.len() as u64 == world.offered {
             break;
         }
@@ -328,7 +331,7 @@ fn run(seed: u64, tally: &mut Tally) {
     let got_through = (0..10).any(|_| {
         let last = world.offered;
         world.offer();
-        (0..50).for_each(|_| world.calm());
+        (0..50).for_each(|_| world.run_without_faults());
         let outcome = world.outcomes.get(&last);
         outcome.is_some_and(|outcome| outcome.offset().is_some())
     });
@@ -350,7 +353,7 @@ fn run(seed: u64, tally: &mut Tally) {
 
 #[cfg(feature = "bugs")]
 #[test]
-fn bugs_of_other_clients_are_caught() {
+fn injected_client_bugs_are_caught() {
     use crate::bugs::{Bug, inject};
     for switch in [Bug::UnknownTakenForNotStored, Bug::LostAppendRenumbered] {
         let breaks = |seed: &u64| {
@@ -366,7 +369,7 @@ fn bugs_of_other_clients_are_caught() {
 }
 
 #[test]
-fn whatever_the_servers_do_within_their_promises_the_log_agrees_with_every_outcome() {
+fn outcomes_match_the_log_under_random_faults() {
     let mut tally = Tally::default();
     for seed in 0..600 {
         run(seed, &mut tally);

@@ -232,7 +232,7 @@ fn a_wiped_member_takes_over_its_name_at_a_new_wildcard_address() {
 }
 
 #[test]
-fn a_restarted_seed_with_nobody_to_ping_is_told_to_outbid_its_predecessor() {
+fn a_restarted_seed_learns_the_incarnation_of_its_predecessor() {
     let mut sim = stopped(4, 0);
     let config = Config {
         incarnation: 1_000,
@@ -246,7 +246,7 @@ fn a_restarted_seed_with_nobody_to_ping_is_told_to_outbid_its_predecessor() {
 }
 
 #[test]
-fn twins_report_the_conflict_and_harm_nobody_else() {
+fn two_processes_with_one_name_report_the_conflict() {
     let mut sim = stopped(5, 0);
     (0..4).for_each(|member| sim.start(member));
     let twin = Config {

@@ -59,10 +59,13 @@ impl BlockBuilder {
             start.index.0 > 0 && start.term.0 > 0,
             "index and term begin at 1"
         );
-        assert!(start.commit < start.index, "no block commits itself");
+        assert!(
+            start.commit < start.index,
+            "a block's commit index is below its index"
+        );
         assert!(
             run.capacity() - run.len() >= BLOCK_HEADER_SIZE,
-            "the run must not move"
+            "the run's buffer must not reallocate"
         );
         let at = run.len();
         run.put_bytes(0, BLOCK_HEADER_SIZE);
@@ -126,7 +129,7 @@ impl BlockBuilder {
         assert!(self.fits(run.len(), size), "the append must fit");
         assert!(
             run.capacity() - run.len() >= append_size(size),
-            "the run must not move"
+            "the run's buffer must not reallocate"
         );
         let before = run.len();
         let pushed = self.copy(run, header, payload);
@@ -204,7 +207,7 @@ impl BlockBuilder {
         run[self.at..self.at + BLOCK_HEADER_SIZE].copy_from_slice(&bytes);
         assert!(
             header.size as usize <= BLOCK_SIZE_MAX,
-            "a block within its bound"
+            "the block is within the size limit"
         );
         Some(header)
     }
@@ -262,7 +265,7 @@ mod tests {
             let (header, payload) = payload(records);
             builder
                 .push(&mut run, &header, payload.chunks(2))
-                .expect("a good append");
+                .expect("a valid append");
         }
         assert_eq!(builder.next_offset(), Offset(103));
         builder.finish(&mut run).expect("a block with appends");
@@ -272,7 +275,7 @@ mod tests {
     #[test]
     fn a_block_round_trips_with_its_appends_and_records() {
         let run = small_block();
-        let block = Block::check(&run).expect("what was built is right");
+        let block = Block::check(&run).expect("the built block is valid");
         assert_eq!(block.bytes().len(), run.len());
         assert_eq!(block.header().next_offset(), Offset(103));
         assert_eq!(BlockHeader::read(&run), Ok(*block.header()));
@@ -291,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn no_single_flipped_bit_of_a_block_passes() {
+    fn any_bit_flip_in_a_block_is_detected() {
         let run = small_block();
         for bit in 0..run.len() * 8 {
             let mut flipped = run.to_vec();
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_cut_short_anywhere_is_refused() {
+    fn a_truncated_block_is_rejected() {
         let run = small_block();
         for size in 0..run.len() {
             assert!(Block::check(&run[..size]).is_err(), "{size} bytes");
@@ -313,18 +316,18 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_append_leaves_the_block_as_it_was() {
+    fn an_invalid_append_leaves_the_block_unchanged() {
         let mut run = BytesMut::with_capacity(1 << 20);
         let mut builder = BlockBuilder::begin(&mut run, start(2, 0, 7));
         let (good, bytes) = payload(&[b"good"]);
         builder
             .push(&mut run, &good, [bytes.as_slice()].into_iter())
-            .expect("a good append");
+            .expect("a valid append");
         let before = run.clone();
         let mut push = |header: &AppendHeader, chunks: &[&[u8]]| {
             let pushed = builder.push(&mut run, header, chunks.iter().copied());
             assert_eq!(run, before, "{pushed:?}");
-            pushed.expect_err("a bad append")
+            pushed.expect_err("an invalid append")
         };
         let sum = AppendHeader {
             payload_sum: good.payload_sum ^ 1,
@@ -361,7 +364,7 @@ mod tests {
             ..good
         };
         assert_eq!(push(&header, &[&framing]), BlockError::RecordSize);
-        let header = builder.finish(&mut run).expect("the good append stays");
+        let header = builder.finish(&mut run).expect("the valid append remains");
         assert_eq!((header.append_count, header.record_count), (1, 1));
         Block::check(&run).expect("a whole block");
     }
@@ -391,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_back_to_back_are_walked_until_the_first_bad_one() {
+    fn iteration_stops_at_the_first_invalid_block() {
         let one = small_block();
         let mut bytes = one.to_vec();
         bytes.extend_from_slice(&one);

@@ -28,7 +28,7 @@ pub(crate) fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
 
 /// `size` rounded up to a multiple of `unit`, a power of two.
 pub(crate) const fn round_up(size: usize, unit: usize) -> usize {
-    assert!(unit.is_power_of_two(), "rounding is by powers of two");
+    assert!(unit.is_power_of_two(), "the unit is a power of two");
     (size + unit - 1) & !(unit - 1)
 }
 
@@ -44,6 +44,9 @@ pub(crate) fn all_zero(bytes: &[u8]) -> bool {
 /// Zeros up to the next multiple of `unit`, counted from the buffer's start.
 pub(crate) fn pad(buffer: &mut BytesMut, unit: usize) {
     let size = round_up(buffer.len(), unit);
-    assert!(size <= buffer.capacity(), "padding must not move the run");
+    assert!(
+        size <= buffer.capacity(),
+        "padding must not reallocate the run's buffer"
+    );
     buffer.put_bytes(0, size - buffer.len());
 }

@@ -141,7 +141,7 @@ impl ItemHeader {
 
 /// Fills in the checksum field, which must be 0.
 pub(crate) fn stamp_sum(item: &mut [u8]) {
-    assert_eq!(u32_at(item, SUM_AT), 0, "an item is stamped once");
+    assert_eq!(u32_at(item, SUM_AT), 0, "the checksum field is still 0");
     let sum = crc32c(item);
     put_u32(item, SUM_AT, sum);
 }
@@ -176,7 +176,10 @@ const DETAIL_ENDS_IN_HOLE: u8 = 8;
 /// The hard state of `group` as an item.
 pub(crate) fn write_hard_state(group: GroupId, voter: &VoterState) -> [u8; HARD_STATE_SIZE] {
     let hard = voter.hard;
-    assert!(hard.vote != Some(NodeId(0)), "node 0 stands for no vote");
+    assert!(
+        hard.vote != Some(NodeId(0)),
+        "node 0 is reserved for the absence of a vote"
+    );
     let ends_in_hole = if voter.ends_in_hole {
         DETAIL_ENDS_IN_HOLE
     } else {
@@ -226,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hard_state_round_trips_and_no_flipped_bit_passes() {
+    fn a_hard_state_round_trips_and_bit_flips_are_detected() {
         let hard = HardState {
             term: Term(7),
             vote: Some(NodeId(42)),

@@ -116,7 +116,7 @@ impl Arenas {
         &mut self.current
     }
 
-    /// Bytes written since the last cut.
+    /// Bytes written since the last call of `cut`.
     #[must_use]
     pub fn written(&self) -> usize {
         self.current.len()
@@ -229,7 +229,8 @@ mod tests {
     fn a_single_arena_is_reused() {
         let mut arenas = Arenas::new(SIZE, 1);
         for byte in 0..50 {
-            let cut = fill(&mut arenas, byte, 5).expect("free, for the last cut was dropped");
+            let cut = fill(&mut arenas, byte, 5)
+                .expect("the arena is free once its last slice is dropped");
             assert!(cut.as_ptr().addr().is_multiple_of(SECTOR_SIZE));
             assert!(arenas.count() == 1);
         }

@@ -17,7 +17,7 @@ impl Cache {
     pub(crate) fn push(&mut self, lsn: Lsn, run: Bytes) {
         assert!(
             self.runs.back().is_none_or(|(last, _)| *last < lsn),
-            "runs come in order"
+            "runs are cached in LSN order"
         );
         self.runs.push_back((lsn, run));
     }

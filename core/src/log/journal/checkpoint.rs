@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_and_no_cut_of_a_checkpoint_passes() {
+    fn a_corrupt_or_truncated_checkpoint_is_rejected() {
         let bytes = checkpoint(2, 3).encode();
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();

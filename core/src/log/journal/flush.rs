@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn no_single_flipped_bit_of_a_flush_passes() {
+    fn any_bit_flip_in_a_flush_is_detected() {
         let bytes = flush();
         let votes_at = FlushHeader::read(&bytes).expect("as sealed").votes_at();
         for bit in 0..bytes.len() * 8 {
@@ -418,14 +418,14 @@ mod tests {
                 assert!(checked.is_err(), "bit {bit}");
             } else {
                 // The backup copy is validated separately.
-                let flush = checked.expect("whole without it");
+                let flush = checked.expect("the flush is valid without its backup copy");
                 assert!(!has_valid_copy(&flush.header, &flipped), "bit {bit}");
             }
         }
     }
 
     #[test]
-    fn a_flush_cut_short_is_refused() {
+    fn a_truncated_flush_is_rejected() {
         let bytes = flush();
         for size in (0..bytes.len()).step_by(16) {
             assert!(Flush::check(&bytes[..size]).is_err(), "{size} bytes");

@@ -32,7 +32,7 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    /// None in flight, and everything below `durable` done.
+    /// Starts with no write in flight, and the journal durable below `durable`.
     pub(crate) fn new(durable: Lsn) -> Self {
         Self {
             list: VecDeque::new(),
@@ -46,7 +46,7 @@ impl InFlight {
     pub(crate) fn limit(&mut self, count_max: usize) {
         assert!(
             (1..=JOURNAL_WRITES_MAX).contains(&count_max),
-            "without a write nothing is ever durable"
+            "the write limit is at least 1"
         );
         self.count_max = count_max;
     }
@@ -65,7 +65,7 @@ impl InFlight {
         assert!(self.can_start(), "the caller checked the limit");
         assert!(
             self.list.back().is_none_or(|last| last.end < end),
-            "writes leave in order"
+            "writes start in LSN order"
         );
         let write = WriteId(self.next_write);
         self.next_write += 1;

@@ -455,10 +455,10 @@ impl Journal {
         let state = self.groups.entry(group).or_default();
         // Violating either rule could elect two leaders in one term (thesis 3.4 and 3.8).
         let last = &mut state.voter.hard;
-        assert!(hard.term >= last.term, "terms never go back");
+        assert!(hard.term >= last.term, "terms never decrease");
         if hard.term == last.term {
             let kept = last.vote.is_none() || hard.vote == last.vote;
-            assert!(kept, "one vote a term");
+            assert!(kept, "a term has at most one vote");
         }
         *last = hard;
         let voter = state.voter;
@@ -495,7 +495,10 @@ impl Journal {
         };
         let state = self.groups.entry(checkpoint.group).or_default();
         if let Some(last) = &state.checkpoint {
-            assert!(checkpoint.index >= last.index, "checkpoints never go back");
+            assert!(
+                checkpoint.index >= last.index,
+                "checkpoint indexes never decrease"
+            );
             self.checkpoints_size -= last.item.len();
         }
         self.checkpoints_size += repeated.item.len();
@@ -551,7 +554,7 @@ impl Journal {
             if !self.fits(size, 1) {
                 let empty = self.open.as_ref().is_some_and(|run| run.item_count == 0);
                 let opening = !self.opening_sealed;
-                assert!(!empty || opening, "a whole run takes any group's state");
+                assert!(!empty || opening, "any group's state fits in an empty run");
                 rest = Some(*group);
                 break;
             }

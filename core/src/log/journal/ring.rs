@@ -115,8 +115,8 @@ impl Ring {
         // No run begins where the largest one might not fit.
         let unused = self.run_size as u64 + self.end_size();
         let part = self.file_size / 16;
-        // The priority group has an eighth of a file between the last copy and `Strain::All`. A run of
-        // that is free anyway, because blocks count as if they filled theirs.
+        // The priority group may use an eighth of a file, between the limit for copies and
+        // `Strain::All`. One run of that is always free, because each block is counted as a full run.
         let priority = (2 * part).saturating_sub(self.run_size as u64);
         match room {
             SpaceClass::Blocks => self.file_size + unused + 4 * part + priority,

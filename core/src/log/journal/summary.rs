@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_ends_where_its_last_block_was_put() {
+    fn a_summary_records_the_last_block_of_each_log() {
         let mut summary = begun();
         summary.note_known(GROUP, Index(3), 30);
         summary.note_known(GROUP, Index(4), 40);

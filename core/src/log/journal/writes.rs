@@ -57,7 +57,10 @@ impl Journal {
             .is_some_and(|(lsn, _, _)| *lsn < durable)
         {
             let (_, group, index) = self.checkpoints.pop_front().expect("checked above");
-            let state = self.groups.get_mut(&group).expect("its checkpoint was put");
+            let state = self
+                .groups
+                .get_mut(&group)
+                .expect("the group has a checkpoint");
             state.checkpoint_durable = state.checkpoint_durable.max(index);
         }
         durable

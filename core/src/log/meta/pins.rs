@@ -110,7 +110,7 @@ impl Pins {
         let mut bytes = [0; SECTOR_SIZE];
         assert!(
             self.beginnings.len() == self.starts.len(),
-            "each start has one"
+            "each start has a first LSN"
         );
         put_u64(&mut bytes, SEQUENCE_AT, self.sequence);
         put_u32(&mut bytes, START_COUNT_AT, self.starts.len() as u32);
@@ -125,7 +125,10 @@ impl Pins {
             put_pin(&mut bytes, PINS_AT + position * PIN_SIZE, pin);
         }
         for position in &self.stopped {
-            assert!(*position < GROUP_COUNT_MAX, "a node has no more logs");
+            assert!(
+                *position < GROUP_COUNT_MAX,
+                "the log's position is within the bitmap"
+            );
             bytes[stopped_at(*position)] |= 1 << (position % 8);
         }
         KIND.seal(&mut bytes, node_tag);

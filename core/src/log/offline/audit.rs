@@ -190,7 +190,7 @@ impl Audit {
             sum: footer.last_sum,
             next_offset: footer.next_offset,
         };
-        self.arrive(&last);
+        self.continue_after(&last);
         (self.last, self.is_seen) = (Some(last), true);
         if self.segment_sum.is_some_and(|sum| sum != footer.blocks_sum) {
             return Some(SegmentError::Reserved);
@@ -236,13 +236,13 @@ impl Audit {
             sum: header.previous_sum,
             next_offset: header.first_offset,
         };
-        self.arrive(&before);
+        self.continue_after(&before);
         self.end = (number, u64::from(header.state.head_size));
         (self.last, self.is_seen) = (Some(before), true);
     }
 
     /// Continues the chain after block `before`, reporting any gap up to it.
-    fn arrive(&mut self, before: &Base) {
+    fn continue_after(&mut self, before: &Base) {
         let Some(last) = self.last else {
             // The start of the log, unless the first header was corrupt.
             return self.close(before);
@@ -285,7 +285,7 @@ impl Audit {
     fn take_block(&mut self, number: u32, position: u64, header: &BlockHeader) {
         let before = Base {
             index: Index(header.index.0 - 1),
-            // Unknown, and not compared.
+            // The checksum is unknown, so it is not compared.
             term: Term(0),
             sum: header.previous_sum,
             next_offset: header.first_offset,
@@ -308,7 +308,7 @@ impl Audit {
                 offsets: Some((header.first_offset, header.next_offset())),
             });
         } else {
-            self.arrive(&before);
+            self.continue_after(&before);
         }
         self.segment_sum = self.segment_sum.map(|so_far| {
             let mut sum = Sum::resumed(so_far);
@@ -343,7 +343,7 @@ impl Audit {
     #[must_use]
     pub fn finish(mut self, checkpoint: Option<Base>) -> Findings {
         if let Some(base) = checkpoint {
-            self.arrive(&base);
+            self.continue_after(&base);
             self.last = Some(base);
         } else if let (Some(last), Some(_)) = (self.last, self.open) {
             self.close(&last);

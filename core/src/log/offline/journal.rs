@@ -69,7 +69,7 @@ impl<'r> JournalPieces<'r> {
                 let piece = flush_piece(header, &bytes);
                 (bytes.len(), What::Flush(piece))
             }
-            // Its other sectors are looked at one by one.
+            // The flush's other sectors are classified one by one.
             Err(fault) => (SECTOR_SIZE, What::Unreadable(fault)),
         };
         self.piece(size as u64, what)
@@ -90,7 +90,7 @@ impl<'r> JournalPieces<'r> {
 
     fn piece(&mut self, size: u64, what: What) -> Piece {
         let position = self.position;
-        self.position = self.window.behind(position, size);
+        self.position = self.window.end_of(position, size);
         Piece {
             position,
             size,
@@ -149,7 +149,7 @@ fn items(header: &FlushHeader, bytes: &Bytes) -> Vec<ItemPiece> {
         };
         assert!(
             size >= ITEM_HEADER_SIZE || size == rest.len(),
-            "the walk goes on"
+            "each piece advances the position"
         );
         let size = size.next_multiple_of(ITEM_ALIGN).min(rest.len());
         items.push(ItemPiece {

@@ -174,7 +174,7 @@ impl Rebuild {
         start: Offset,
         blocks_sum: Option<u32>,
     ) -> Result<BytesMut, RebuildError> {
-        assert_eq!(self.missing(), None, "all blocks are here");
+        assert_eq!(self.missing(), None, "no block is missing");
         let mut before = Base {
             index: Index(self.header.first_index.0 - 1),
             term: self.header.previous_term,
@@ -194,7 +194,7 @@ impl Rebuild {
         let kept = kept.ok_or(RebuildError::Unchained)?;
         let mut lead_in = LeadIn::new(state, before.index);
         for bytes in self.verified.drain(kept..).rev() {
-            let block = Block::check(&bytes).expect("it was sound");
+            let block = Block::check(&bytes).expect("the block was validated");
             lead_in.pass(&block);
             before = base_of(block.header());
         }
@@ -236,7 +236,7 @@ impl Rebuild {
     /// # Errors
     /// [`RebuildError::Unchained`] or [`RebuildError::TooLarge`].
     pub fn finish(mut self, state: &[u8]) -> Result<BytesMut, RebuildError> {
-        assert_eq!(self.missing(), None, "all blocks are here");
+        assert_eq!(self.missing(), None, "no block is missing");
         let header = self.header;
         let before = header.first_index.0 - 1;
         if self.due != (Index(before), header.previous_sum) {
@@ -276,7 +276,9 @@ impl Rebuild {
 
 /// The header of a block that was checked when it was found.
 fn header_of(bytes: &[u8]) -> BlockHeader {
-    *Block::check(bytes).expect("it was sound").header()
+    *Block::check(bytes)
+        .expect("the block was validated")
+        .header()
 }
 
 fn base_of(header: &BlockHeader) -> Base {

@@ -75,9 +75,9 @@ impl<'r> SegmentPieces<'r> {
                 pieces.extend(self.state_at(at + SEGMENT_HEADER_SIZE as u64, header));
             }
         }
-        let first = pieces.pop_front().expect("the file has a byte at least");
+        let first = pieces.pop_front().expect("the file is not empty");
         let last = pieces.back().unwrap_or(&first);
-        self.position = self.window.behind(last.position, last.size);
+        self.position = self.window.end_of(last.position, last.size);
         self.ahead = pieces;
         first
     }
@@ -240,7 +240,7 @@ impl<'r> SegmentPieces<'r> {
     }
 
     fn piece(&mut self, position: u64, size: u64, what: What) -> Piece {
-        self.position = self.window.behind(position, size);
+        self.position = self.window.end_of(position, size);
         Piece {
             position,
             size,

@@ -32,7 +32,7 @@ impl<'r> Window<'r> {
     }
 
     /// The position after a piece. An empty piece means that the file shrank, and ends the scan.
-    pub(super) fn behind(&self, position: u64, size: u64) -> u64 {
+    pub(super) fn end_of(&self, position: u64, size: u64) -> u64 {
         match size {
             0 => self.size,
             _ => position + size,

@@ -52,7 +52,7 @@ impl LostRange {
 pub(crate) fn encode(lost_ranges: &[LostRange]) -> Vec<u8> {
     assert!(
         lost_ranges.len() <= LOST_RANGE_COUNT_MAX,
-        "the caller bounds them"
+        "the caller limits the number of ranges"
     );
     let size = round_up(RANGES_AT + lost_ranges.len() * RANGE_SIZE, ITEM_ALIGN);
     let mut out = BytesMut::with_capacity(size);

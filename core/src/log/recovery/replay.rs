@@ -199,7 +199,7 @@ impl Replay {
     }
 
     /// Whether a later checkpoint of that group is known.
-    pub(crate) fn is_behind(&self, checkpoint: &Checkpoint) -> bool {
+    pub(crate) fn is_superseded(&self, checkpoint: &Checkpoint) -> bool {
         let group = self.groups.get(&checkpoint.group);
         group.is_some_and(|group| checkpoint.index < group.base_index())
     }
@@ -224,7 +224,7 @@ impl Replay {
                 Salvaged::Whole(item) if earlier.is_some() && !matches!(item, Item::Block(_)) => {}
                 Salvaged::Whole(item) => {
                     let applied = self.apply(flush, *offset, item);
-                    assert!(applied.is_ok(), "with a gap nothing is a contradiction");
+                    assert!(applied.is_ok(), "a gap explains any inconsistency");
                 }
                 Salvaged::Lost(block) => {
                     let group = self.groups.entry(block.group).or_default();
@@ -355,13 +355,13 @@ impl Replay {
         Ok(Replayed {
             groups: recovered,
             states,
-            doubt: doubt_of(&self.losses, Proven::default()),
+            doubt: loss_flags(&self.losses, Proven::default()),
         })
     }
 }
 
 /// The flags for the new losses that `proven` does not rule out.
-fn doubt_of(losses: &[Loss], proven: Proven) -> Doubt {
+fn loss_flags(losses: &[Loss], proven: Proven) -> Doubt {
     let new = || {
         losses
             .iter()
@@ -407,7 +407,7 @@ impl GroupReplay {
             ends_in_hole,
         } = self.voter;
         let is_whole = self.pieces.holes().is_empty();
-        let new = doubt_of(losses, self.proven);
+        let new = loss_flags(losses, self.proven);
         // Holes vanished with no record of a repair. A leader may have truncated them and all later
         // blocks without yet replacing those. Copies prove nothing, since relocation looks like
         // repair.

@@ -143,7 +143,7 @@ pub(crate) fn verdict(observed: &Observation) -> Verdict {
 mod tests {
     use super::*;
 
-    fn sights() -> impl Iterator<Item = Observation> {
+    fn observations() -> impl Iterator<Item = Observation> {
         (0..64_u32).map(|bits| Observation {
             header: bits & 1 != 0,
             chained: bits & 2 != 0,
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn exactly_one_row_matches_each_observation() {
-        for observed in sights() {
+        for observed in observations() {
             let count = TABLE.iter().filter(|row| row.matches(&observed)).count();
             assert_eq!(count, 1, "{observed:?}");
         }
@@ -169,7 +169,9 @@ mod tests {
             .filter_map(|line| line.strip_prefix("//!    "))
             .filter(|line| line.starts_with(['0', '1']));
         for row in &TABLE {
-            let line = drawn.next().expect("a line of the drawing for each row");
+            let line = drawn
+                .next()
+                .expect("the documented table has a line for each row");
             let mut words = line.split_whitespace();
             for cell in row.observed {
                 let word = cell.map_or("-", |yes| if yes { "1" } else { "0" });
@@ -203,7 +205,7 @@ mod tests {
 
     #[test]
     fn the_table_matches_the_reference() {
-        for observed in sights() {
+        for observed in observations() {
             assert_eq!(
                 verdict(&observed),
                 reference_verdict(&observed),
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn only_valid_flushes_are_accepted_and_durable_data_is_never_dropped() {
-        for observed in sights() {
+        for observed in observations() {
             let whole = observed.header && observed.chained && observed.items;
             assert_eq!(verdict(&observed) == Verdict::Accept, whole, "{observed:?}");
             if observed.durable && !observed.obsolete {

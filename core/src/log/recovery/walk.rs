@@ -155,7 +155,7 @@ impl<'r> Walk<'r> {
                     return Ok(Stop::LostStart);
                 }
                 Verdict::Salvage => self.salvage(disk, at, generations.lost_range(at))?,
-                Verdict::Gap => self.skip_gap(at, next.expect("it is followed")),
+                Verdict::Gap => self.skip_gap(at, next.expect("a later header exists")),
                 Verdict::Unsure => {
                     // Skip the range instead of overwriting it, so that later recoveries find the
                     // loss too.
@@ -434,7 +434,7 @@ impl<'r> Walk<'r> {
         for (offset, item) in &flush.items {
             // This generation could not read the newer checkpoint, rewrote an older one, and
             // crashed before recording the loss.
-            let is_older = |checkpoint| self.replay.is_behind(checkpoint);
+            let is_older = |checkpoint| self.replay.is_superseded(checkpoint);
             if self.is_opening && matches!(item, Item::Checkpoint(known) if is_older(known)) {
                 continue;
             }

@@ -380,24 +380,24 @@ mod tests {
             }
             // The header copy has its own checksum.
             bytes[SECTOR_SIZE + 40] ^= 1;
-            let found = SegmentFooter::check(&bytes).expect("the footer itself is whole");
+            let found = SegmentFooter::check(&bytes).expect("the footer itself is valid");
             assert_eq!(found.header, None);
             assert_eq!(found.points, footer.points);
         }
     }
 
     #[test]
-    fn a_footer_of_impossible_points_is_refused() {
-        let misdeeds: [fn(&mut SegmentFooter); 5] = [
+    fn a_footer_with_invalid_points_is_rejected() {
+        let corruptions: [fn(&mut SegmentFooter); 5] = [
             |footer| footer.points[1].index = footer.points[0].index,
             |footer| footer.points[1].position = footer.points[0].position,
             |footer| footer.points[2].position = footer.data_size,
             |footer| footer.points[0].index = footer.first_index,
             |footer| footer.points[0].first_offset = Offset(1),
         ];
-        for misdeed in misdeeds {
+        for corrupt in corruptions {
             let mut footer = footer(3);
-            misdeed(&mut footer);
+            corrupt(&mut footer);
             let bytes = footer.encode();
             assert_eq!(SegmentFooter::check(&bytes), Err(SegmentError::Reserved));
         }
@@ -439,7 +439,7 @@ mod tests {
         assert_eq!(
             far.encodable_points(Term(1 << 33)).len(),
             0,
-            "too far back to be named"
+            "the term is too far back to encode"
         );
     }
 }

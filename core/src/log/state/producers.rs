@@ -317,27 +317,27 @@ mod tests {
             ids
         }
 
-        fn judge(&self, asked: &AppendHeader) -> Verdict {
+        fn judge(&self, request: &AppendHeader) -> Verdict {
             let refuse = Verdict::Refuse;
-            let own = |entry: &&(_, _, AppendHeader, _)| entry.2.producer == asked.producer;
-            let known = self.remembered().contains(&asked.producer);
+            let own = |entry: &&(_, _, AppendHeader, _)| entry.2.producer == request.producer;
+            let known = self.remembered().contains(&request.producer);
             let Some((_, _, last, _)) = self.log.iter().rfind(own).filter(|_| known) else {
-                return check_first(asked.sequence, ProducerRefusal::Unknown);
+                return check_first(request.sequence, ProducerRefusal::Unknown);
             };
-            if asked.epoch < last.epoch {
+            if request.epoch < last.epoch {
                 return refuse(ProducerRefusal::Fenced { newest: last.epoch });
             }
-            if asked.epoch > last.epoch {
+            if request.epoch > last.epoch {
                 let gap = ProducerRefusal::Gap {
                     expected: Sequence(0),
                 };
-                return check_first(asked.sequence, gap);
+                return check_first(request.sequence, gap);
             }
             let next = Sequence(last.sequence.0 + u64::from(last.record_count));
-            if asked.sequence == next {
+            if request.sequence == next {
                 return Verdict::Accept;
             }
-            if asked.sequence > next {
+            if request.sequence > next {
                 return refuse(ProducerRefusal::Gap { expected: next });
             }
             let life = self
@@ -347,11 +347,11 @@ mod tests {
                 .filter(|entry| entry.2.epoch == last.epoch);
             let mut window: Vec<_> = life.collect();
             window.drain(..window.len().saturating_sub(PRODUCER_WINDOW));
-            if asked.sequence < window[0].2.sequence {
+            if request.sequence < window[0].2.sequence {
                 return refuse(ProducerRefusal::TooOld);
             }
             let same = |entry: &&&(_, _, AppendHeader, _)| {
-                (entry.2.sequence, entry.2.record_count) == (asked.sequence, asked.record_count)
+                (entry.2.sequence, entry.2.record_count) == (request.sequence, request.record_count)
             };
             match window.iter().find(same) {
                 Some((index, term, _, first_offset)) => Verdict::Duplicate {
@@ -372,7 +372,7 @@ mod tests {
             let mut model = Model::default();
             let (mut index, mut base, mut offset, mut term) = (Index(1), Index(0), 0, 1);
             for _ in 0..400 {
-                let mut asked = header(
+                let mut request = header(
                     rng.below(4),
                     rng.below(3) as u32,
                     0,
@@ -382,18 +382,18 @@ mod tests {
                 let last = model
                     .log
                     .iter()
-                    .rfind(|entry| entry.2.producer == asked.producer);
-                asked.sequence = Sequence(rng.below(12));
+                    .rfind(|entry| entry.2.producer == request.producer);
+                request.sequence = Sequence(rng.below(12));
                 if let Some((_, _, last, _)) = last.filter(|_| rng.chance(2)) {
-                    asked.epoch = last.epoch;
-                    asked.sequence = Sequence(last.sequence.0 + u64::from(last.record_count));
+                    request.epoch = last.epoch;
+                    request.sequence = Sequence(last.sequence.0 + u64::from(last.record_count));
                 }
-                let verdict = judge(&producers, &asked);
-                assert_eq!(verdict, model.judge(&asked), "seed {seed}: {asked:?}");
+                let verdict = judge(&producers, &request);
+                assert_eq!(verdict, model.judge(&request), "seed {seed}: {request:?}");
                 if verdict == Verdict::Accept {
-                    producers.note(index, Term(term), &asked, Offset(offset));
-                    model.log.push((index, Term(term), asked, Offset(offset)));
-                    offset += u64::from(asked.record_count);
+                    producers.note(index, Term(term), &request, Offset(offset));
+                    model.log.push((index, Term(term), request, Offset(offset)));
+                    offset += u64::from(request.record_count);
                 }
                 match rng.below(20) {
                     0..8 => index = index.next(),
@@ -408,7 +408,7 @@ mod tests {
                         base = Index(base.0 + rng.below(index.0 - base.0));
                         let before = producers.clone();
                         let table = producers.table_at(base);
-                        assert_eq!(producers, before, "nothing is settled by asking");
+                        assert_eq!(producers, before, "a lookup changes nothing");
                         assert_eq!(producers.snapshot_at(base), table);
                         // A replica restored from this snapshot gives the same results.
                         let mut other = Producers::new(table, base);
@@ -428,7 +428,7 @@ mod tests {
     /// Exhaustively compares appends and truncations for two producers and two epochs, `depth`
     /// appends deep. Returns the number of comparisons.
     fn try_all(producers: &Producers, model: &Model, sequence_max: u64, depth: u32) -> u64 {
-        let mut judged_count = 0;
+        let mut checked_count = 0;
         let next_index = Index(model.log.len() as u64 + 1);
         let term = Term(1 + u64::from(depth & 1));
         let offset = model.log.last().map_or(0, |(_, _, last, offset)| {
@@ -436,35 +436,43 @@ mod tests {
         });
         for bits in 0..8 * (sequence_max + 1) {
             let (producer, epoch, count) = (bits & 1, (bits >> 1 & 1) as u32, 1 + (bits >> 2 & 1));
-            let asked = header(producer, epoch, bits >> 3, count as u32);
-            let verdict = judge(producers, &asked);
-            assert_eq!(verdict, model.judge(&asked), "{asked:?} on {:?}", model.log);
-            judged_count += 1;
+            let request = header(producer, epoch, bits >> 3, count as u32);
+            let verdict = judge(producers, &request);
+            assert_eq!(
+                verdict,
+                model.judge(&request),
+                "{request:?} on {:?}",
+                model.log
+            );
+            checked_count += 1;
             if verdict != Verdict::Accept || depth == 0 {
                 continue;
             }
             let (mut longer, mut longer_model) = (producers.clone(), model.clone());
-            longer.note(next_index, term, &asked, Offset(offset));
-            let noted = (next_index, term, asked, Offset(offset));
+            longer.note(next_index, term, &request, Offset(offset));
+            let noted = (next_index, term, request, Offset(offset));
             longer_model.log.push(noted);
-            judged_count += try_all(&longer, &longer_model, sequence_max, depth - 1);
+            checked_count += try_all(&longer, &longer_model, sequence_max, depth - 1);
             longer.truncate_from(next_index);
-            assert_eq!(longer.latest, producers.latest, "a cut undoes");
+            assert_eq!(
+                longer.latest, producers.latest,
+                "truncation restores the earlier state"
+            );
         }
-        judged_count
+        checked_count
     }
 
     #[test]
     fn every_short_log_matches_the_model() {
         let (fresh, mut full) = (Producers::default(), Producers::default());
         assert!(try_all(&fresh, &Model::default(), 4, 4) > 40_000);
-        // One append short of a whole window: what follows pushes the oldest out.
+        // One append short of a whole window: later appends then evict the oldest.
         let mut model = Model::default();
         for sequence in 0..PRODUCER_WINDOW as u64 - 1 {
-            let asked = header(0, 0, sequence, 1);
+            let request = header(0, 0, sequence, 1);
             let index = Index(sequence + 1);
-            full.note(index, Term(1), &asked, Offset(sequence));
-            model.log.push((index, Term(1), asked, Offset(sequence)));
+            full.note(index, Term(1), &request, Offset(sequence));
+            model.log.push((index, Term(1), request, Offset(sequence)));
         }
         assert!(try_all(&full, &model, 11, 3) > 40_000);
     }
@@ -494,7 +502,7 @@ mod tests {
 
     fn forget_with(count_max: usize) {
         let refused = Verdict::Refuse(ProducerRefusal::Forgotten);
-        let judge_from = |producers: &Producers, id, offset| {
+        let verdict_from = |producers: &Producers, id, offset| {
             producers.judge(ProducerId(id), Epoch(0), Sequence(0), 1, Offset(offset))
         };
         let mut rng = Rng::new(7);
@@ -521,13 +529,13 @@ mod tests {
                 if !is_known {
                     forgotten_count += 1;
                     let bound = at - rng.below(at + 1);
-                    assert_eq!(judge_from(&producers, id, bound), refused, "{id} at {at}");
+                    assert_eq!(verdict_from(&producers, id, bound), refused, "{id} at {at}");
                 }
             }
             // An `offset_min` at the end of the log identifies a new producer.
             let end = offset + 1;
-            assert_eq!(judge_from(&producers, 9_999_999, end), Verdict::Accept);
-            let newcomer = judge_from(&producers, 9_999_999, 0);
+            assert_eq!(verdict_from(&producers, 9_999_999, end), Verdict::Accept);
+            let newcomer = verdict_from(&producers, 9_999_999, 0);
             if producers.latest.len() < count_max {
                 assert_eq!(newcomer, Verdict::Accept, "at {offset}");
             } else if forgotten_count > 0 {
@@ -543,9 +551,9 @@ mod tests {
         let (mut many, mut few) = (Producers::default(), Producers::default());
         few.limit(25);
         for offset in 0..1_000 {
-            let asked = header(rng.below(60), 0, 0, 1);
+            let request = header(rng.below(60), 0, 0, 1);
             for producers in [&mut many, &mut few] {
-                producers.note(Index(1 + offset), Term(1), &asked, Offset(offset));
+                producers.note(Index(1 + offset), Term(1), &request, Offset(offset));
             }
             let mut cut = many.clone();
             cut.limit(25);

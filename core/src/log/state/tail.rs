@@ -162,7 +162,7 @@ impl Tail {
         if let Some(last) = self.last() {
             assert!(
                 entry.place.lsn >= last.place.lsn,
-                "a later block is in no earlier run"
+                "LSNs ascend with the log"
             );
         }
         self.push_recovered(entry)
@@ -200,7 +200,7 @@ impl Tail {
 
     /// Advances the base to `index`, if that is higher.
     pub fn release_through(&mut self, index: Index) {
-        assert!(index <= self.last_index(), "only what exists is released");
+        assert!(index <= self.last_index(), "the index is at most the last");
         while self.base.index < index {
             let Slot {
                 entry,
@@ -221,7 +221,10 @@ impl Tail {
     pub fn set_place(&mut self, index: Index, place: Place) {
         let position = self.position(index).expect("a block above the base");
         let entry = &mut self.entries[position].entry;
-        assert!(place.lsn >= entry.place.lsn, "copies are later");
+        assert!(
+            place.lsn >= entry.place.lsn,
+            "a relocated block has a higher LSN"
+        );
         entry.place = place;
     }
 

@@ -40,7 +40,7 @@ impl Trims {
         pending
             .chain([self.start])
             .max()
-            .expect("the start at least")
+            .expect("the list includes the start")
     }
 
     /// Records a trim to `offset` at `index`. Call in log order.
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_committed_moves_the_start_and_never_back() {
+    fn only_committed_trims_advance_the_start() {
         let mut trims = Trims::new(Offset(5));
         for (index, offset) in [(3, 10), (5, 8), (9, 40), (12, 90)] {
             trims.note(Index(index), Offset(offset));

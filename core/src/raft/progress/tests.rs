@@ -23,7 +23,7 @@ fn replicating(through: u64) -> Progress {
 }
 
 #[test]
-fn answers_in_any_order_leave_the_same_window() {
+fn acknowledgements_in_any_order_leave_the_same_window() {
     let mut progress = replicating(5);
     assert!(progress.maybe_match(Nanos(1), Index(4)));
     assert!(!progress.maybe_match(Nanos(2), Index(2)));
@@ -33,35 +33,31 @@ fn answers_in_any_order_leave_the_same_window() {
 }
 
 #[test]
-fn a_refusal_below_what_matches_is_stale() {
+fn a_rejection_below_the_match_index_is_stale() {
     let mut progress = replicating(5);
     progress.maybe_match(Nanos(1), Index(4));
-    assert!(!progress.maybe_refuse(Nanos(2), Index(4), Index(2)));
+    assert!(!progress.on_rejected(Nanos(2), Index(4), Index(2)));
     assert_eq!(progress.state(), State::Replicate);
-    assert!(progress.maybe_refuse(Nanos(2), Index(5), Index(2)));
-    assert_eq!(
-        progress.next(),
-        Index(5),
-        "never below what the peer promised"
-    );
+    assert!(progress.on_rejected(Nanos(2), Index(5), Index(2)));
+    assert_eq!(progress.next(), Index(5), "never below the match index");
     assert!(
-        !progress.maybe_refuse(Nanos(2), Index(5), Index(2)),
-        "answers another probe"
+        !progress.on_rejected(Nanos(2), Index(5), Index(2)),
+        "a reply to another probe"
     );
 }
 
 #[test]
-fn who_insists_on_not_having_what_it_promised_is_believed() {
+fn a_repeated_rejection_resets_the_match_index() {
     let mut progress = replicating(5);
     progress.maybe_match(Nanos(1), Index(5));
     progress.become_probe(Nanos(2));
-    assert!(progress.maybe_refuse(Nanos(2), Index(5), Index(3)));
+    assert!(progress.on_rejected(Nanos(2), Index(5), Index(3)));
     assert_eq!((progress.matched(), progress.next()), (Index(5), Index(6)));
     // A new acknowledgement shows that the rejection was a delayed message.
     progress.maybe_match(Nanos(3), Index(5));
-    assert!(progress.maybe_refuse(Nanos(4), Index(5), Index(3)));
+    assert!(progress.on_rejected(Nanos(4), Index(5), Index(3)));
     assert!(!progress.has_broken_promise());
-    assert!(progress.maybe_refuse(Nanos(5), Index(5), Index(3)));
+    assert!(progress.on_rejected(Nanos(5), Index(5), Index(3)));
     assert!(progress.has_broken_promise());
     assert_eq!((progress.matched(), progress.next()), (Index(0), Index(3)));
     assert_eq!(progress.forgotten_count(), 1);
@@ -81,14 +77,14 @@ fn the_window_is_bounded_by_bytes_and_by_count() {
 }
 
 #[test]
-fn silence_sends_back_to_probing_ever_more_slowly() {
+fn timeouts_return_to_probing_with_backoff() {
     let mut progress = replicating(3);
     let mut now = Nanos(0);
     let mut pauses = vec![];
     for _ in 0..8 {
         let deadline = progress.deadline(&T).unwrap();
-        assert!(!progress.maybe_stall(Nanos(deadline.0 - 1), &T));
-        assert!(progress.maybe_stall(deadline, &T));
+        assert!(!progress.maybe_retransmit(Nanos(deadline.0 - 1), &T));
+        assert!(progress.maybe_retransmit(deadline, &T));
         pauses.push(deadline.since(now).0 / T.resend().0);
         assert_eq!(progress.next(), Index(2));
         progress.sent(deadline, block(3), 100);
@@ -104,18 +100,18 @@ fn silence_sends_back_to_probing_ever_more_slowly() {
 }
 
 #[test]
-fn much_behind_a_slow_link_is_asked_about_and_not_sent_again() {
+fn a_large_window_is_checked_for_loss_before_it_is_resent() {
     let mut progress = replicating(1);
     progress.sent(Nanos(0), block(2), MEGABYTE);
     progress.sent(Nanos(0), block(3), MEGABYTE);
     let mut now = Nanos(0);
     for _ in 0..8 {
         now = progress.deadline(&T).unwrap();
-        assert!(progress.maybe_stall(now, &T));
-        assert_eq!(progress.question(), Some(block(3)));
+        assert!(progress.maybe_retransmit(now, &T));
+        assert_eq!(progress.loss_check(), Some(block(3)));
         assert_eq!(progress.in_flight_size(), 2 * MEGABYTE);
         progress.heard(now.after(T.election), &T);
-        assert_eq!(progress.room(), None, "it may have been away");
+        assert_eq!(progress.room(), None, "the peer may have been disconnected");
     }
     assert!(progress.maybe_match(now, Index(2)));
     assert_eq!(progress.next(), Index(4));
@@ -123,14 +119,14 @@ fn much_behind_a_slow_link_is_asked_about_and_not_sent_again() {
 }
 
 #[test]
-fn much_that_is_lost_is_sent_again_once_the_peer_says_so() {
+fn a_large_window_is_resent_once_its_loss_is_confirmed() {
     let mut progress = replicating(1);
     progress.sent(Nanos(0), block(2), MEGABYTE);
     // The timeout is the same as for a small message, which is resent without a check.
     let now = T.resend();
-    assert!(progress.maybe_stall(now, &T));
+    assert!(progress.maybe_retransmit(now, &T));
     assert_eq!(progress.room(), None);
-    assert!(progress.maybe_refuse(now, Index(2), Index(2)));
+    assert!(progress.on_rejected(now, Index(2), Index(2)));
     assert_eq!(
         (progress.room(), progress.next()),
         (Some(PROBE_SIZE_MAX), Index(2))
@@ -138,7 +134,7 @@ fn much_that_is_lost_is_sent_again_once_the_peer_says_so() {
 }
 
 #[test]
-fn a_large_probe_is_asked_about_too() {
+fn a_large_probe_is_checked_for_loss_too() {
     let probing = || {
         let mut progress = replicating(1);
         progress.become_probe(Nanos(0));
@@ -147,30 +143,30 @@ fn a_large_probe_is_asked_about_too() {
     };
     let mut progress = probing();
     let now = T.resend();
-    assert!(progress.maybe_stall(now, &T));
-    assert_eq!(progress.question(), Some(block(2)));
+    assert!(progress.maybe_retransmit(now, &T));
+    assert_eq!(progress.loss_check(), Some(block(2)));
     // A reply after a long silence does not show that the large probe was lost.
     progress.heard(now.after(T.election), &T);
     assert_eq!(progress.room(), None);
-    assert!(!progress.maybe_refuse(now, Index(7), Index(2)));
-    assert!(progress.maybe_refuse(now, Index(2), Index(2)));
+    assert!(!progress.on_rejected(now, Index(7), Index(2)));
+    assert!(progress.on_rejected(now, Index(2), Index(2)));
     assert_eq!(progress.room(), Some(PROBE_SIZE_MAX));
     // A probe that arrived at a full journal is no longer in flight.
     let mut progress = probing();
-    progress.took_nothing(Index(1));
-    assert!(progress.maybe_stall(now, &T));
+    progress.on_nothing_stored(Index(1));
+    assert!(progress.maybe_retransmit(now, &T));
     assert_eq!(progress.room(), Some(PROBE_SIZE_MAX));
 }
 
 #[test]
-fn a_peer_that_says_again_that_it_lost_blocks_does_not_end_the_search() {
+fn a_repeated_loss_report_does_not_restart_probing() {
     let mut progress = replicating(20);
     let now = Nanos(0);
     progress.forget(now, Index(30));
     assert_eq!((progress.matched(), progress.next()), (Index(0), Index(31)));
     for prev in (20..=30).rev() {
         progress.sent(now, block(40), 10);
-        assert!(progress.maybe_refuse(now, Index(prev), Index(prev)));
+        assert!(progress.on_rejected(now, Index(prev), Index(prev)));
         progress.forget(now, Index(30));
         assert_eq!(progress.next(), Index(prev));
     }
@@ -179,19 +175,19 @@ fn a_peer_that_says_again_that_it_lost_blocks_does_not_end_the_search() {
     assert_eq!(progress.next(), Index(6));
     let mut progress = replicating(20);
     progress.forget(now, Index(30));
-    assert_eq!(progress.next(), Index(31), "there is no search yet");
+    assert_eq!(progress.next(), Index(31), "probing has not begun");
 }
 
 #[test]
-fn a_new_link_does_not_inherit_the_pause_of_the_old_one() {
+fn a_reconnection_resets_the_backoff() {
     let mut progress = replicating(3);
     for _ in 0..4 {
         let deadline = progress.deadline(&T).unwrap();
-        assert!(progress.maybe_stall(deadline, &T));
+        assert!(progress.maybe_retransmit(deadline, &T));
         progress.sent(deadline, block(3), 100);
     }
     // The follower was heard recently, so another reply does not reset the backoff.
-    let now = progress.moved_at;
+    let now = progress.progress_at;
     progress.heard_at = now;
     progress.heard(now, &T);
     assert_eq!(
@@ -206,28 +202,28 @@ fn a_new_link_does_not_inherit_the_pause_of_the_old_one() {
 }
 
 #[test]
-fn a_peer_behind_a_long_way_has_the_time_to_answer() {
+fn a_distant_peer_gets_a_longer_timeout() {
     let mut progress = replicating(3);
     progress.set_round_trip(Nanos::from_millis(100));
     assert_eq!(progress.deadline(&T), Some(Nanos::from_millis(400)));
-    assert!(!progress.maybe_stall(Nanos::from_millis(399), &T));
+    assert!(!progress.maybe_retransmit(Nanos::from_millis(399), &T));
     progress.set_round_trip(Nanos(1));
     assert_eq!(progress.deadline(&T), Some(T.resend()));
 }
 
 #[test]
-fn a_peer_without_room_is_asked_again_at_the_same_pace() {
+fn a_full_peer_is_probed_without_backoff() {
     let mut progress = replicating(3);
     let mut now = Nanos(0);
     for _ in 0..8 {
         let deadline = progress.deadline(&T).unwrap();
         assert_eq!(deadline.since(now), T.resend());
-        assert!(progress.maybe_stall(deadline, &T));
+        assert!(progress.maybe_retransmit(deadline, &T));
         progress.sent(deadline, block(3), 100);
         // A reply to an older message does not reset the backoff.
-        progress.took_nothing(Index(0));
-        assert_eq!(progress.stall_count, 1);
-        progress.took_nothing(Index(1));
+        progress.on_nothing_stored(Index(0));
+        assert_eq!(progress.timeout_count, 1);
+        progress.on_nothing_stored(Index(1));
         now = deadline;
     }
 }
@@ -243,7 +239,7 @@ fn missing() -> Progress {
 }
 
 #[test]
-fn a_referred_peer_is_sent_nothing_until_it_has_the_blocks_or_gets_none() {
+fn a_referred_peer_is_sent_nothing_until_its_referral_ends() {
     let referred = || {
         let mut progress = missing();
         assert!(progress.may_be_referred());
@@ -261,10 +257,14 @@ fn a_referred_peer_is_sent_nothing_until_it_has_the_blocks_or_gets_none() {
     );
     let mut progress = referred();
     progress.maybe_match(Nanos(7), Index(40));
-    let deadline = Nanos(7).after(REFERRED_PATIENCE);
+    let deadline = Nanos(7).after(REFERRAL_TIMEOUT);
     assert_eq!(progress.deadline(&T), Some(deadline));
-    assert!(progress.maybe_stall(deadline, &T));
-    assert_eq!(progress.next(), Index(41), "what it has is not sent again");
+    assert!(progress.maybe_retransmit(deadline, &T));
+    assert_eq!(
+        progress.next(),
+        Index(41),
+        "acknowledged blocks are not resent"
+    );
     let mut progress = referred();
     progress.referral_ended(Nanos(9));
     assert_eq!(
@@ -274,14 +274,17 @@ fn a_referred_peer_is_sent_nothing_until_it_has_the_blocks_or_gets_none() {
 }
 
 #[test]
-fn nobody_is_referred_who_may_not_match() {
+fn only_a_matching_peer_is_referred() {
     let mut progress = Progress::new(Nanos(0), Index(9));
     progress.become_catch_up();
     assert!(!progress.may_be_referred());
     let mut progress = replicating(5);
     progress.become_probe(Nanos(1));
     progress.become_catch_up();
-    assert!(progress.may_be_referred(), "it said that it has the first");
+    assert!(
+        progress.may_be_referred(),
+        "the first block is acknowledged"
+    );
     progress.maybe_match(Nanos(2), Index(7));
     progress.referred(Nanos(2), Index(6));
     assert_eq!(progress.state(), State::Replicate);
@@ -291,7 +294,7 @@ fn nobody_is_referred_who_may_not_match() {
 fn a_missed_message_turns_into_a_chunk() {
     let mut progress = missing();
     assert_eq!(progress.state(), State::CatchUp { probing: false });
-    assert!(!progress.missed(Index(4)), "asked for already");
+    assert!(!progress.missed(Index(4)), "already requested");
     assert!(!progress.awaits_chunk());
     progress.caught_up(Nanos(1), block(9), 1000);
     assert!(progress.awaits_chunk());

@@ -11,7 +11,7 @@ use crate::topology::CATALOG;
 const RECENT_COUNT_MAX: usize = 32;
 
 /// Elections within this time share an entry if they have the same cause and former leader.
-const MERGE_SPAN: Nanos = Nanos::from_millis(1_000);
+const MERGE_WINDOW: Nanos = Nanos::from_millis(1_000);
 
 /// Why an election took place, as its winner saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ impl Elections {
         let previous = loss.and_then(|loss| loss.leader());
         let newest_first = self.recent.iter_mut().rev();
         let similar = newest_first
-            .take_while(|(at, _)| now.since(*at) < MERGE_SPAN)
+            .take_while(|(at, _)| now.since(*at) < MERGE_WINDOW)
             .find(|(_, it)| (it.cause, it.previous) == (cause, previous) && it.group != group);
         if let Some((_, election)) = similar {
             election.count += 1;

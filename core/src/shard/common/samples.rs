@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_holds_its_value_to_an_eighth() {
+    fn a_bucket_is_accurate_to_an_eighth() {
         let mut last = 0;
         for value in (0..5_000).chain((0..30).map(|shift| 7_654_321 << shift >> 4)) {
             let bucket = bucket_of(value);

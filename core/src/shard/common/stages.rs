@@ -50,7 +50,7 @@ struct LeaderTrace {
 pub(crate) struct Stages {
     led: Option<LeaderTrace>,
     followed: Option<Traced>,
-    spans: [Durations; STAGES.len()],
+    durations: [Durations; STAGES.len()],
     /// From receipt to acknowledgement.
     total: Histogram,
     rotate_at: Nanos,
@@ -72,7 +72,7 @@ impl Traced {
         }
     }
 
-    fn moments(&self) -> Option<[Nanos; 3]> {
+    fn times(&self) -> Option<[Nanos; 3]> {
         Some([self.received?, self.submitted?, self.durable?])
     }
 }
@@ -82,7 +82,7 @@ impl Stages {
         Self {
             led: None,
             followed: None,
-            spans: STAGES.map(|_| Durations {
+            durations: STAGES.map(|_| Durations {
                 histogram: Histogram::default(),
                 samples: Samples::new(),
             }),
@@ -92,7 +92,7 @@ impl Stages {
     }
 
     /// This node has proposed a block of records.
-    pub(crate) fn on_made(&mut self, slot: Slot, index: Index, lsn: Lsn) {
+    pub(crate) fn on_proposed(&mut self, slot: Slot, index: Index, lsn: Lsn) {
         self.led.get_or_insert_with(|| LeaderTrace {
             slot,
             index,
@@ -140,8 +140,8 @@ impl Stages {
     pub(crate) fn on_performed(&mut self, now: Nanos) {
         if self.rotate_at <= now {
             self.rotate_at = now.after(WINDOW);
-            let spans = self.spans.iter_mut();
-            spans.for_each(|spans| spans.samples.rotate());
+            let durations = self.durations.iter_mut();
+            durations.for_each(|durations| durations.samples.rotate());
         }
         if let Some(led) = &mut self.led {
             led.block.submitted.get_or_insert(now);
@@ -149,7 +149,7 @@ impl Stages {
                 led.acknowledged.get_or_insert(now);
             }
             // Waits for the local disk too, or slow writes would never be sampled.
-            if let Some([received, submitted, durable]) = led.block.moments()
+            if let Some([received, submitted, durable]) = led.block.times()
                 && let (Some(committed), Some(acknowledged)) = (led.committed, led.acknowledged)
             {
                 self.led = None;
@@ -162,7 +162,7 @@ impl Stages {
         }
         if let Some(block) = &mut self.followed {
             block.submitted.get_or_insert(now);
-            if let Some([received, submitted, durable]) = block.moments() {
+            if let Some([received, submitted, durable]) = block.times() {
                 self.followed = None;
                 self.note(Stage::FollowerTurn, received, submitted);
                 self.note(Stage::FollowerDisk, submitted, durable);
@@ -173,10 +173,10 @@ impl Stages {
 
     fn note(&mut self, stage: Stage, from: Nanos, to: Nanos) {
         let at = STAGES.iter().position(|other| *other == stage);
-        let spans = &mut self.spans[at.expect("all stages are listed")];
-        let span = to.since(from);
-        spans.histogram.record(span);
-        spans.samples.record(span);
+        let durations = &mut self.durations[at.expect("all stages are listed")];
+        let duration = to.since(from);
+        durations.histogram.record(duration);
+        durations.samples.record(duration);
     }
 
     pub(crate) fn total(&self) -> Histogram {
@@ -184,18 +184,18 @@ impl Stages {
     }
 
     pub(crate) fn histograms(&self) -> Vec<(Stage, Histogram)> {
-        let histograms = self.spans.iter().map(|spans| spans.histogram);
+        let histograms = self.durations.iter().map(|durations| durations.histogram);
         STAGES.into_iter().zip(histograms).collect()
     }
 
     pub(crate) fn summary(&self) -> Vec<StageStatus> {
-        let stages = STAGES.iter().zip(&self.spans);
-        let seen = stages.filter(|(_, spans)| spans.histogram.count() > 0);
-        seen.map(|(stage, spans)| StageStatus {
-            count: spans.histogram.count(),
-            sum_ns: spans.histogram.sum.0,
-            p50_ns: spans.samples.quantile(500).0,
-            p99_ns: spans.samples.quantile(990).0,
+        let stages = STAGES.iter().zip(&self.durations);
+        let seen = stages.filter(|(_, durations)| durations.histogram.count() > 0);
+        seen.map(|(stage, durations)| StageStatus {
+            count: durations.histogram.count(),
+            sum_ns: durations.histogram.sum.0,
+            p50_ns: durations.samples.quantile(500).0,
+            p99_ns: durations.samples.quantile(990).0,
             stage: stage.code(),
         })
         .collect()
@@ -215,9 +215,9 @@ mod tests {
     #[test]
     fn a_leader_traces_a_block_until_it_is_durable_and_acknowledged() {
         let mut stages = Stages::new(Nanos(0));
-        stages.on_made(Slot::at(3), Index(7), Lsn(100));
+        stages.on_proposed(Slot::at(3), Index(7), Lsn(100));
         // A second block is not traced while the first is.
-        stages.on_made(Slot::at(3), Index(8), Lsn(200));
+        stages.on_proposed(Slot::at(3), Index(8), Lsn(200));
         stages.on_turn_end(Nanos(1_000));
         stages.on_performed(Nanos(1_010));
         // Another group's commit and a lower index do not count.
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn an_abandoned_trace_is_not_counted() {
         let mut stages = Stages::new(Nanos(0));
-        stages.on_made(Slot::at(3), Index(7), Lsn(100));
+        stages.on_proposed(Slot::at(3), Index(7), Lsn(100));
         stages.on_turn_end(Nanos(10));
         stages.on_performed(Nanos(20));
         stages.on_abandoned(Slot::at(2));

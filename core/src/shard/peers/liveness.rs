@@ -31,7 +31,7 @@ const WINDOW: Nanos = Nanos::from_millis(10_000);
 /// Round trips needed before a measurement replaces the default.
 const SAMPLE_COUNT_MIN: u32 = 16;
 /// A journal write that takes longer has stalled, even on a busy rotating disk.
-const WRITE_SPAN_MAX: Nanos = Nanos::from_millis(500);
+const WRITE_TIME_MAX: Nanos = Nanos::from_millis(500);
 /// A write has stalled if it takes this many times longer than a peer's slowest. With a lower
 /// factor, leadership would move from one slow disk to the next.
 pub(super) const STALL_FACTOR: u64 = 4;
@@ -217,7 +217,7 @@ impl Liveness {
     pub(crate) fn has_timely_disk(&self, peer: NodeId) -> bool {
         let link = self.links.get(&peer);
         link.and_then(|link| link.write_span)
-            .is_some_and(|span| span < WRITE_SPAN_MAX)
+            .is_some_and(|span| span < WRITE_TIME_MAX)
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
@@ -289,9 +289,9 @@ impl Liveness {
             link.write_span = Some(timings.write_span);
             // A node that has just started and its peers must adopt each other's pace at once.
             let is_slow = link.peer_timeout > election;
-            let is_heeded =
+            let is_counted =
                 link.peer_timeout.0 / BEATS_PER_TIMEOUT < interval.0 || is_slow && !is_measured;
-            if link.connected && is_heeded {
+            if link.connected && is_counted {
                 self.is_stale = true;
             }
         }
@@ -348,10 +348,10 @@ impl Liveness {
     }
 
     /// Whether a link gets a heartbeat in this round, because the next round would be too late.
-    pub(crate) fn take_link_due(&mut self, now: Nanos, peer: NodeId, has_news: bool) -> bool {
+    pub(crate) fn take_link_due(&mut self, now: Nanos, peer: NodeId, has_beats: bool) -> bool {
         let next_round = self.heartbeat_at;
         let link = self.link(peer).expect("the peer is linked");
-        let is_due = has_news
+        let is_due = has_beats
             || link
                 .sent_at
                 .is_none_or(|at| at.after(link.pace.interval) <= next_round);

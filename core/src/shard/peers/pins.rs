@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_become_the_voter_by_starting_often() {
+    fn a_copied_directory_is_refused_however_often_it_starts() {
         let mut known = known(&[], 1);
         let original: Vec<u64> = (1..=5).collect();
         assert_eq!(known.verify(NOW, PEER, &directory(7, &original)), Ok(()));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_counts_before_it_is_on_disk() {
+    fn starts_and_pins_count_only_once_durable() {
         let mut file = vec![0; 2 * SECTOR_SIZE];
         let mut known = known(&file, 100);
         assert!(!known.is_begun());
@@ -313,7 +313,7 @@ mod tests {
             let mut left = file.clone();
             left[torn * SECTOR_SIZE..][..SECTOR_SIZE / 2].fill(0xff);
             let mut next = self::known(&left, 2);
-            let (position, _) = next.next_write().expect("it has begun");
+            let (position, _) = next.next_write().expect("the start is recorded");
             assert_eq!(position as usize, torn * SECTOR_SIZE);
             assert_eq!(next.starts(), (2, vec![2, 1]));
         }

@@ -181,11 +181,11 @@ mod tests {
         let mut sessions = Sessions::default();
         let refused = sessions.open(ConnectionId(1), claim, CLUSTER, &[PEER]);
         assert!(sessions.party(ConnectionId(1)).is_none());
-        refused.expect_err("a claim that does not fit").0
+        refused.expect_err("an invalid identity").0
     }
 
     #[test]
-    fn a_peer_and_a_client_are_told_apart() {
+    fn peers_and_clients_are_distinguished() {
         let mut sessions = Sessions::default();
         let peer = sessions.open(ConnectionId(1), claim(), CLUSTER, &[PEER]);
         assert_eq!(peer.expect("fits"), Party::Peer(PEER, Lane::Control));

@@ -48,7 +48,7 @@ impl Found {
 
     /// Drops about `size` bytes from the first block if its checksum is `sum`. Returns the exact
     /// number, which is rounded down to the block alignment.
-    pub(crate) fn leave_out(&mut self, size: u32, sum: u32) -> u32 {
+    pub(crate) fn omit(&mut self, size: u32, sum: u32) -> u32 {
         let size = size - size % BLOCK_ALIGN as u32;
         let Some(slice) = self.slices.first_mut() else {
             return 0;

@@ -29,7 +29,7 @@ impl ReadResult {
 
 /// A disk read in flight.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all reads are jobs")]
+#[expect(clippy::large_enum_variant, reason = "the read belongs to a job")]
 pub(super) enum Pending {
     Job(Purpose, Job),
     Raw(RawPurpose),

@@ -22,7 +22,7 @@ use crate::shard::common::Slot;
 const PIECE_COUNT: u64 = 5;
 
 /// An unused stream is dropped after this.
-const IDLE_SPAN: Nanos = Nanos::from_millis(1_000);
+const IDLE_AFTER: Nanos = Nanos::from_millis(1_000);
 
 /// While the journal is busy, each read is followed by a pause of the same length, up to this.
 const PAUSE_MAX: Nanos = Nanos::from_millis(20);
@@ -90,7 +90,8 @@ impl Stream {
 
     /// The requested bytes, if enough are buffered. Copies only if they span two pieces.
     fn take(&self, wanted: &ReadRequest) -> Option<ReadBuffer> {
-        let mut at = usize::try_from(wanted.position - self.begin).expect("a few pieces");
+        let mut at =
+            usize::try_from(wanted.position - self.begin).expect("the buffered pieces are few");
         if at + wanted.size_min > self.size() {
             return None;
         }
@@ -154,7 +155,7 @@ impl ReadAhead {
 
     fn expire(&mut self, now: Nanos) {
         self.streams
-            .retain(|stream| !stream.is_free() || now.since(stream.used_at) < IDLE_SPAN);
+            .retain(|stream| !stream.is_free() || now.since(stream.used_at) < IDLE_AFTER);
     }
 }
 
@@ -316,8 +317,8 @@ impl Reader<'_> {
         let at = streams.position(|stream| stream.id == id);
         let at = at.expect("a stream outlives its read");
         let mut stream = self.reader.ahead.streams.remove(at);
-        let (size, asked_at) = stream.in_flight.take().expect("a read was in flight");
-        let rest = now.since(asked_at).min(PAUSE_MAX);
+        let (size, started_at) = stream.in_flight.take().expect("a read was in flight");
+        let rest = now.since(started_at).min(PAUSE_MAX);
         self.reader.ahead.paused_until = now.after(rest);
         if bytes.len() < size {
             self.load_waiting(stream);

@@ -150,7 +150,7 @@ impl Agreement {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        // A query or a poll keeps the agreement due.
+        // While a query or a poll is open, the agreement is visited in every turn.
         if !self.is_due {
             return None;
         }

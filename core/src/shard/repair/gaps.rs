@@ -79,14 +79,14 @@ impl Repair<'_> {
         let Some(gaps) = self.replicas.groups[slot].gaps_mut() else {
             return;
         };
-        let GapStage::Fetching(given) = &mut gaps.stage else {
+        let GapStage::Fetching(received) = &mut gaps.stage else {
             return;
         };
         if fetched.range.sum != gaps.first.sum || fetched.range.last != gaps.first.last {
             return;
         }
-        given.extend(fetched.blocks.iter().cloned());
-        let all: Vec<Bytes> = given.clone();
+        received.extend(fetched.blocks.iter().cloned());
+        let all: Vec<Bytes> = received.clone();
         let all: Vec<_> = valid_blocks(&all).collect();
         let last = all.last().map(|block| *block.header());
         gaps.failures.clone_from(&fetched.failures);
@@ -135,12 +135,12 @@ impl Repair<'_> {
         let base = checkpoint.base();
         let mut gaps = self.replicas.groups[slot]
             .take_gaps()
-            .expect("it is waiting");
+            .expect("the group has a gap");
         let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) else {
             self.replicas.groups[slot].resume_gaps(gaps);
             return false;
         };
-        (gaps.pieces, gaps.stage) = (pieces, GapStage::GivenUp(lsn));
+        (gaps.pieces, gaps.stage) = (pieces, GapStage::Skipped(lsn));
         let group = &mut self.replicas.groups[slot];
         group.resume_gaps(gaps);
         let members = configuration_of(group.log(), group.producers(), base.index);
@@ -159,10 +159,10 @@ impl Repair<'_> {
     }
 
     /// Writes all blocks of the first gap. False if the journal is full or they do not fit the gap.
-    fn fill(&mut self, slot: Slot, given: &[Block<'_>]) -> bool {
+    fn fill(&mut self, slot: Slot, received: &[Block<'_>]) -> bool {
         self.replicas().close_block();
         let mut put: Vec<(Block<'_>, Place)> = Vec::new();
-        for block in given {
+        for block in received {
             // The last free space is reserved for votes, without which no leader can be followed.
             let has_space = self.replicas.journal.takes_copies(0);
             let place = has_space
@@ -190,7 +190,7 @@ impl Repair<'_> {
         let count = checked.partition_point(is_below);
         let last = checked.partition_point(|block| block.header().index <= gaps.first.last);
         let missing = &checked[count..last];
-        let is_spared = match gaps.stage {
+        let fills_gap = match gaps.stage {
             // Already being written.
             GapStage::Put => missing.iter().all(|block| {
                 let header = block.header();
@@ -206,12 +206,12 @@ impl Repair<'_> {
                     (block.header().index, block.header().sum) == (gaps.first.last, gaps.first.sum)
                 });
                 let before = Some(before.last_sum());
-                let are_they = begins && ends && are_linked(missing, before);
-                are_they && self.fill(slot, missing)
+                let match_gap = begins && ends && are_linked(missing, before);
+                match_gap && self.fill(slot, missing)
             }
-            GapStage::GivenUp(_) => false,
+            GapStage::Skipped(_) => false,
         };
-        if !is_spared {
+        if !fills_gap {
             return checked.len();
         }
         let gaps = self.replicas.groups[slot]
@@ -233,7 +233,7 @@ impl Repair<'_> {
             }
             let is_put = |gaps: &Gaps| match gaps.stage {
                 GapStage::Put => gaps.pieces.is_durable(durable),
-                GapStage::GivenUp(lsn) => lsn < durable,
+                GapStage::Skipped(lsn) => lsn < durable,
                 GapStage::Due(_) | GapStage::Fetching(_) => false,
             };
             let group = &mut self.replicas.groups[slot];
@@ -326,11 +326,11 @@ impl Repair<'_> {
         let Some(slot) = self.replicas.groups.find(group) else {
             return;
         };
-        let mut is_news = false;
+        let mut has_changed = false;
         self.replicas().with_raft(slot, |raft, out| {
-            is_news = raft.accept_loss(out);
+            has_changed = raft.accept_loss(out);
         });
-        if is_news {
+        if has_changed {
             let log = self.replicas.groups[slot].name();
             let text = format!(
                 "log {log}: data loss accepted; records stored only on unsure replicas may be lost"
@@ -341,8 +341,8 @@ impl Repair<'_> {
 
     pub(super) fn unsure_alarms(&self) -> impl Iterator<Item = String> + '_ {
         let groups = self.replicas.groups.iter();
-        let doubting = groups.filter(|group| group.raft().doubt().is_any());
-        doubting.map(|group| {
+        let unsure = groups.filter(|group| group.raft().doubt().is_any());
+        unsure.map(|group| {
             let doubt = group.raft().doubt();
             let mut text = format!("log {}: this replica is unsure", group.name());
             if doubt.vote {

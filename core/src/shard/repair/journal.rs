@@ -187,8 +187,8 @@ impl Repair<'_> {
     pub(crate) fn settle_repairs(&mut self, durable: Lsn) {
         let is_repaired =
             |repair: &mut CorruptRange| matches!(repair.stage, Stage::Put(lsn) if lsn < durable);
-        let healed = self.repair.repairs.list.extract_if(.., is_repaired);
-        self.repair.repaired_count += healed.count() as u64;
+        let repaired = self.repair.repairs.list.extract_if(.., is_repaired);
+        self.repair.repaired_count += repaired.count() as u64;
     }
 
     pub(super) fn repair_alarms(&self) -> impl Iterator<Item = String> + '_ {

@@ -73,7 +73,7 @@ struct Pass {
 pub(super) struct Scrub {
     pass: Option<Pass>,
     /// A pass was requested during this one, so another follows before it counts as complete.
-    is_asked: bool,
+    is_requested: bool,
     is_reading: bool,
     /// The layout of the segment being read.
     layout: u32,
@@ -89,7 +89,7 @@ impl Scrub {
     pub(super) fn new(now: Nanos) -> Self {
         Self {
             pass: None,
-            is_asked: false,
+            is_requested: false,
             is_reading: false,
             layout: 0,
             next_at: now.after(SCRUB_DELAY),
@@ -136,7 +136,7 @@ impl Repair<'_> {
         match &mut self.repair.scrub.pass {
             Some(pass) => {
                 pass.rate = SCRUB_RATE_MAX;
-                self.repair.scrub.is_asked = true;
+                self.repair.scrub.is_requested = true;
             }
             None => self.begin_pass(SCRUB_RATE_MAX),
         }
@@ -168,7 +168,7 @@ impl Repair<'_> {
             return;
         }
         if self.repair.scrub.pass.is_none() {
-            // As slowly as the period allows.
+            // A periodic pass reads as slowly as its period allows.
             let rate = self.scrubbed_size() / (SCRUB_PERIOD.0 / 1_000_000_000);
             self.begin_pass(rate.clamp(SCRUB_RATE_MAX / 64, SCRUB_RATE_MAX));
         }
@@ -190,7 +190,7 @@ impl Repair<'_> {
             match &mut pass.place {
                 Target::End => {
                     let begun_at = pass.begun_at;
-                    if std::mem::take(&mut self.repair.scrub.is_asked) {
+                    if std::mem::take(&mut self.repair.scrub.is_requested) {
                         self.begin_pass(SCRUB_RATE_MAX);
                         continue;
                     }

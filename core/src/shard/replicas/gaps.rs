@@ -15,7 +15,7 @@ pub(crate) enum GapStage {
     /// Written to the journal, but not durable yet.
     Put,
     /// Skipped as trimmed, by the checkpoint at this LSN.
-    GivenUp(Lsn),
+    Skipped(Lsn),
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Gaps {
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         match self.stage {
             GapStage::Due(at) => Some(at),
-            GapStage::Fetching(_) | GapStage::Put | GapStage::GivenUp(_) => None,
+            GapStage::Fetching(_) | GapStage::Put | GapStage::Skipped(_) => None,
         }
     }
 

@@ -25,7 +25,7 @@ impl Replicas<'_> {
                 raft.fall_into_doubt(now, number, out);
             });
         }
-        // A deleted replica's vote counts for its successor.
+        // A deleted replica's vote counts for a later replica on this node.
         for group in self.replicas.journal.groups().collect::<Vec<_>>() {
             let doubt = Doubt {
                 vote: true,

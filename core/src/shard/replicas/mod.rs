@@ -52,7 +52,7 @@ pub(super) enum RaftEvent {
         to: NodeId,
         next: Index,
     },
-    /// This node was elected, and knows why the previous leader went.
+    /// This node was elected, and knows why the previous leader was lost.
     TookOver(Loss),
     SteppedDown {
         leader: Option<NodeId>,

@@ -45,7 +45,7 @@ impl Replicas<'_> {
         group.on_journaled(entry.place.lsn);
         let index = group.tail().last_index();
         if entry.record_count > 0 {
-            self.cx.stages.on_made(slot, index, entry.place.lsn);
+            self.cx.stages.on_proposed(slot, index, entry.place.lsn);
         }
     }
 

@@ -111,7 +111,7 @@ impl Quiescence {
         self.version += 1;
     }
 
-    /// While this stays the same, acks end only by what is said of their groups.
+    /// While this is unchanged, only an event in its own group can invalidate an acknowledgement.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }

@@ -288,7 +288,7 @@ impl SegmentMap {
     }
 
     /// The offset at which reading can resume after a lost block.
-    pub(crate) fn offset_behind(&self, lost: Index) -> Option<Offset> {
+    pub(crate) fn offset_after(&self, lost: Index) -> Option<Offset> {
         let begins = self.files.iter().map(SegmentFile::begin);
         let mut points = begins.chain(self.reentries.iter().copied());
         let behind = points.find(|point| point.prev_index == lost);
@@ -514,7 +514,10 @@ mod tests {
         }
         assert_eq!(map.indexes.len(), SEGMENT_INDEX_COUNT_MAX);
         assert_eq!(map.cursors.len(), CURSOR_COUNT_MAX);
-        assert!(map.lacks_index(0), "the one used longest ago is forgotten");
+        assert!(
+            map.lacks_index(0),
+            "the least recently used index is evicted"
+        );
         assert_eq!(map.point_of_index(Index(8)), Some(point(0, 0)));
         // The end of a file is not remembered.
         map.learn(Point {
@@ -525,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_segment_keeps_the_points_it_grew_with() {
+    fn sealing_a_segment_keeps_its_index() {
         let mut map = SegmentMap::recovered(&[], 0, 0, 0);
         let mut growing = FooterBuilder::new(HEAD_SIZE);
         let entry = crate::log::Entry {

@@ -36,7 +36,7 @@ const HOLD_OFF_MAX: Nanos = Nanos::from_millis(240_000);
 pub(super) const LAG_SIZE_MAX: u64 = 1 << 20;
 
 /// How long a request to balance lasts.
-const FORCED_SPAN: Nanos = Nanos::from_millis(10_000);
+const FORCED_DURATION: Nanos = Nanos::from_millis(10_000);
 
 /// For each set of voters, how many of this shard's logs each of them should lead. Leader counts that
 /// differ by one could otherwise add up on one node, over many sets and shards.
@@ -126,7 +126,7 @@ impl Balancer {
     /// Balances all logs now, even if balancing is disabled.
     pub(crate) fn force(&mut self, now: Nanos) {
         self.kept.clear();
-        (self.round_at, self.forced_until, self.settled) = (now, now.after(FORCED_SPAN), None);
+        (self.round_at, self.forced_until, self.settled) = (now, now.after(FORCED_DURATION), None);
     }
 
     /// Excludes a log from balancing for one term.

@@ -134,9 +134,8 @@ impl Replication<'_> {
             }
             link = (header.next_offset(), header.sum);
             // The space may be gone or reserved for other groups. The rest will be resent.
-            let is_left_out =
-                ahead > 0 && !in_reserve && !self.replicas.journal.takes_copies(ahead);
-            let copied = (!is_left_out).then(|| block.copy_to(&mut self.replicas.journal));
+            let is_omitted = ahead > 0 && !in_reserve && !self.replicas.journal.takes_copies(ahead);
+            let copied = (!is_omitted).then(|| block.copy_to(&mut self.replicas.journal));
             let Some(copied) = copied.flatten() else {
                 is_short = true;
                 break;

@@ -21,19 +21,19 @@ use crate::topology::CATALOG;
 
 /// A disk is full once writes have failed for this long, and until none has for as long. That spans
 /// two retries.
-const SHORTAGE_SPAN: Nanos = Nanos::from_millis(1_000);
+const SHORTAGE_DURATION: Nanos = Nanos::from_millis(1_000);
 
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(500);
 
 /// How long a leader waits for full followers. Relocation may yet make room there.
-const STUCK_SPAN: Nanos = Nanos::from_millis(2_000);
+const STUCK_TIMEOUT: Nanos = Nanos::from_millis(2_000);
 
 /// Election timeouts that a node leaves to better candidates. It may be the only one that can win.
 const YIELD_TIMEOUT_COUNT: u64 = 4;
 
 /// Heartbeats report fullness as a write that never ends. Earlier releases take that for a stalled disk,
 /// and move no leader there either.
-const WRITE_SPANS: [(Fullness, Nanos); 2] = [
+const FULL_WRITE_TIMES: [(Fullness, Nanos); 2] = [
     (Fullness::Disk, Nanos(u64::MAX - 1)),
     (Fullness::Journal, Nanos(u64::MAX)),
 ];
@@ -58,14 +58,17 @@ impl Replication<'_> {
     /// The `write_span` of this node's heartbeats.
     pub(super) fn reported_write_span(&self) -> Nanos {
         let own = self.replicas.full_nodes.get(&self.cx.config.me);
-        match WRITE_SPANS.iter().find(|(level, _)| Some(level) == own) {
+        match FULL_WRITE_TIMES
+            .iter()
+            .find(|(level, _)| Some(level) == own)
+        {
             Some((_, span)) => *span,
             None => self.replication.stall.writes.span(self.cx.now),
         }
     }
 
     pub(super) fn on_write_span(&mut self, peer: NodeId, reported: Nanos) {
-        let level = WRITE_SPANS.iter().find(|(_, span)| *span == reported);
+        let level = FULL_WRITE_TIMES.iter().find(|(_, span)| *span == reported);
         self.set_fullness(peer, level.map(|(level, _)| *level));
     }
 
@@ -108,8 +111,8 @@ impl Replication<'_> {
         } else if shortage.is_none() {
             return;
         }
-        shortage.take_if(|(_, last)| now.since(*last) >= SHORTAGE_SPAN);
-        let lasts = shortage.is_some_and(|(first, last)| last.since(first) >= SHORTAGE_SPAN);
+        shortage.take_if(|(_, last)| now.since(*last) >= SHORTAGE_DURATION);
+        let lasts = shortage.is_some_and(|(first, last)| last.since(first) >= SHORTAGE_DURATION);
         let level = lasts.then(|| match self.replicas.journal.pressure().size_free {
             0 => Fullness::Journal,
             _ => Fullness::Disk,
@@ -189,7 +192,7 @@ impl Replication<'_> {
         });
         if !group.raft().is_leader() {
             stuck.since = now;
-        } else if now.since(stuck.since) >= STUCK_SPAN {
+        } else if now.since(stuck.since) >= STUCK_TIMEOUT {
             stuck.has_resigned = true;
             self.replicas().resign(slot);
         }

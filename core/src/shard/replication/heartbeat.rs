@@ -160,7 +160,8 @@ impl Replication<'_> {
             beats: Vec::new(),
         };
         for (place, mut beats) in self.pending_beats().into_iter().enumerate() {
-            // With the catalog there can be one more. It follows once another group is quiescent.
+            // The catalog can make one beat too many for a frame. It is sent once another
+            // group is quiescent.
             beats.truncate(GROUP_COUNT_MAX);
             let peer = self.peers.nodes()[place];
             if !self

@@ -16,7 +16,7 @@ use crate::shard::transfer::{FETCH_TIMEOUT, Incoming};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Asked {
+    Requested {
         next: Index,
         number: u64,
         due: Nanos,
@@ -62,7 +62,7 @@ impl Pulls {
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let due = self.list.iter().filter_map(|pull| match pull.stage {
-            Stage::Asked { due, .. } => Some(due),
+            Stage::Requested { due, .. } => Some(due),
             Stage::Storing { .. } => None,
         });
         due.min()
@@ -72,7 +72,7 @@ impl Pulls {
     pub(super) fn on_sent(&mut self, slot: Slot, first: Index, last: Index) {
         self.list.retain(|pull| match pull.stage {
             _ if pull.slot != slot => true,
-            Stage::Asked { next, .. } => !(first..=last).contains(&next),
+            Stage::Requested { next, .. } => !(first..=last).contains(&next),
             Stage::Storing { last: stored } => !(first..=last).contains(&stored.next()),
         });
     }
@@ -122,14 +122,14 @@ impl Replication<'_> {
         let follows = first.0 - 1 <= known.0;
         let has_space = self.replication.pulls.list.len() < PULL_COUNT_MAX;
         if follows && has_space && !raft.doubt().is_any() {
-            self.ask_source(pull);
+            self.request_from_source(pull);
         } else {
             self.end_pull(pull);
         }
     }
 
     /// Requests the blocks after the last one known to match the leader.
-    fn ask_source(&mut self, mut pull: Pull) {
+    fn request_from_source(&mut self, mut pull: Pull) {
         let now = self.cx.now;
         if !self.peers.liveness.is_heard(now, pull.source) {
             self.end_pull(pull);
@@ -143,7 +143,7 @@ impl Replication<'_> {
             .transfer()
             .request_blocks(pull.slot, pull.source, range, fragment);
         let due = now.after(FETCH_TIMEOUT);
-        pull.stage = Stage::Asked { next, number, due };
+        pull.stage = Stage::Requested { next, number, due };
         self.replication.pulls.list.push(pull);
     }
 
@@ -173,7 +173,8 @@ impl Replication<'_> {
     ) -> bool {
         let wanted = body.number.to_native();
         let matches = |pull: &Pull| {
-            let is_asked = matches!(pull.stage, Stage::Asked { number, .. } if number == wanted);
+            let is_asked =
+                matches!(pull.stage, Stage::Requested { number, .. } if number == wanted);
             is_asked && pull.source == from
         };
         let Some(at) = self.replication.pulls.list.iter().position(matches) else {
@@ -185,7 +186,7 @@ impl Replication<'_> {
         }
         match self.take_pulled(pull, body, sent) {
             // The source can resume where the connection broke.
-            None if sent.is_cut => self.ask_source(pull),
+            None if sent.is_cut => self.request_from_source(pull),
             // The normal acknowledgement tells the leader.
             Some(last) if last >= pull.last => {}
             Some(last) => {
@@ -205,8 +206,8 @@ impl Replication<'_> {
         body: &ArchivedBlockReply,
         sent: &Incoming<'_>,
     ) -> Option<Index> {
-        let Stage::Asked { next, .. } = pull.stage else {
-            unreachable!("it was asked for")
+        let Stage::Requested { next, .. } = pull.stage else {
+            unreachable!("the blocks were requested")
         };
         let group = &self.replicas.groups[pull.slot];
         let before = Index(next.0 - 1);
@@ -252,11 +253,11 @@ impl Replication<'_> {
                 continue;
             }
             match pull.stage {
-                Stage::Asked { due, .. } if due <= self.cx.now => self.end_pull(pull),
+                Stage::Requested { due, .. } if due <= self.cx.now => self.end_pull(pull),
                 Stage::Storing { last } if self.is_disk_keeping_up(pull.slot, last) => {
-                    self.ask_source(pull);
+                    self.request_from_source(pull);
                 }
-                Stage::Asked { .. } | Stage::Storing { .. } => {
+                Stage::Requested { .. } | Stage::Storing { .. } => {
                     self.replication.pulls.list.push(pull)
                 }
             }

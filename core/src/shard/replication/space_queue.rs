@@ -67,7 +67,11 @@ mod tests {
         queue.on_rejected(Nanos(2), Slot::at(3), false, UNTIL);
         queue.on_rejected(Nanos(3), Slot::at(7), false, UNTIL);
         let ahead = |queue: &SpaceQueue| [7, 3, 5].map(|at| queue.ahead_of(Nanos(4), Slot::at(at)));
-        assert_eq!(ahead(&queue), [0, 1, 2], "the first yields to nobody");
+        assert_eq!(
+            ahead(&queue),
+            [0, 1, 2],
+            "the first group has no reservation ahead of it"
+        );
         // A partly served group goes to the back.
         queue.on_rejected(Nanos(4), Slot::at(7), true, UNTIL);
         assert_eq!(ahead(&queue), [1, 0, 2]);
@@ -98,6 +102,6 @@ mod tests {
         assert_eq!(queue.ahead_of(Nanos(99), Slot::at(5)), 2);
         assert_eq!(queue.ahead_of(UNTIL, Slot::at(5)), 1);
         queue.on_rejected(UNTIL, Slot::at(5), false, Nanos(300));
-        assert_eq!(queue.waiting.len(), 2, "nothing is kept for good");
+        assert_eq!(queue.waiting.len(), 2, "reservations expire");
     }
 }

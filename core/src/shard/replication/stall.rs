@@ -234,7 +234,7 @@ mod tests {
     const MS: fn(u64) -> Nanos = Nanos::from_millis;
 
     #[test]
-    fn the_oldest_write_has_the_age_and_all_count_for_the_span() {
+    fn the_age_is_of_the_oldest_write_and_the_slowest_is_of_all() {
         let mut writes = Writes::new(MS(0));
         assert_eq!((writes.age(MS(9)), writes.span(MS(9))), (MS(0), MS(0)));
         writes.submit(MS(10), WriteId(1));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_that_stood_still_does_not_blame_its_disk() {
+    fn an_event_loop_stall_is_not_a_disk_stall() {
         let mut writes = Writes::new(MS(0));
         writes.submit(MS(10), WriteId(1));
         writes.stored(MS(2_010), MS(1_990), WriteId(1));

@@ -52,7 +52,7 @@ impl AppendRefusal {
     }
 
     /// The answer depends on a block that is about to commit.
-    pub(super) fn undecided() -> Self {
+    pub(super) fn uncommitted() -> Self {
         Self {
             retry_after_us: RETRY_AFTER_US / 10,
             ..Self::overloaded()

@@ -43,7 +43,7 @@ impl Requests<'_> {
                 committed if conditions.token < committed => {
                     AppendRefusal::extended(Reason::StaleToken, committed)
                 }
-                _ => AppendRefusal::undecided(),
+                _ => AppendRefusal::uncommitted(),
             });
         }
         if let Some(wanted) = conditions.if_end.map(Offset) {
@@ -54,7 +54,7 @@ impl Requests<'_> {
                 .filter(|block| block.start().group == group.id());
             let end = open.map_or(group.tail().next_offset(), |block| block.next_offset());
             if (group.end_offset()..end).contains(&wanted) {
-                return Err(AppendRefusal::undecided());
+                return Err(AppendRefusal::uncommitted());
             }
             if wanted != end {
                 return Err(AppendRefusal::extended(
@@ -122,7 +122,7 @@ impl Requests<'_> {
     /// One at a time, because followers store these blocks in their journal's reserve.
     fn put_control(&mut self, slot: Slot, change: Change) -> Result<Index, AppendRefusal> {
         if self.requests.logs[slot].control > self.replicas.groups[slot].raft().commit() {
-            return Err(AppendRefusal::undecided());
+            return Err(AppendRefusal::uncommitted());
         }
         let (journal, id) = (&self.replicas.journal, self.replicas.groups[slot].id());
         let has_room = journal.pressure().size_free > 0 || journal.takes_priority(id);

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_expire_never_early_and_in_bounded_memory() {
+    fn records_never_expire_early_and_samples_are_bounded() {
         for age in [1, 2, 63, 640, 1_000, u64::MAX] {
             let mut expiry = Expiry::default();
             // One record per second, then none.

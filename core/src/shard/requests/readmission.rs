@@ -68,14 +68,14 @@ mod tests {
         readmissions.grant(on(2, 0), Offset(200));
         assert!(
             !readmissions.take(on(1, 0), Offset(200)),
-            "held up on its way"
+            "a delayed attempt"
         );
         assert!(readmissions.take(on(2, 0), Offset(200)));
         readmissions.grant(on(1, 0), Offset(100));
         readmissions.revoke(ProducerId(7));
         assert!(
             !readmissions.take(on(1, 0), Offset(100)),
-            "it got in elsewhere"
+            "an attempt was accepted on another connection"
         );
     }
 
@@ -94,7 +94,7 @@ mod tests {
         }
         assert!(
             !readmissions.take(sender(1, 7, 0), Offset(199)),
-            "it has not heard"
+            "the sender has not seen the rejection"
         );
         assert!(readmissions.take(sender(1, 7, 0), Offset(200)));
         assert!(!readmissions.take(sender(1, 7, 0), Offset(200)));

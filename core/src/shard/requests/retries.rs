@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_are_bounded_and_room_comes_back() {
+    fn waiting_retries_are_bounded() {
         let mut retries = Retries::default();
         for number in 0..RETRY_COUNT_MAX as u64 {
             assert!(retries.push(ack(number % 8, number % 2)));

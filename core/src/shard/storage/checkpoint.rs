@@ -58,7 +58,7 @@ impl Storage<'_> {
         assert!(self.replicas.open_slot().is_none(), "a block is open");
         let group = &mut self.replicas.groups[slot];
         let base = group.tail().base_at(through);
-        let base = base.expect("it waits for this checkpoint");
+        let base = base.expect("the tail keeps the block until this checkpoint");
         let first_segment = group.segments().number_at(group.trims().start());
         let mut checkpoint = Checkpoint {
             group: group.id(),

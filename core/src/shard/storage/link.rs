@@ -20,7 +20,7 @@ use crate::shard::common::Slot;
 const APPEND_COUNT_MAX: u64 = 32_768;
 
 /// A journal that is not written for this long leaves the disk time for a copy.
-const IDLE_SPAN: Nanos = Nanos::from_millis(2_000);
+const IDLE_AFTER: Nanos = Nanos::from_millis(2_000);
 
 /// What a segment write needs beside its buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,7 @@ impl Storage<'_> {
     pub(super) fn waits_for_link(&mut self, slot: Slot, repairs: &impl RepairStatus) -> bool {
         let waits = self.route_of(slot, repairs) == Route::Wait;
         let check = (
-            self.cx.now.after(IDLE_SPAN),
+            self.cx.now.after(IDLE_AFTER),
             self.replicas.journal.durable(),
         );
         let links = &mut self.storage.links;

@@ -10,7 +10,7 @@ use crate::log::arena::Arenas;
 use crate::log::persist::PersistRecord;
 
 /// Under load the next flush records the durable LSN, so the marker waits for a pause this long.
-const QUIET_SPAN: Nanos = Nanos::from_millis(10);
+const IDLE_AFTER: Nanos = Nanos::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct DurableMarker {
@@ -58,7 +58,7 @@ impl DurableMarker {
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let is_due = self.writing.is_none() && self.durable > self.stored;
-        is_due.then(|| self.quiet_since.after(QUIET_SPAN))
+        is_due.then(|| self.quiet_since.after(IDLE_AFTER))
     }
 
     /// The byte position and content of the next write, if one is due.

@@ -50,7 +50,7 @@ pub(super) struct Relocation {
     pub(super) moved: VecDeque<Moved>,
     /// Bytes relocated in this turn.
     put_size: usize,
-    /// Bytes of decided blocks that are to be put again, of all groups: their `relocated_size`.
+    /// Committed bytes that are reserved for relocation: the sum of all groups' `relocated_size`.
     pub(super) reserved_size: u64,
     /// Bytes relocated since the journal last had enough space.
     futile_size: u64,

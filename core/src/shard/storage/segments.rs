@@ -127,7 +127,7 @@ impl Storage<'_> {
 
     /// Whether to write filler for a block that no peer has, because it blocks the journal or the
     /// log. The segment is then corrupt from the start, and is rebuilt if the block turns up.
-    fn may_leave_out(&mut self, slot: Slot, index: Index, repairs: &impl RepairStatus) -> bool {
+    fn may_write_filler(&mut self, slot: Slot, index: Index, repairs: &impl RepairStatus) -> bool {
         let covered = self.replicas.groups[slot].segmented();
         let oldest =
             self.replicas.groups[slot].oldest_required(covered, self.replicas.journal.durable());
@@ -166,7 +166,7 @@ impl Storage<'_> {
             ReadResult::Corrupt(corruption) => Some(corruption.index),
             _ => None,
         };
-        let lost = lost.filter(|index| self.may_leave_out(slot, *index, repairs));
+        let lost = lost.filter(|index| self.may_write_filler(slot, *index, repairs));
         let group = &mut self.replicas.groups[slot];
         let size_of = |index| group.raft().tail().entry(index).map(|entry| entry.size);
         let filler = lost.and_then(|index| Some((index, size_of(index)?)));
@@ -405,7 +405,7 @@ impl Storage<'_> {
                 }
             }
             Stage::Writing { plan, .. } => *stage = Stage::Stored(plan),
-            _ => unreachable!("a stage that writes"),
+            _ => unreachable!("the stage has a write"),
         }
     }
 
@@ -421,7 +421,7 @@ impl Storage<'_> {
         }
         self.storage.shortage = Some(shortage);
         let write = self.storage.writers[slot].stage.write_mut();
-        write.expect("a stage that writes").retry_at = Some(self.cx.now.after(FULL_PAUSE));
+        write.expect("the stage has a write").retry_at = Some(self.cx.now.after(FULL_PAUSE));
     }
 
     /// Asks for the waiting blocks to start a new segment, or withdraws that request.

@@ -15,7 +15,7 @@ const TURN_WRITE_COUNT_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
-    line: VecDeque<Slot>,
+    slots: VecDeque<Slot>,
     /// The queue stopped only for the limit per turn.
     is_due: bool,
     /// Batches that are being read.
@@ -25,7 +25,7 @@ pub(super) struct WriteQueue {
 
 impl WriteQueue {
     pub(super) fn queue(&mut self, slot: Slot) {
-        self.line.push_back(slot);
+        self.slots.push_back(slot);
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
@@ -57,7 +57,7 @@ impl WriteQueue {
 
     pub(super) fn remove_group(&mut self, slot: Slot) {
         self.forget(slot);
-        self.line.retain(|queued| *queued != slot);
+        self.slots.retain(|queued| *queued != slot);
     }
 }
 
@@ -72,7 +72,7 @@ impl Storage<'_> {
         }
         while self.storage.queue.reading_count < GATHER_COUNT_MAX
             && self.storage.queue.writes.len() < SEGMENT_WRITE_COUNT_MAX
-            && let Some(slot) = self.storage.queue.line.front().copied()
+            && let Some(slot) = self.storage.queue.slots.front().copied()
             && self.has_batch_memory(slot)
         {
             if begun_count == TURN_WRITE_COUNT_MAX {
@@ -80,7 +80,7 @@ impl Storage<'_> {
                 return;
             }
             begun_count += 1;
-            self.storage.queue.line.pop_front();
+            self.storage.queue.slots.pop_front();
             self.storage.queue.reading_count += 1;
             if !self.begin_batch(slot, repairs) {
                 self.storage.queue.end();

@@ -302,7 +302,7 @@ mod tests {
     }
 
     /// A megabyte was sent at 1 ms, while the journal is busy.
-    fn owing() -> Chunks {
+    fn with_debt() -> Chunks {
         let mut chunks = Chunks::new(Nanos(0));
         chunks.count(Nanos(MS), Lsn(4096), false);
         chunks.debt += 1 << 20;
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn the_rate_is_limited_during_appends() {
-        let mut chunks = owing();
+        let mut chunks = with_debt();
         let due = chunks.deadline(Nanos(11 * MS)).expect("a chunk is queued");
         // A megabyte at 64 MiB/s.
         assert_eq!(due, Nanos(MS + 1_000 * MS / 64 + 1).min(Nanos(11 * MS)));
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn appended_bytes_count_twice() {
-        let mut chunks = owing();
+        let mut chunks = with_debt();
         chunks.count(Nanos(2 * MS), Lsn(4096 + (256 << 10)), false);
         let by_time = CATCH_UP_RATE_MAX / 1_000;
         assert_eq!(chunks.debt, (1 << 20) - (512 << 10) - by_time);
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn an_idle_shard_has_no_limit() {
-        let mut chunks = owing();
+        let mut chunks = with_debt();
         chunks.count(Nanos(10 * MS), Lsn(4096), false);
         assert!(chunks.debt > 0);
         assert_eq!(chunks.deadline(Nanos(11 * MS)), Some(Nanos(11 * MS)));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_on_a_new_link_is_heard_before_anything_is_read() {
+    fn a_chunk_waits_for_the_report_of_a_reconnected_peer() {
         let mut chunks = Chunks::new(Nanos(0));
         chunks.waiting.push_back(wanted(PEER));
         let round_trip = Nanos(30 * MS);
@@ -382,7 +382,7 @@ mod tests {
         );
         chunks.waiting.push_back(wanted(NodeId(3)));
         assert_eq!(chunks.deadline(Nanos(11 * MS)), Some(Nanos(0)));
-        let taken = chunks.take().expect("the other one's");
+        let taken = chunks.take().expect("the other peer's chunk");
         assert!(matches!(taken, Chunk::Peer { peer, .. } if peer == NodeId(3)));
     }
 }

@@ -86,7 +86,7 @@ impl Fragments {
     /// The size of a partial block and the block's checksum; zeros if there is none.
     pub(crate) fn size_and_sum(&self, group: GroupId, index: Index) -> (u32, u32) {
         self.find(group, index).map_or((0, 0), |own| {
-            let size = u32::try_from(own.bytes.len()).expect("less than a block");
+            let size = u32::try_from(own.bytes.len()).expect("a fragment is smaller than a block");
             (size, own.header.sum)
         })
     }
@@ -172,14 +172,14 @@ impl Fragments {
     }
 
     /// Omits what a peer has of the first block, and returns the byte count. A report is used once.
-    pub(super) fn leave_out(&mut self, to: NodeId, group: GroupId, found: &mut Found) -> u32 {
+    pub(super) fn omit(&mut self, to: NodeId, group: GroupId, found: &mut Found) -> u32 {
         let matches = |(peer, fragment): &(NodeId, Fragment)| {
             (*peer, fragment.group, fragment.index) == (to, group.0, found.first.0)
         };
         match self.reported.iter().position(matches) {
             Some(at) if !found.slices.is_empty() => {
                 let (_, fragment) = self.reported.swap_remove(at);
-                found.leave_out(fragment.size, fragment.sum)
+                found.omit(fragment.size, fragment.sum)
             }
             _ => 0,
         }
@@ -202,7 +202,7 @@ impl Transfer<'_> {
         own.map(|own| Fragment {
             index: own.header.index.0,
             group: own.header.group.0,
-            size: u32::try_from(own.bytes.len()).expect("less than a block"),
+            size: u32::try_from(own.bytes.len()).expect("a fragment is smaller than a block"),
             sum: own.header.sum,
         })
         .collect()
@@ -211,10 +211,7 @@ impl Transfer<'_> {
     /// Sends an AppendEntries.
     pub(crate) fn send_blocks(&mut self, slot: Slot, to: NodeId, lane: Lane, mut found: Found) {
         let group = &self.replicas.groups[slot];
-        let skip = self
-            .transfer
-            .fragments
-            .leave_out(to, group.id(), &mut found);
+        let skip = self.transfer.fragments.omit(to, group.id(), &mut found);
         let body = AppendEntries {
             term: group.raft().term().0,
             prev_index: found.prev_index.0,

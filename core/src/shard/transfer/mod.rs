@@ -76,7 +76,7 @@ impl TransferState {
         let is_full = self.fetches.list.len() >= crate::limits::ASK_COUNT_MAX;
         assert!(
             is_full || self.fetches.waiting.is_empty(),
-            "a fetch waits needlessly"
+            "a fetch that could start is queued"
         );
     }
 }

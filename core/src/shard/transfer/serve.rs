@@ -72,13 +72,13 @@ impl Transfer<'_> {
     pub(crate) fn on_query_read(&mut self, request: &BlockQuery, result: ReadResult) {
         self.end_chunk(result.size());
         match result {
-            ReadResult::Found(found) if is_another(&found, request) => {
+            ReadResult::Found(found) if has_other_checksum(&found, request) => {
                 self.reply_no_blocks(request, BlockOutcome::Absent);
             }
             ReadResult::Found(mut found) => {
                 let count = found.count();
                 let (size, sum) = request.fragment;
-                let skip = found.leave_out(size, sum);
+                let skip = found.omit(size, sum);
                 let outcome = BlockOutcome::Found;
                 self.reply_to_request(request, outcome, (count, skip), found.slices);
             }
@@ -131,7 +131,7 @@ fn may_have(group: &Group, last: Index, sum: u32) -> bool {
 }
 
 /// Whether the last block read has a different checksum from the one requested.
-fn is_another(found: &Found, request: &BlockQuery) -> bool {
+fn has_other_checksum(found: &Found, request: &BlockQuery) -> bool {
     let last = found.slices.iter().flat_map(|slice| blocks(slice)).last();
     let last = last.and_then(Result::ok).map(|block| *block.header());
     found.last == request.last && last.is_none_or(|header| header.sum != request.sum)

@@ -543,7 +543,10 @@ impl Oracle {
     /// Asserts that no node detected diverged replicas or a protocol violation.
     pub(crate) fn check_faults<'s>(&self, shards: impl Iterator<Item = &'s Shard>) {
         let shards = shards.inspect(|shard| {
-            assert!(shard.are_alike(), "a node reports diverged replicas");
+            assert!(
+                shard.has_no_divergence(),
+                "a node reports diverged replicas"
+            );
         });
         let rafts = shards.flat_map(Shard::rafts);
         rafts.map(Raft::faults).for_each(assert_no_faults);

@@ -81,14 +81,14 @@ fn idle_logs_become_quiescent() {
     let mut world = world();
     world.begin();
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
-    let is_still = |world: &World<'_>| shards(world).all(Shard::is_still);
-    let is_awake = |_| world.next() && !is_still(&world);
+    let is_asleep = |world: &World<'_>| shards(world).all(Shard::is_asleep);
+    let is_awake = |_| world.next() && !is_asleep(&world);
     assert!((0..1_000).any(is_awake), "an append is in flight");
     stop_clients(&mut world);
     wait_for(&mut world, HEAL_SPAN, Phase::Convergence);
     let long = world.now.after(HEAL_SPAN);
     run_until(&mut world, long);
-    assert!(is_still(&world), "the idle logs are not quiescent");
+    assert!(is_asleep(&world), "the idle logs are not quiescent");
 }
 
 /// Makes the first node send the second a wrong checksum for block 1.
@@ -116,7 +116,7 @@ fn reported_divergence_is_detected() {
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
     world.oracle.check_faults(shards(&world));
     send_wrong_checksum(&mut world);
-    while shards(&world).all(Shard::are_alike) {
+    while shards(&world).all(Shard::has_no_divergence) {
         next(&mut world);
     }
     assert_violates("a node reports diverged replicas", || {

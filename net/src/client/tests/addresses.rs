@@ -36,8 +36,8 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
     let mut addresses = vec![refusing, dropping, closing];
     let frozen_v6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await;
     addresses.extend(frozen_v6.iter().map(|v6| v6.local_addr().unwrap()));
-    let http = Manner::Garbage(b"HTTP/1.1 400 Bad Request\r\n\r\n");
-    let cluster = Cluster::start(&[Manner::Garbage(b""), http, Manner::Leads]).await;
+    let http = Behaviour::Garbage(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+    let cluster = Cluster::start(&[Behaviour::Garbage(b""), http, Behaviour::Leads]).await;
     addresses.extend(&cluster.addresses);
 
     let mut hello = BytesMut::new();
@@ -55,7 +55,7 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
 
 #[tokio::test]
 async fn the_builder_validates_endpoints_and_timeouts() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let list = format!(" {} ,", cluster.endpoint(0));
     let builder = || Client::builder().endpoints(list.split(','));
     for bad in [

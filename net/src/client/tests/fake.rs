@@ -29,7 +29,7 @@ pub(super) const GROUP: GroupId = GroupId(1);
 
 /// How a node behaves. Tests can change it at any time.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Manner {
+pub(super) enum Behaviour {
     /// Leads, and answers at once.
     Leads,
     /// Redirects to the leader with this node id.
@@ -37,13 +37,13 @@ pub(super) enum Manner {
     /// Reads requests, but answers only the hello.
     Mute,
     /// Answers the first append with half a frame and closes. Leads after that.
-    BreaksOff,
+    TruncatesReply,
     /// Answers the hello with these bytes.
     Garbage(&'static [u8]),
     /// Refuses appends for now.
     Refuses(NotCommittedReason),
     /// Stores the next append, then closes the connection instead of replying.
-    SwallowsAnswer,
+    DropsReply,
 }
 
 #[derive(Debug)]
@@ -63,9 +63,6 @@ pub(super) struct Log {
     pub(super) end: u64,
     index: u64,
     last_sum: u32,
-    /// Discards payloads, for throughput measurements.
-    pub(super) forgetful: bool,
-    pub(super) append_count: u64,
 }
 
 impl Log {
@@ -77,7 +74,6 @@ impl Log {
 
     /// Stores or deduplicates an append and returns its offset; `None` on a sequence gap.
     fn append(&mut self, header: AppendHeader, payload: &[u8]) -> Option<u64> {
-        self.append_count += 1;
         let own = self.kept.iter().rev();
         let mut own = own.filter(|k| k.producer == header.producer.0 && k.epoch == header.epoch.0);
         if let Some(kept) = own.clone().find(|kept| kept.sequence == header.sequence.0) {
@@ -90,25 +86,23 @@ impl Log {
             return None;
         }
         let offset = self.end;
-        if !self.forgetful {
-            records(payload, header.record_count).expect("well framed");
-            self.index += 1;
-            let start = BlockStart {
-                group: GROUP,
-                kind: BlockKind::Records,
-                index: Index(self.index),
-                term: Term(1),
-                first_offset: Offset(offset),
-                previous_sum: self.last_sum,
-                commit: Index(self.index - 1),
-            };
-            self.blocks.reserve(BLOCK_SIZE_MAX);
-            let mut builder = BlockBuilder::begin(&mut self.blocks, start);
-            let pushed = builder.push(&mut self.blocks, &header, std::iter::once(payload));
-            pushed.expect("a sound append");
-            let header = builder.finish(&mut self.blocks);
-            self.last_sum = header.expect("a block of one append").sum;
-        }
+        records(payload, header.record_count).expect("validly framed records");
+        self.index += 1;
+        let start = BlockStart {
+            group: GROUP,
+            kind: BlockKind::Records,
+            index: Index(self.index),
+            term: Term(1),
+            first_offset: Offset(offset),
+            previous_sum: self.last_sum,
+            commit: Index(self.index - 1),
+        };
+        self.blocks.reserve(BLOCK_SIZE_MAX);
+        let mut builder = BlockBuilder::begin(&mut self.blocks, start);
+        let pushed = builder.push(&mut self.blocks, &header, std::iter::once(payload));
+        pushed.expect("a valid append");
+        let block = builder.finish(&mut self.blocks);
+        self.last_sum = block.expect("a block of one append").sum;
         self.kept.push(Kept {
             producer: header.producer.0,
             epoch: header.epoch.0,
@@ -127,25 +121,25 @@ impl Log {
 /// Fake nodes that listen on loopback ports.
 pub(super) struct Cluster {
     pub(super) log: Arc<Mutex<Log>>,
-    pub(super) manners: Vec<Arc<Mutex<Manner>>>,
+    pub(super) behaviours: Vec<Arc<Mutex<Behaviour>>>,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
 impl Cluster {
-    pub(super) async fn start(manners: &[Manner]) -> Self {
+    pub(super) async fn start(behaviours: &[Behaviour]) -> Self {
         let mut listeners = Vec::new();
-        for _ in manners {
+        for _ in behaviours {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         }
         let addresses = listeners.iter().map(|l| l.local_addr().expect("bound"));
         let addresses: Vec<SocketAddr> = addresses.collect();
         let log: Arc<Mutex<Log>> = Arc::default();
-        let manners = manners.iter().map(|m| Arc::new(Mutex::new(m.clone())));
-        let manners: Vec<_> = manners.collect();
+        let behaviours = behaviours.iter().map(|m| Arc::new(Mutex::new(m.clone())));
+        let behaviours: Vec<_> = behaviours.collect();
         for (place, listener) in listeners.into_iter().enumerate() {
             let node = Node {
                 id: place as u64 + 1,
-                manner: Arc::clone(&manners[place]),
+                behaviour: Arc::clone(&behaviours[place]),
                 log: Arc::clone(&log),
                 addresses: addresses.clone(),
             };
@@ -157,7 +151,7 @@ impl Cluster {
         }
         Self {
             log,
-            manners,
+            behaviours,
             addresses,
         }
     }
@@ -166,15 +160,15 @@ impl Cluster {
         self.addresses[place].to_string()
     }
 
-    pub(super) fn behave(&self, place: usize, manner: Manner) {
-        *self.manners[place].lock().unwrap() = manner;
+    pub(super) fn behave(&self, place: usize, behaviour: Behaviour) {
+        *self.behaviours[place].lock().unwrap() = behaviour;
     }
 }
 
 #[derive(Clone)]
 struct Node {
     id: u64,
-    manner: Arc<Mutex<Manner>>,
+    behaviour: Arc<Mutex<Behaviour>>,
     log: Arc<Mutex<Log>>,
     addresses: Vec<SocketAddr>,
 }
@@ -201,8 +195,8 @@ impl Node {
                 Ok(_) => assembler.push(read.split().freeze()),
             }
             let mut then = Then::Continue;
-            while let Some(frame) = assembler.next().expect("a sound frame") {
-                let message = frame.message().expect("a sound body");
+            while let Some(frame) = assembler.next().expect("a valid frame") {
+                let message = frame.message().expect("a valid body");
                 let payload = frame.payload().contiguous();
                 let sum = frame.header.payload_sum;
                 then = self.answer(message, &payload, sum, &mut writer, &mut out);
@@ -225,13 +219,13 @@ impl Node {
         writer: &mut FrameWriter,
         out: &mut BytesMut,
     ) -> Then {
-        let manner = self.manner.lock().unwrap().clone();
+        let behaviour = self.behaviour.lock().unwrap().clone();
         match message {
-            Message::Hello(_) => match manner {
-                Manner::Garbage(bytes) => out.extend_from_slice(bytes),
+            Message::Hello(_) => match behaviour {
+                Behaviour::Garbage(bytes) => out.extend_from_slice(bytes),
                 _ => writer.write(&self.welcome(), out),
             },
-            _ if manner == Manner::Mute => {}
+            _ if behaviour == Behaviour::Mute => {}
             Message::Append(body) => {
                 let header = AppendHeader {
                     payload_sum: sum,
@@ -242,11 +236,11 @@ impl Node {
                     record_count: body.record_count.to_native(),
                 };
                 let request = body.request.to_native();
-                return self.append(&manner, request, header, payload, writer, out);
+                return self.append(&behaviour, request, header, payload, writer, out);
             }
             Message::Fetch(body) => {
                 let fetch = Fetch::owned(body).expect("checked");
-                self.fetch(&manner, &fetch, writer, out);
+                self.fetch(&behaviour, &fetch, writer, out);
             }
             Message::StatusRequest(body) => {
                 let status = Status {
@@ -259,14 +253,14 @@ impl Node {
             }
             Message::Transfer(body) => {
                 let known = (1..=self.addresses.len() as u64).contains(&body.to.to_native());
-                let outcome = match manner {
-                    Manner::Leads if known => TransferOutcome::Done,
-                    Manner::Leads => TransferOutcome::NotVoter,
+                let outcome = match behaviour {
+                    Behaviour::Leads if known => TransferOutcome::Done,
+                    Behaviour::Leads => TransferOutcome::NotVoter,
                     _ => TransferOutcome::NotLeader,
                 };
                 let reply = TransferReply {
                     request: body.request.to_native(),
-                    leader: leader(&manner, self.id),
+                    leader: leader(&behaviour, self.id),
                     outcome: outcome.code(),
                 };
                 writer.write(&reply, out);
@@ -301,7 +295,7 @@ impl Node {
 
     fn append(
         &self,
-        manner: &Manner,
+        behaviour: &Behaviour,
         request: u64,
         header: AppendHeader,
         payload: &[u8],
@@ -311,14 +305,14 @@ impl Node {
         let mut reply = AppendReply {
             request,
             term: 1,
-            leader: leader(manner, self.id),
+            leader: leader(behaviour, self.id),
             outcome: Outcome::NotCommitted.code(),
             reason: NotCommittedReason::NotLeader.code(),
             ..AppendReply::default()
         };
-        match manner {
-            Manner::Follows(_) => {}
-            Manner::Refuses(reason) => reply.reason = reason.code(),
+        match behaviour {
+            Behaviour::Follows(_) => {}
+            Behaviour::Refuses(reason) => reply.reason = reason.code(),
             _ => match self.log.lock().unwrap().append(header, payload) {
                 Some(offset) => {
                     reply.offset = offset;
@@ -331,29 +325,35 @@ impl Node {
         }
         let at = out.len();
         writer.write(&reply, out);
-        let keep = match manner {
-            Manner::BreaksOff => (out.len() - at) / 2,
-            Manner::SwallowsAnswer => 0,
+        let keep = match behaviour {
+            Behaviour::TruncatesReply => (out.len() - at) / 2,
+            Behaviour::DropsReply => 0,
             _ => return Then::Continue,
         };
-        *self.manner.lock().unwrap() = Manner::Leads;
+        *self.behaviour.lock().unwrap() = Behaviour::Leads;
         out.truncate(at + keep);
         Then::Close
     }
 
-    fn fetch(&self, manner: &Manner, fetch: &Fetch, writer: &mut FrameWriter, out: &mut BytesMut) {
+    fn fetch(
+        &self,
+        behaviour: &Behaviour,
+        fetch: &Fetch,
+        writer: &mut FrameWriter,
+        out: &mut BytesMut,
+    ) {
         let log = self.log.lock().unwrap();
         let mut reply = FetchReply {
             request: fetch.request,
             end_offset: log.end,
             first_offset: 0,
             term: 1,
-            leader: leader(manner, self.id),
+            leader: leader(behaviour, self.id),
             outcome: FetchOutcome::Ok.code(),
             ..FetchReply::default()
         };
         let mut blocks: &[u8] = &[];
-        if matches!(manner, Manner::Follows(_)) {
+        if matches!(behaviour, Behaviour::Follows(_)) {
             reply.outcome = FetchOutcome::NotLeader.code();
         } else if fetch.from > log.end {
             reply.outcome = FetchOutcome::BeyondEnd.code();
@@ -370,9 +370,9 @@ impl Node {
     }
 }
 
-fn leader(manner: &Manner, own: u64) -> u64 {
-    match manner {
-        Manner::Follows(leader) => *leader,
+fn leader(behaviour: &Behaviour, own: u64) -> u64 {
+    match behaviour {
+        Behaviour::Follows(leader) => *leader,
         _ => own,
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn nothing_is_stored_behind_an_oversized_record_when_stopping_on_failure() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let builder = Client::builder().endpoints([cluster.endpoint(0)]);
     let client = builder.stop_on_failure().connect().await.unwrap();
     let before = client.enqueue("log-0", "before").await;
@@ -33,7 +33,7 @@ async fn restore(cluster: &Cluster, count: u64, has_election: bool) {
 #[tokio::test]
 async fn a_tail_reports_a_restored_log_whether_it_is_shorter_or_longer() {
     for (count, has_election) in [(0, false), (2, false), (5, false), (5, true)] {
-        let cluster = Cluster::start(&[Manner::Leads]).await;
+        let cluster = Cluster::start(&[Behaviour::Leads]).await;
         restore(&cluster, 3, false).await;
         let client = connect(&cluster, 0).await;
         let mut from_start = client.tail("log-0", 0);
@@ -53,7 +53,7 @@ async fn a_tail_reports_a_restored_log_whether_it_is_shorter_or_longer() {
 
 #[tokio::test]
 async fn a_tail_continues_across_blocks_without_records() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     let mut tail = client.tail("log-0", 0);
     for number in 0..3 {

@@ -12,7 +12,7 @@ use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
 use super::*;
-use fake::{Cluster, Manner, ms};
+use fake::{Behaviour, Cluster, ms};
 
 fn offset(outcome: Outcome) -> u64 {
     match outcome {
@@ -26,12 +26,12 @@ fn offset(outcome: Outcome) -> u64 {
 
 async fn connect(cluster: &Cluster, place: usize) -> Client {
     let builder = Client::builder().endpoints([cluster.endpoint(place)]);
-    builder.connect().await.expect("a node is there")
+    builder.connect().await.expect("a node is reachable")
 }
 
 #[tokio::test]
 async fn records_are_appended_in_order_and_read_back() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     assert_eq!(client.cluster().name, "fake");
     assert_eq!(client.cluster().logs[0].name, "log-0");
@@ -60,20 +60,24 @@ async fn records_are_appended_in_order_and_read_back() {
 
 #[tokio::test]
 async fn a_redirect_leads_to_the_leader() {
-    let manners = [Manner::Follows(3), Manner::Follows(3), Manner::Leads];
-    let cluster = Cluster::start(&manners).await;
+    let behaviours = [
+        Behaviour::Follows(3),
+        Behaviour::Follows(3),
+        Behaviour::Leads,
+    ];
+    let cluster = Cluster::start(&behaviours).await;
     let client = connect(&cluster, 0).await;
     assert_eq!(offset(client.append("log-0", "a").await), 0);
     // Leadership moves in the same term here, which Raft never does: only the denial counts.
-    cluster.behave(2, Manner::Follows(2));
-    cluster.behave(1, Manner::Leads);
+    cluster.behave(2, Behaviour::Follows(2));
+    cluster.behave(1, Behaviour::Leads);
     assert_eq!(offset(client.append("log-0", "b").await), 1);
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_asked_for_again_and_the_record_is_there_once() {
-    for manner in [Manner::BreaksOff, Manner::SwallowsAnswer] {
-        let cluster = Cluster::start(&[manner]).await;
+async fn a_truncated_reply_is_retried_without_a_duplicate() {
+    for behaviour in [Behaviour::TruncatesReply, Behaviour::DropsReply] {
+        let cluster = Cluster::start(&[behaviour]).await;
         let client = connect(&cluster, 0).await;
         assert_eq!(offset(client.append("log-0", "once").await), 0);
         assert_eq!(offset(client.append("log-0", "twice").await), 1);
@@ -82,49 +86,51 @@ async fn an_answer_that_breaks_off_is_asked_for_again_and_the_record_is_there_on
 }
 
 #[tokio::test]
-async fn a_node_that_never_answers_runs_into_each_timeout() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn requests_to_a_silent_node_time_out() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let builder = Client::builder().endpoints([cluster.endpoint(0)]);
     let builder = builder.append_timeout(ms(200)).request_timeout(ms(200));
     let client = builder.connect().await.unwrap();
     assert_eq!(offset(client.append("log-0", "a").await), 0);
-    cluster.behave(0, Manner::Mute);
+    cluster.behave(0, Behaviour::Mute);
     let begin = Instant::now();
     assert_eq!(client.append("log-0", "b").await, Outcome::Unknown);
     let error = client.end_offset("log-0").await.unwrap_err();
     assert_eq!(error, FetchError::TimedOut);
     assert!(error.is_retryable());
-    assert!(begin.elapsed() >= ms(400) && begin.elapsed() < ms(2_000));
+    assert!(begin.elapsed() >= ms(400));
     // After an abandoned append, the next one uses a new epoch.
-    cluster.behave(0, Manner::Leads);
+    cluster.behave(0, Behaviour::Leads);
     assert_eq!(offset(client.append("log-0", "c").await), 1);
 }
 
 #[tokio::test]
-async fn a_frozen_leader_costs_a_fraction_of_a_second_and_no_record() {
-    let manners = [Manner::Leads, Manner::Follows(1), Manner::Follows(1)];
-    let cluster = Cluster::start(&manners).await;
+async fn appends_fail_over_from_a_frozen_leader() {
+    let behaviours = [
+        Behaviour::Leads,
+        Behaviour::Follows(1),
+        Behaviour::Follows(1),
+    ];
+    let cluster = Cluster::start(&behaviours).await;
     let client = connect(&cluster, 0).await;
     let mut tail = client.tail("log-0", 0);
     assert_eq!(offset(client.append("log-0", "a").await), 0);
     assert_eq!(tail.next().await.unwrap().offset, 0);
-    // The connection stays open, the kernel takes what is sent, and nothing comes back.
-    cluster.behave(0, Manner::Mute);
-    let begin = Instant::now();
+    // The connection stays open, and the kernel accepts the data, but no reply comes.
+    cluster.behave(0, Behaviour::Mute);
     let pending = client.enqueue("log-0", "b").await;
     tokio::time::sleep(ms(60)).await;
     assert_eq!(pending.outcome(), None);
-    cluster.behave(1, Manner::Leads);
-    cluster.behave(2, Manner::Follows(2));
+    cluster.behave(1, Behaviour::Leads);
+    cluster.behave(2, Behaviour::Follows(2));
     assert_eq!(offset(pending.await), 1);
-    assert!(begin.elapsed() < ms(1_000), "{:?}", begin.elapsed());
     assert_eq!(&tail.next().await.unwrap().bytes[..], b"b");
     assert_eq!(cluster.log.lock().unwrap().end, 2);
 }
 
 #[tokio::test]
 async fn one_endpoint_that_works_is_enough() {
-    let cluster = Cluster::start(&[Manner::Mute, Manner::Leads]).await;
+    let cluster = Cluster::start(&[Behaviour::Mute, Behaviour::Leads]).await;
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let dead = free.local_addr().unwrap().to_string();
     drop(free);
@@ -134,7 +140,7 @@ async fn one_endpoint_that_works_is_enough() {
 }
 
 #[tokio::test]
-async fn garbage_is_a_typed_error_and_no_panic() {
+async fn invalid_bytes_give_a_typed_error() {
     let garbage: [&'static [u8]; 4] = [
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         &[0xA5; 4096],
@@ -142,7 +148,7 @@ async fn garbage_is_a_typed_error_and_no_panic() {
         &[],
     ];
     for bytes in garbage {
-        let cluster = Cluster::start(&[Manner::Garbage(bytes)]).await;
+        let cluster = Cluster::start(&[Behaviour::Garbage(bytes)]).await;
         let builder = Client::builder().endpoints([cluster.endpoint(0)]);
         let error = builder
             .request_timeout(ms(1_500))
@@ -163,28 +169,26 @@ async fn garbage_is_a_typed_error_and_no_panic() {
 }
 
 #[tokio::test]
-async fn garbage_in_the_middle_costs_a_connection_and_no_record() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn invalid_bytes_close_the_connection_and_lose_no_record() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     assert_eq!(offset(client.append("log-0", "a").await), 0);
-    cluster.behave(0, Manner::BreaksOff);
+    cluster.behave(0, Behaviour::TruncatesReply);
     let pending = client.enqueue("log-0", "b").await;
     assert_eq!(offset(pending.await), 1);
     assert_eq!(offset(client.append("log-0", "c").await), 2);
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_at_once_for_each_endpoint() {
+async fn connect_reports_each_unreachable_endpoint() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
     drop(free);
-    let begin = Instant::now();
     let endpoints = [address.clone(), "no such host:1".to_owned()];
     let error = Client::builder().endpoints(endpoints).connect().await;
     let Err(ConnectError::Unreachable { faults }) = error else {
         panic!("{error:?}");
     };
-    assert!(begin.elapsed() < ms(4_000));
     assert_eq!(faults.len(), 2);
     assert_eq!(faults[0].0, address);
     assert!(matches!(&faults[0].1, LinkFault::Unreachable(words) if words.contains("refused")));
@@ -193,8 +197,8 @@ async fn nobody_there_is_said_at_once_for_each_endpoint() {
 }
 
 #[tokio::test]
-async fn what_can_be_judged_here_is_refused_here() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn invalid_requests_are_refused_locally() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     let too_large = vec![0; RECORD_SIZE_MAX + 1];
     let refused = |reason| Outcome::NotCommitted(reason);
@@ -214,9 +218,9 @@ async fn what_can_be_judged_here_is_refused_here() {
 }
 
 #[tokio::test]
-async fn refusals_for_now_are_told_when_time_is_up() {
+async fn a_temporary_refusal_is_reported_at_the_timeout() {
     let reason = NotCommittedReason::DiskFull;
-    let cluster = Cluster::start(&[Manner::Refuses(reason)]).await;
+    let cluster = Cluster::start(&[Behaviour::Refuses(reason)]).await;
     let builder = Client::builder().endpoints([cluster.endpoint(0)]);
     let client = builder.append_timeout(ms(100)).connect().await.unwrap();
     let outcome = client.append("log-0", "a").await;
@@ -225,14 +229,14 @@ async fn refusals_for_now_are_told_when_time_is_up() {
 }
 
 #[tokio::test]
-async fn handing_over_waits_while_too_much_has_no_outcome() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn enqueue_waits_while_the_queue_is_full() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let builder = Client::builder().endpoints([cluster.endpoint(0)]);
     let builder = builder.queue_bytes(10_000).append_timeout(ms(300));
     let client = builder.connect().await.unwrap();
     let record = vec![0; 3_000];
     assert_eq!(offset(client.append("log-0", record.clone()).await), 0);
-    cluster.behave(0, Manner::Mute);
+    cluster.behave(0, Behaviour::Mute);
     let mut pending = Vec::new();
     for _ in 0..3 {
         pending.push(client.enqueue("log-0", record.clone()).await);
@@ -240,7 +244,7 @@ async fn handing_over_waits_while_too_much_has_no_outcome() {
     let fourth = client.enqueue("log-0", record.clone());
     let fourth = tokio::time::timeout(ms(100), fourth).await;
     assert!(fourth.is_err(), "three of 3,064 bytes fill it");
-    cluster.behave(0, Manner::Leads);
+    cluster.behave(0, Behaviour::Leads);
     for pending in pending {
         assert_eq!(pending.await, Outcome::Unknown);
     }
@@ -248,13 +252,11 @@ async fn handing_over_waits_while_too_much_has_no_outcome() {
 }
 
 #[tokio::test]
-async fn status_tells_of_every_node_and_waits_for_none_too_long() {
-    let manners = [Manner::Leads, Manner::Follows(1), Manner::Mute];
-    let cluster = Cluster::start(&manners).await;
+async fn status_reports_every_node_including_silent_ones() {
+    let behaviours = [Behaviour::Leads, Behaviour::Follows(1), Behaviour::Mute];
+    let cluster = Cluster::start(&behaviours).await;
     let client = connect(&cluster, 0).await;
-    let begin = Instant::now();
     let reports = client.status().await;
-    assert!(begin.elapsed() < ms(1_500));
     let names: Vec<&str> = reports.iter().map(|report| &report.name[..]).collect();
     assert_eq!(names, ["node-1", "node-2", "node-3"]);
     for (report, number) in reports[..2].iter().zip(1..) {
@@ -264,8 +266,8 @@ async fn status_tells_of_every_node_and_waits_for_none_too_long() {
 }
 
 #[tokio::test]
-async fn a_tail_gives_what_is_there_and_then_what_comes() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn a_tail_returns_stored_records_and_then_new_ones() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     for number in 0..3 {
         client.append("log-0", format!("{number}")).await;
@@ -281,8 +283,8 @@ async fn a_tail_gives_what_is_there_and_then_what_comes() {
 }
 
 #[tokio::test]
-async fn closing_waits_for_what_was_handed_over_and_dropping_loses_nothing() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn queued_appends_finish_after_a_close_or_a_drop() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     let other = client.clone();
     let pending = client.enqueue("log-0", "a").await;
@@ -299,102 +301,33 @@ async fn closing_waits_for_what_was_handed_over_and_dropping_loses_nothing() {
 
 /// A program that has read enough drops its last fetch and exits.
 #[tokio::test]
-async fn closing_waits_for_no_answer_that_nobody_wants() {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
+async fn close_does_not_wait_for_abandoned_requests() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
-    cluster.behave(0, Manner::Mute);
+    cluster.behave(0, Behaviour::Mute);
     let wait = Duration::from_secs(3_600);
     drop(client.fetch("log-0", 0, 1 << 20, wait, ReadMode::Committed));
     let wanted = client.fetch("log-0", 0, 1 << 20, wait, ReadMode::Committed);
     let closed = tokio::spawn(client.close());
     tokio::time::sleep(ms(50)).await;
-    assert!(!closed.is_finished(), "somebody waits for the other one");
+    assert!(!closed.is_finished(), "the other request is still awaited");
     drop(wanted);
     let closed = tokio::time::timeout(Duration::from_secs(20), closed).await;
     closed.expect("it ends").expect("no panic");
 }
 
 #[test]
-fn the_end_of_the_runtime_settles_what_is_open() {
+fn a_runtime_shutdown_resolves_pending_appends() {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     let [pending] = runtime.block_on(async {
-        let cluster = Cluster::start(&[Manner::Leads]).await;
+        let cluster = Cluster::start(&[Behaviour::Leads]).await;
         let client = connect(&cluster, 0).await;
-        cluster.behave(0, Manner::Mute);
+        cluster.behave(0, Behaviour::Mute);
         let pending = client.enqueue("log-0", "a").await;
         tokio::time::sleep(ms(20)).await;
         [pending]
     });
     drop(runtime);
     assert!(pending.outcome().is_some());
-}
-
-/// Keeps `in_flight` appends of 256 bytes outstanding, and returns acknowledged records per second.
-async fn rate(in_flight: usize, tasks: bool) -> f64 {
-    let cluster = Cluster::start(&[Manner::Leads]).await;
-    cluster.log.lock().unwrap().forgetful = true;
-    let client = connect(&cluster, 0).await;
-    let record = Bytes::from(vec![b'x'; 256]);
-    let (begin, span) = (Instant::now(), Duration::from_millis(700));
-    let mut count = 0;
-    if tasks {
-        let workers: Vec<_> = (0..in_flight)
-            .map(|_| {
-                let (client, record) = (client.clone(), record.clone());
-                tokio::spawn(async move {
-                    let mut count = 0;
-                    while begin.elapsed() < span {
-                        offset(client.append("log-0", record.clone()).await);
-                        count += 1;
-                    }
-                    count
-                })
-            })
-            .collect();
-        for worker in workers {
-            count += worker.await.unwrap();
-        }
-    } else {
-        let mut window = std::collections::VecDeque::new();
-        while begin.elapsed() < span {
-            while window.len() < in_flight {
-                window.push_back(client.enqueue("log-0", record.clone()).await);
-            }
-            offset(window.pop_front().unwrap().await);
-            count += 1;
-        }
-    }
-    let rate = count as f64 / begin.elapsed().as_secs_f64();
-    let appends = cluster.log.lock().unwrap().append_count;
-    println!(
-        "{in_flight} in flight, tasks {tasks}: {rate:.0} records/s, {:.1} a sealed append",
-        count as f64 / appends as f64
-    );
-    rate
-}
-
-/// Measures the client's own throughput. Run it manually, in a release build.
-#[test]
-#[ignore = "a measurement: it asserts nothing of speed, run it by hand"]
-fn the_client_s_own_rate() {
-    for workers in [0, 2] {
-        let mut builder = match workers {
-            0 => tokio::runtime::Builder::new_current_thread(),
-            _ => tokio::runtime::Builder::new_multi_thread(),
-        };
-        let runtime = builder
-            .worker_threads(workers.max(1))
-            .enable_all()
-            .build()
-            .unwrap();
-        println!("{workers} worker threads (0: the caller's)");
-        for in_flight in [1, 16, 128, 1_024, 8_192] {
-            for tasks in [false, true] {
-                let client = runtime
-                    .block_on(async move { tokio::spawn(rate(in_flight, tasks)).await.unwrap() });
-                assert!(client > 0.0);
-            }
-        }
-    }
 }

@@ -21,7 +21,7 @@ fn made(files: &mut Files, ring: &mut Ring, group: GroupId, number: u32) -> File
     loop {
         if let Some(mut stored) = files.take_stored() {
             stored.synced.expect("there is room");
-            let write = stored.writes.pop().expect("it was asked for");
+            let write = stored.writes.pop().expect("the file was requested");
             assert_eq!((write.group, write.number), (group, number));
             return write.result.expect("there is room");
         }
@@ -59,7 +59,10 @@ fn only_idle_files_are_evicted_oldest_first() {
     }
     let begun = std::time::Instant::now();
     let again = made(&mut files, &mut ring, group, 0);
-    assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
+    assert!(
+        begun.elapsed().as_secs() < 1,
+        "the process does not block on its own lock"
+    );
     assert!(active.is_shared() && again.is_shared());
     let open: Vec<_> = files.segments.keys().copied().collect();
     assert_eq!(open, [(group, 0), (GroupId(2), 4), (GroupId(2), 5)]);
@@ -81,7 +84,10 @@ fn only_idle_files_are_evicted_oldest_first() {
         files.source(source(1)),
         Err(DiskError::Missing { .. })
     ));
-    assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
+    assert!(
+        begun.elapsed().as_secs() < 1,
+        "the process does not block on its own lock"
+    );
     drop(read_on);
     files.remove_segments(GroupId(2), 5);
     files.remove_segments(group, 1);
@@ -147,7 +153,10 @@ fn a_segment_that_is_replaced_is_opened_once() {
         done.result.expect("there is room");
         let begun = std::time::Instant::now();
         let next = files.source(source).expect("it is there");
-        assert!(begun.elapsed().as_secs() < 1, "nobody waits for himself");
+        assert!(
+            begun.elapsed().as_secs() < 1,
+            "the process does not block on its own lock"
+        );
         assert!(directory.is_segment(group, number, &next));
         assert_eq!(directory.is_segment(group, number, &early), is_seen_early);
     }

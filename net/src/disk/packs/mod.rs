@@ -1,4 +1,4 @@
-//! Packs: files that hold small segment writes of many logs, which so cost one write and one sync.
+//! Packs: files that hold small segment writes of many logs, so that together they cost one write and one sync.
 //!
 //! A segment's writes stay in packs until they add up to a large one, and are then merged into its file.
 //! Readers see the file with its packed writes laid over it. A merge is synced before a later pack

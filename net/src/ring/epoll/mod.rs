@@ -81,7 +81,9 @@ impl Engine {
             Operation::Send { socket, data } => (socket.raw(), unsafe {
                 SocketCall::send(socket.raw(), data)
             }),
-            Operation::Alarm { alarm } => (alarm.eventfd().as_raw_fd(), Ok(SocketCall::Alarm)),
+            Operation::WakeState { wake_state } => {
+                (wake_state.eventfd().as_raw_fd(), Ok(SocketCall::WakeState))
+            }
             Operation::Cancel { what } => {
                 self.cancel(what);
                 return self.completions.push(last(user_data, 0));

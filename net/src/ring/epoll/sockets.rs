@@ -29,7 +29,7 @@ pub(super) enum SocketCall {
     },
     Send(*const libc::msghdr),
     /// The waker's eventfd, which is never read and so needs edge triggering.
-    Alarm,
+    WakeState,
 }
 
 impl SocketCall {
@@ -73,7 +73,7 @@ impl SocketCall {
         match self {
             Self::Accept | Self::Receive { .. } => EventFlags::IN,
             Self::Connect | Self::Send(_) => EventFlags::OUT,
-            Self::Alarm => EventFlags::IN | EventFlags::ET,
+            Self::WakeState => EventFlags::IN | EventFlags::ET,
         }
     }
 
@@ -107,7 +107,7 @@ impl SocketCall {
                     return receive(fd, is_multishot, pool, &mut deliver);
                 }
                 Self::Send(header) => send(fd, header),
-                Self::Alarm => {
+                Self::WakeState => {
                     deliver(0, true, None);
                     WOULD_BLOCK
                 }

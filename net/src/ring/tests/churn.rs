@@ -6,9 +6,9 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use super::*;
 
 /// A seeded random generator, so that failures are reproducible.
-struct Dice(SplitMix64);
+struct Rng(SplitMix64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, bound: usize) -> usize {
         self.0.next_u32() as usize % bound
     }
@@ -18,7 +18,7 @@ impl Dice {
 /// holding leases at random. Each operation must end exactly once, and all buffers and leases must
 /// be released.
 #[test]
-fn a_hundred_thousand_random_operations_leave_nothing_behind() {
+fn random_operations_leak_nothing() {
     for seed in [0x5eed, 0x0b5e55ed] {
         println!("seed {seed:#x}");
         churn(seed, 50_000);
@@ -40,7 +40,7 @@ fn churn(seed: u64, step_count: u64) {
         ..Default::default()
     };
     let mut ring = open(&options).unwrap();
-    let mut dice = Dice(SplitMix64::seed_from_u64(seed));
+    let mut rng = Rng(SplitMix64::seed_from_u64(seed));
     let file = scratch("churn", 1 << 20);
     let mut ends: Vec<[Socket; 2]> = (0..PAIR_COUNT).map(|_| unix_pair()).collect();
     let mut open: BTreeMap<Token, OperationId> = BTreeMap::new();
@@ -49,38 +49,33 @@ fn churn(seed: u64, step_count: u64) {
     let mut completions = Vec::new();
     for step in 0..step_count {
         let token = Token(step);
-        let socket = ends[dice.below(PAIR_COUNT)][dice.below(2)].clone();
-        let started = match dice.below(12) {
+        let socket = ends[rng.below(PAIR_COUNT)][rng.below(2)].clone();
+        let started = match rng.below(12) {
             0..3 => Some(ring.receive(token, &socket)),
             3..6 => {
-                let count = dice.below(5) + 1;
-                let sizes: Vec<usize> = (0..count).map(|_| dice.below(30_000) + 1).collect();
+                let count = rng.below(5) + 1;
+                let sizes: Vec<usize> = (0..count).map(|_| rng.below(30_000) + 1).collect();
                 let data = sizes.into_iter().map(|size| Counted::bytes(&ALIVE, size));
                 Some(ring.send(token, &socket, data))
             }
-            6 => Some(ring.read(
-                token,
-                &file,
-                dice.below(1 << 20) as u64,
-                dice.below(9000) + 1,
-            )),
+            6 => Some(ring.read(token, &file, rng.below(1 << 20) as u64, rng.below(9000) + 1)),
             7 => {
-                let data = [Counted::bytes(&ALIVE, dice.below(9000) + 1)];
-                let position = dice.below(1 << 19) as u64;
+                let data = [Counted::bytes(&ALIVE, rng.below(9000) + 1)];
+                let position = rng.below(1 << 19) as u64;
                 Some(ring.write(token, &file, position, data, WriteMode::Plain))
             }
             8 | 9 => {
-                let old = Token(step.saturating_sub(dice.below(200) as u64));
-                match (open.get(&old), dice.below(2)) {
+                let old = Token(step.saturating_sub(rng.below(200) as u64));
+                match (open.get(&old), rng.below(2)) {
                     (Some(id), 0) => assert!(ring.cancel(*id)),
                     (known, _) => assert_eq!(ring.cancel_all(old), usize::from(known.is_some())),
                 }
                 None
             }
             10 => {
-                let pair = dice.below(PAIR_COUNT);
+                let pair = rng.below(PAIR_COUNT);
                 for socket in std::mem::replace(&mut ends[pair], unix_pair()) {
-                    if dice.below(2) == 0 {
+                    if rng.below(2) == 0 {
                         ring.close(&socket);
                     }
                     // Otherwise only its in-flight operations keep the socket open.
@@ -88,14 +83,14 @@ fn churn(seed: u64, step_count: u64) {
                 None
             }
             _ => {
-                leases.truncate(dice.below(8));
+                leases.truncate(rng.below(8));
                 None
             }
         };
         if let Some(id) = started {
             assert!(open.insert(token, id).is_none());
         }
-        if dice.below(4) == 0 {
+        if rng.below(4) == 0 {
             ring.submit_and_wait(Some(Duration::ZERO), &mut completions)
                 .unwrap();
         }

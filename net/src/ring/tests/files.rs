@@ -8,7 +8,7 @@ use ringwood_core::log::arena::Arenas;
 use super::*;
 
 #[test]
-fn what_is_written_is_read_in_every_mode() {
+fn writes_read_back_in_every_mode() {
     let mut ring = ring();
     for mode in [
         WriteMode::Plain,
@@ -54,10 +54,9 @@ fn many_pieces_are_one_write() {
 }
 
 #[test]
-fn a_full_device_is_told_from_a_broken_one() {
+fn a_full_device_reports_disk_full() {
     let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else {
-        println!("skipped: no /dev/full here");
-        return;
+        return crate::skip::skip("needs /dev/full");
     };
     let mut ring = ring();
     let file = File::from(OwnedFd::from(full));
@@ -74,7 +73,7 @@ fn a_full_device_is_told_from_a_broken_one() {
 /// The kernel pins registered pages. Writes must still see current data after a fork
 /// (copy-on-write).
 #[test]
-fn what_is_written_from_known_memory_is_what_lies_there_then() {
+fn registered_buffers_write_current_data_after_a_fork() {
     const SECTOR_SIZE: usize = ringwood_core::limits::SECTOR_SIZE;
     let mut ring = ring();
     let file = scratch("known", 0);

@@ -87,7 +87,7 @@ fn large_sends_are_whole_through_multishot_receives() {
 }
 
 #[test]
-fn receives_out_of_buffers_say_so_and_lose_nothing() {
+fn running_out_of_buffers_loses_no_data() {
     let mut ring = ring_with(4, 64);
     let (near, far) = pair();
     let sent: Vec<u8> = (0..1000u32).map(|at| at as u8).collect();
@@ -119,12 +119,12 @@ fn receives_out_of_buffers_say_so_and_lose_nothing() {
                 .for_each(|lease| got.extend_from_slice(&lease));
         }
     }
-    assert!(dry >= 3, "ran dry {dry} times");
+    assert!(dry >= 3, "ran out of buffers {dry} times");
     assert_eq!(got, sent);
 }
 
 #[test]
-fn a_peer_that_finishes_ends_the_receive() {
+fn a_half_close_ends_the_receive() {
     let mut ring = ring();
     let (near, far) = pair();
     ring.receive(Token(2), &far);
@@ -135,7 +135,7 @@ fn a_peer_that_finishes_ends_the_receive() {
 }
 
 #[test]
-fn a_connection_nobody_listens_for_is_refused() {
+fn connecting_to_a_closed_port_is_refused() {
     let mut ring = ring();
     let address = Socket::listen(ANYWHERE).unwrap().local_address().unwrap();
     let socket = Socket::stream(address).unwrap();
@@ -180,7 +180,7 @@ fn a_receive_in_flight_can_be_cancelled_once() {
 }
 
 #[test]
-fn closing_a_socket_ends_all_on_it_and_lets_the_buffers_go() {
+fn closing_a_socket_ends_its_operations_and_frees_their_buffers() {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
     let mut ring = ring();
     let (near, far) = pair();
@@ -211,7 +211,7 @@ fn closing_a_socket_ends_all_on_it_and_lets_the_buffers_go() {
         ended.keys().copied().collect::<Vec<_>>(),
         [Token(1), Token(2)]
     );
-    assert!(!ended[&Token(2)], "the send cannot have been whole");
+    assert!(!ended[&Token(2)], "the send cannot have completed");
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
     drop(near);
     let mut rest = Vec::new();
@@ -222,7 +222,7 @@ fn closing_a_socket_ends_all_on_it_and_lets_the_buffers_go() {
 }
 
 #[test]
-fn a_ring_dropped_with_operations_in_flight_lets_all_go() {
+fn dropping_a_ring_frees_operations_in_flight() {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
     let mut ring = ring();
     let listener = Socket::listen(ANYWHERE).unwrap();

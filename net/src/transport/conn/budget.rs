@@ -34,7 +34,7 @@ pub(super) const SMALL_SIZE: usize = 16 << 10;
 /// retransmission.
 const STALL_TIMEOUT: Nanos = Nanos::from_millis(500);
 
-/// How often paused connections are retried. Memory that another shard frees wakes nobody.
+/// How often paused connections are retried. A shard that frees memory does not wake the others.
 const RESUME_INTERVAL: Nanos = Nanos::from_millis(2);
 
 /// One shard's view of the budget. Clone it for each shard before use.

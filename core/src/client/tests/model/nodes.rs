@@ -29,7 +29,7 @@ enum Verdict {
 }
 
 /// The server's deduplication rules. All evicted entries lie below the offset `forgotten`.
-fn judge(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
+fn deduplicate(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
     let Some(epoch) = log.iter().map(|entry| entry.epoch).max() else {
         return match append.sequence {
             0 if append.offset_min < forgotten => Verdict::Refuse(Reason::Forgotten),
@@ -116,7 +116,7 @@ impl World {
                     self.soon(400, Event::FetchReply(connection, reply));
                 }
             }
-            other => panic!("nothing else was asked for: {other:?}"),
+            other => panic!("unexpected: {other:?}"),
         }
     }
 
@@ -124,23 +124,23 @@ impl World {
         let request = append.request;
         let forgotten = self.forgotten;
         let refuse = self.chance(self.faults.refuse);
-        let for_now = [
+        let temporary = [
             Reason::Overloaded,
             Reason::Transferring,
             Reason::Stopping,
             Reason::DiskFull,
         ];
-        let for_now = for_now[self.random.next() as usize % 4];
+        let temporary = temporary[self.random.next() as usize % 4];
         let node = self.node(to);
         if !node.leads {
             return self.refuse(connection, to, request, Reason::NotLeader);
         }
         if refuse {
-            return self.refuse(connection, to, request, for_now);
+            return self.refuse(connection, to, request, temporary);
         }
         let from = forgotten.min(node.log.len());
         let forgotten = record_count(&node.log[..from]);
-        let index = match judge(&node.log[from..], forgotten, append) {
+        let index = match deduplicate(&node.log[from..], forgotten, append) {
             Verdict::Refuse(reason) => return self.refuse(connection, to, request, reason),
             Verdict::Duplicate(index) => from + index,
             Verdict::Accept => {
@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    pub(super) fn trouble(&mut self) {
+    pub(super) fn start_outage(&mut self) {
         match self.random.next() % 8 {
             0 | 1 => self.elect(),
             2 | 3 => [A, B, C].into_iter().for_each(|node| self.notice(node)),
@@ -323,7 +323,7 @@ impl World {
             }
             6 => {
                 let span = self.micros(120_000);
-                self.dark_until = self.now.after(span);
+                self.unreachable_until = self.now.after(span);
                 let links: Vec<_> = self.links.keys().copied().collect();
                 links.into_iter().for_each(|link| self.break_link(link));
             }

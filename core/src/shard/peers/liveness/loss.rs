@@ -1,4 +1,4 @@
-//! Tells packet loss from a silent peer.
+//! Distinguishes packet loss from a silent peer.
 //!
 //! One lost segment can stall a TCP connection for 200 ms or more. When a heartbeat's reply is
 //! overdue, probes therefore go over the other two lanes, and count as heartbeats. A probe that

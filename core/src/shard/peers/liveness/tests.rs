@@ -13,7 +13,7 @@ fn liveness() -> Liveness {
     liveness.worked_at = Nanos(u64::MAX);
     for link in liveness.links.values_mut() {
         link.echoing_since = Some(Nanos(0));
-        // PeerTimings has always come: what a test sends is heard from the start.
+        // The peers never count as silent.
         link.last_seen = Nanos(u64::MAX / 2);
     }
     liveness
@@ -42,7 +42,7 @@ fn a_silent_connection_is_not_live() {
     liveness.set_peers(Nanos(0), &[A, B]);
     let now = Nanos::from_millis(1_000);
     liveness.on_connected(A, true);
-    assert!(!liveness.is_heard(now, A), "nothing came yet");
+    assert!(!liveness.is_heard(now, A), "nothing has arrived yet");
     liveness.on_heartbeat(now, A, timings(ELECTION_MIN));
     assert!(liveness.is_heard(now, A));
     assert!(liveness.is_heard(now.after(ELECTION_UNMEASURED), A));
@@ -62,7 +62,7 @@ fn reported_disk_speed_counts_while_the_peer_is_live() {
     liveness.on_connected(A, true);
     assert!(
         !liveness.has_faster_disk(now, A, ELECTION_MAX),
-        "it said nothing"
+        "the peer has reported nothing"
     );
     liveness.on_heartbeat(now, A, timings(ELECTION_MIN));
     assert!(liveness.has_faster_disk(now, A, Nanos(STALL_FACTOR * span.0)));
@@ -90,7 +90,7 @@ fn reported_disk_speed_counts_while_the_peer_is_live() {
 }
 
 #[test]
-fn a_refusal_holds_until_an_answer_and_carries_no_control_characters() {
+fn a_refusal_lasts_until_a_reply_and_has_no_control_characters() {
     let mut liveness = liveness();
     liveness.on_refusal(Nanos(0), A, "wrong\ncluster\u{1b}[31m");
     liveness.on_refusal(Nanos(0), B, &"x".repeat(5_000));
@@ -121,7 +121,7 @@ fn a_bad_start_is_forgotten_after_two_windows() {
 }
 
 #[test]
-fn nothing_measured_means_the_papers_range() {
+fn without_measurements_the_timeout_is_the_papers_range() {
     let mut liveness = liveness();
     assert!(liveness.maybe_retune(Nanos(1)));
     assert_eq!(liveness.timeouts().election, ELECTION_UNMEASURED);
@@ -140,7 +140,11 @@ fn a_new_node_and_its_peers_adopt_each_others_timeouts() {
     new.on_heartbeat(now, A, timings(slow));
     new.on_heartbeat(now, B, timings(fast));
     assert!(new.maybe_retune(now), "at once");
-    assert_eq!(new.stalls.count(), 1, "stalls are counted by the time");
+    assert_eq!(
+        new.stalls.count(),
+        1,
+        "stalls are sampled once per interval"
+    );
     assert_eq!(new.timeouts().election, slow);
     assert_eq!(new.timeouts().heartbeat, Nanos(fast.0 / 5));
     assert_eq!(new.reason(), TimeoutReason::Unmeasured);
@@ -190,7 +194,7 @@ fn stalls_raise_the_timeout() {
 }
 
 #[test]
-fn a_quiet_fast_link_meets_the_floor_and_a_dead_peer_teaches_nothing() {
+fn a_fast_link_gets_the_minimum_timeout_even_with_a_dead_peer() {
     let mut liveness = liveness();
     let mut now = Nanos::from_millis(1_000);
     for _ in 0..100 {
@@ -267,7 +271,7 @@ fn the_timeout_is_long_only_while_idle() {
     assert_eq!(
         liveness.timeouts().election,
         slowest,
-        "its own heartbeats were that far apart"
+        "its own heartbeat interval was that long"
     );
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
     assert_eq!(liveness.timeouts().election, ELECTION_MIN);
@@ -284,13 +288,13 @@ fn the_timeout_stays_above_the_heartbeat_interval() {
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
     liveness.worked_at = Nanos(0);
     now = now.after(IDLE_AFTER);
-    let hasty = PeerTimings {
+    let short = PeerTimings {
         interval: Nanos(ELECTION_MIN.0 / 5),
         ..timings(ELECTION_IDLE)
     };
     let say = |liveness: &mut Liveness, now| {
         for peer in [A, B] {
-            liveness.on_heartbeat(now, peer, hasty);
+            liveness.on_heartbeat(now, peer, short);
         }
     };
     say(&mut liveness, now);
@@ -354,7 +358,7 @@ fn starvation_raises_the_timeout() {
 }
 
 #[test]
-fn an_echo_from_the_future_is_no_sample() {
+fn an_echo_from_the_future_is_ignored() {
     let mut liveness = liveness();
     liveness.on_echo(Nanos(5), Nanos(0), A, Nanos(6));
     assert_eq!(liveness.round_trip(A), Nanos(0));

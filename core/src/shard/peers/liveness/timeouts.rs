@@ -240,7 +240,7 @@ impl Liveness {
     }
 }
 
-/// The longest term; the first one on a tie.
+/// The largest of the candidate timeouts; the first one on a tie.
 fn longest(terms: &[(Nanos, TimeoutReason)]) -> (Nanos, TimeoutReason) {
     let longer = |longest: (Nanos, _), term: &(Nanos, _)| match term.0 > longest.0 {
         true => *term,

@@ -162,7 +162,7 @@ impl Chain {
     }
 
     /// Peers have supplied the missing blocks, which follow `before`.
-    pub(super) fn give(&mut self, before: BlockRef, first_offset: Option<Offset>) {
+    pub(super) fn on_fetched(&mut self, before: BlockRef, first_offset: Option<Offset>) {
         assert!(before.index < self.due.index && before.index >= self.begin.index);
         (self.due, self.next_offset) = (before, first_offset);
     }
@@ -182,7 +182,7 @@ impl Chain {
     }
 
     /// No replica has these blocks. All after them are proven.
-    pub(super) fn give_up(&mut self, lost: LostRange) {
+    pub(super) fn on_lost(&mut self, lost: LostRange) {
         let (before, last) = (lost.before.index, lost.last.index);
         assert!(before < last && last <= self.due.index && before >= self.begin.index);
         (self.due, self.next_offset) = (lost.before, None);
@@ -281,13 +281,13 @@ pub(super) mod tests {
     fn proven(found: &[Span]) -> (Vec<(u64, u64)>, Vec<Span>) {
         let mut chain = Chain::new(link(4), link(20));
         found.iter().for_each(|span| chain.push(*span));
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         loop {
             match chain.prove() {
-                Proof::Whole => return (asked, own_of(&chain)),
+                Proof::Whole => return (requested, own_of(&chain)),
                 Proof::Missing { first, last, .. } => {
-                    asked.push((first.0, last.index.0));
-                    chain.give(link(first.0 - 1), None);
+                    requested.push((first.0, last.index.0));
+                    chain.on_fetched(link(first.0 - 1), None);
                 }
             }
         }
@@ -313,13 +313,13 @@ pub(super) mod tests {
             for last in first..=20 {
                 let found = [head, forged(50, first, last), tail];
                 assert_eq!(proven(&found), honest, "{first} to {last}");
-                let (asked, proven) = proven(&[head, forged(50, first, last)]);
+                let (requested, proven) = proven(&[head, forged(50, first, last)]);
                 assert_eq!(proven, [head], "{first} to {last}");
-                let count = asked
+                let count = requested
                     .iter()
                     .map(|(first, last)| last + 1 - first)
                     .sum::<u64>();
-                assert_eq!(count, 12, "{asked:?}");
+                assert_eq!(count, 12, "{requested:?}");
             }
         }
         // An imitation in place of the first block.
@@ -342,11 +342,11 @@ pub(super) mod tests {
             assert_eq!(chain.prove(), range(17, 17, None));
             assert_eq!(own_of(&chain), [own(200, 18, 20)]);
         }
-        chain.give(link(16), None);
+        chain.on_fetched(link(16), None);
         assert_eq!(chain.prove(), range(13, 13, None));
         let mut chain = Chain::new(link(4), link(20));
         assert_eq!(chain.prove(), range(5, 20, Some(4)));
-        chain.give(link(4), None);
+        chain.on_fetched(link(4), None);
         assert_eq!(chain.prove(), Proof::Whole);
     }
 
@@ -367,10 +367,10 @@ pub(super) mod tests {
             Some((link(12), false))
         );
         assert_eq!(chain.due(), Some(before(15)));
-        chain.give_up(lost(13, 14));
+        chain.on_lost(lost(13, 14));
         assert_eq!(chain.prove(), range(9, 10, None));
         assert_eq!(chain.below(Index(9), Some(link(8))), Some((link(8), true)));
-        chain.give_up(lost(9, 10));
+        chain.on_lost(lost(9, 10));
         assert_eq!(chain.prove(), Proof::Whole);
         let pieces = [
             Piece::Own(tail),
@@ -383,8 +383,8 @@ pub(super) mod tests {
         // Several peers together supplied the blocks before it.
         let mut chain = Chain::new(link(4), link(20));
         chain.push(head);
-        chain.give_up(lost(12, 20));
-        chain.give(link(8), None);
+        chain.on_lost(lost(12, 20));
+        chain.on_fetched(link(8), None);
         assert_eq!(chain.prove(), Proof::Whole);
         let mut chain = Chain::new(link(4), link(20));
         chain.push(own(90, 6, 20));
@@ -393,7 +393,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn thousands_of_forgeries_push_out_neither_the_beginning_nor_the_end() {
+    fn many_forged_spans_evict_neither_the_first_nor_the_last_span() {
         let mut chain = Chain::new(link(4), link(20));
         chain.push(own(0, 5, 8));
         for position in 0..10_000 {
@@ -402,7 +402,7 @@ pub(super) mod tests {
         chain.push(own(200, 10, 20));
         assert_eq!(chain.found.len(), SPAN_COUNT_MAX);
         assert_eq!(chain.prove(), range(9, 9, None));
-        chain.give(link(8), None);
+        chain.on_fetched(link(8), None);
         assert_eq!(chain.prove(), Proof::Whole);
     }
 }

@@ -108,7 +108,7 @@ impl Rebuild {
         };
         let start = group.trims().start();
         // The corruption is in the head or the footer.
-        let is_beside = task.byte < begin || task.byte >= end;
+        let is_outside_blocks = task.byte < begin || task.byte >= end;
         let file = match from {
             Some(from) => NewFile::from_snapshot(extent, from, start, task.omits_state),
             None => NewFile::new(extent),
@@ -125,7 +125,7 @@ impl Rebuild {
             head: Vec::new(),
             lost: None,
             may_have_more: false,
-            is_better: is_beside,
+            is_better: is_outside_blocks,
             task,
         }
     }
@@ -424,7 +424,8 @@ impl Repair<'_> {
         match job.stage {
             Stage::Probe(probe) if probe.given == Some(probe.last) => {
                 job.is_better = true;
-                job.chain.give(probe.before(), Some(probe.first_offset));
+                job.chain
+                    .on_fetched(probe.before(), Some(probe.first_offset));
                 self.plan_rebuild();
             }
             _ => self.drive_rebuild(),
@@ -546,11 +547,11 @@ impl Repair<'_> {
             Some(range) => self.fetch_for_rebuild(Waiting::Peers, range),
             None if narrowing.is_closed() => {
                 job.is_better = true;
-                job.chain.give(narrowing.row.before, None);
+                job.chain.on_fetched(narrowing.original.before, None);
                 self.plan_rebuild();
             }
             None => {
-                let why = RebuildError::Unavailable(narrowing.row.range(), Vec::new());
+                let why = RebuildError::Unavailable(narrowing.original.range(), Vec::new());
                 self.postpone_rebuild(why);
             }
         }
@@ -571,11 +572,11 @@ impl Repair<'_> {
         match narrowing.refuse() {
             Narrowed::Open => self.continue_narrowing(),
             Narrowed::LostRange(lost) => {
-                job.chain.give_up(lost);
-                let before = narrowing.row.before;
+                job.chain.on_lost(lost);
+                let before = narrowing.original.before;
                 if lost.before != before {
                     // These came from several peers, so a single request for them may fail.
-                    job.chain.give(before, None);
+                    job.chain.on_fetched(before, None);
                 }
                 job.is_better |= narrowing.is_narrower;
                 job.lost = Some(RebuildError::Unavailable(

@@ -29,7 +29,7 @@ pub(super) enum Narrowed {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Narrowing {
     /// The original range.
-    pub(super) row: LostRange,
+    pub(super) original: LostRange,
     /// The part that no peer has supplied yet.
     lost: LostRange,
     side: Side,
@@ -41,10 +41,10 @@ pub(super) struct Narrowing {
 
 impl Narrowing {
     /// `is_sure` says whether the block before the range is trusted.
-    pub(super) fn new(row: LostRange, is_sure: bool) -> Self {
+    pub(super) fn new(original: LostRange, is_sure: bool) -> Self {
         Self {
-            row,
-            lost: row,
+            original,
+            lost: original,
             side: if is_sure { Side::Front } else { Side::Below },
             step: 1,
             is_refused: false,
@@ -79,10 +79,10 @@ impl Narrowing {
             Some((first, next.last))
         });
         let (first, last) = ends.expect("at least one block");
-        self.on_given(&first, last);
+        self.on_supplied(&first, last);
     }
 
-    fn on_given(&mut self, first: &Span, last: BlockRef) {
+    fn on_supplied(&mut self, first: &Span, last: BlockRef) {
         match self.side {
             Side::Below => self.side = Side::Front,
             Side::Front => {
@@ -127,12 +127,12 @@ mod tests {
     use super::*;
     use crate::id::Offset;
 
-    fn narrowed(row: (u64, u64), is_sure: bool, range: &[u64]) -> (Option<(u64, u64)>, usize) {
-        let row = LostRange {
-            before: link(row.0 - 1),
-            last: before(row.1),
+    fn narrowed(original: (u64, u64), is_sure: bool, range: &[u64]) -> (Option<(u64, u64)>, usize) {
+        let original = LostRange {
+            before: link(original.0 - 1),
+            last: before(original.1),
         };
-        let mut narrowing = Narrowing::new(row, is_sure);
+        let mut narrowing = Narrowing::new(original, is_sure);
         for count in 0..1_000 {
             let Some(wanted) = narrowing.range() else {
                 assert!(narrowing.is_closed());
@@ -153,14 +153,14 @@ mod tests {
                     first_offset: Offset(10 * first),
                     last: link(given - 1),
                 };
-                narrowing.on_given(&span, link(given - 1));
+                narrowing.on_supplied(&span, link(given - 1));
             } else if let Narrowed::LostRange(lost) = narrowing.refuse() {
                 assert_eq!(lost.last, before(lost.last.index.0));
                 let first = lost.before.index.0 + 1;
                 return (Some((first, lost.last.index.0)), count + 1);
             }
         }
-        panic!("it does not end");
+        panic!("narrowing does not terminate");
     }
 
     #[test]

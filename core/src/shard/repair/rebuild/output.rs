@@ -197,7 +197,11 @@ impl NewFile {
     }
 
     pub(super) fn put_lost_marker(&mut self, lost: &LostRange) {
-        assert_eq!(lost.before, self.placed(), "they come next");
+        assert_eq!(
+            lost.before,
+            self.placed(),
+            "the blocks follow the last one written"
+        );
         let position = self.position();
         self.pending.put_slice(LOST_MARKER);
         self.placed = lost.last;

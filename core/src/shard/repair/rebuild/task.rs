@@ -68,7 +68,7 @@ impl RebuildTask {
                 let mut text = format!(
                     "log {log}: blocks {which} are lost in segment {number}, damaged at byte {byte}"
                 );
-                if let Some(offset) = group.segments().offset_behind(last) {
+                if let Some(offset) = group.segments().offset_after(last) {
                     let _ = write!(text, "; readable records resume at offset {offset}");
                 }
                 text + &describe_failures(topology, failures)

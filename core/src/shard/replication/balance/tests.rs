@@ -119,7 +119,7 @@ fn each_failure_doubles_the_hold_off() {
 }
 
 #[test]
-fn a_target_that_does_not_take_over_is_tried_less_and_less() {
+fn failed_transfers_back_off() {
     let mut model = Model::new(3, 0, 1);
     model.transfers_succeed = false;
     model.run(100);

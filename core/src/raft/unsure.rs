@@ -65,7 +65,7 @@ pub struct Report {
 
 /// The recovery state of an unsure replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Doubting {
+pub(super) struct Recovery {
     pub(super) doubt: Doubt,
     /// The first round's request number. The second round uses the next.
     number: u64,
@@ -80,7 +80,7 @@ pub(super) struct Doubting {
     is_loss_accepted: bool,
 }
 
-impl Doubting {
+impl Recovery {
     /// The number of the current round. The second starts once all have answered the first.
     fn round(&self, me: NodeId) -> u64 {
         let is_over = self
@@ -120,15 +120,18 @@ impl Raft {
         doubt: Doubt,
         number: u64,
     ) -> Self {
-        assert!(doubt.is_any(), "who is sure begins as usual");
-        assert!(config.voters.len() > 1, "nobody else could settle it");
+        assert!(
+            doubt.is_any(),
+            "a replica without a loss starts with Raft::new"
+        );
+        assert!(config.voters.len() > 1, "recovery needs another voter");
         let mut raft = Self::new(now, config, hard, tail, commit);
         raft.become_unsure(doubt, number);
         raft
     }
 
     pub(super) fn become_unsure(&mut self, doubt: Doubt, number: u64) {
-        self.doubting = Some(Box::new(Doubting {
+        self.recovery = Some(Box::new(Recovery {
             doubt,
             number: 2 * number,
             answered: BTreeMap::new(),
@@ -147,7 +150,7 @@ impl Raft {
         self.pass(now);
         assert!(
             !self.is_fixed || self.voters().len() > 1,
-            "somebody else knows"
+            "recovery needs another voter"
         );
         if !matches!(self.role, RoleState::Follower { .. }) {
             self.become_follower(self.hard, None, out);
@@ -163,40 +166,40 @@ impl Raft {
     /// The acknowledged state that this replica may have lost.
     #[must_use]
     pub fn doubt(&self) -> Doubt {
-        self.doubting
+        self.recovery
             .as_ref()
-            .map_or_else(Doubt::default, |doubting| doubting.doubt)
+            .map_or_else(Doubt::default, |recovery| recovery.doubt)
     }
 
     /// Accepts losing what only unsure replicas stored. Has no effect if they are a minority.
     /// Returns whether this call changed anything.
     pub fn accept_loss(&mut self, out: &mut Outbox) -> bool {
-        let Some(doubting) = &mut self.doubting else {
+        let Some(recovery) = &mut self.recovery else {
             return false;
         };
-        let is_known = std::mem::replace(&mut doubting.is_loss_accepted, true);
-        self.settle_what_may_be(out);
-        let doubting = self.doubting.as_ref();
-        !is_known && doubting.is_none_or(|doubting| doubting.is_loss_accepted)
+        let is_known = std::mem::replace(&mut recovery.is_loss_accepted, true);
+        self.maybe_recover(out);
+        let recovery = self.recovery.as_ref();
+        !is_known && recovery.is_none_or(|recovery| recovery.is_loss_accepted)
     }
 
     /// Whether a majority is unsure, all have reported, and the loss is accepted.
     #[must_use]
     pub fn goes_on_with_loss(&self) -> bool {
-        let doubting = self.doubting.as_ref();
-        doubting.is_some_and(|doubting| doubting.is_loss_accepted && self.has_all_reports(doubting))
+        let recovery = self.recovery.as_ref();
+        recovery.is_some_and(|recovery| recovery.is_loss_accepted && self.has_all_reports(recovery))
     }
 
     /// The replicas known to be unsure, including this one. Empty if this one is sure.
     pub fn doubters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let me = self.doubting.as_ref().map(|_| self.config.me);
-        let others = self.doubting.iter().flat_map(|doubting| {
-            doubting
+        let me = self.recovery.as_ref().map(|_| self.config.me);
+        let others = self.recovery.iter().flat_map(|recovery| {
+            recovery
                 .scope
                 .others(self.config.me)
-                .filter(|node| match doubting.reports.get(node) {
+                .filter(|node| match recovery.reports.get(node) {
                     Some(report) => report.doubt.is_any(),
-                    None => doubting.answered.get(node) == Some(&true),
+                    None => recovery.answered.get(node) == Some(&true),
                 })
         });
         others.chain(me)
@@ -249,7 +252,7 @@ impl Raft {
         self.tail = tail;
         assert!(
             self.durable() == self.tail.last_index(),
-            "what was fetched is durable"
+            "the fetched blocks are durable"
         );
         if commit > self.commit {
             self.advance_commit(commit, out);
@@ -275,13 +278,13 @@ impl Raft {
     /// stays unsure if a quorum may have had the gap's first block. Returns false, changing
     /// nothing, until all have reported.
     pub fn gave_up(&mut self, out: &mut Outbox) -> bool {
-        let Some(doubting) = &self.doubting else {
+        let Some(recovery) = &self.recovery else {
             return true;
         };
         let first = self.tail.last_index().next();
         let has_it = |report: &Report| report.last_index >= first || report.doubt.lacks_blocks();
-        let is_lost = self.is_reported_quorum(doubting, has_it);
-        let has_all = self.has_all_reports(doubting);
+        let is_lost = self.is_reported_quorum(recovery, has_it);
+        let has_all = self.has_all_reports(recovery);
         if has_all {
             self.settle(out, |doubt| {
                 doubt.holes = false;
@@ -298,21 +301,21 @@ impl Raft {
         }
     }
 
-    fn settle_what_may_be(&mut self, out: &mut Outbox) {
+    fn maybe_recover(&mut self, out: &mut Outbox) {
         if self.update_own_scope() {
-            self.ask_for_reports(out);
+            self.request_reports(out);
         }
         // An unneeded acceptance must not carry over to a later loss.
-        let are_sure = |doubting: &Doubting| {
-            self.has_all_reports(doubting) && self.are_minority(doubting, Doubt::is_any)
+        let are_sure = |recovery: &Recovery| {
+            self.has_all_reports(recovery) && self.are_minority(recovery, Doubt::is_any)
         };
-        let is_over = self.doubting.as_deref().is_some_and(are_sure);
-        if let Some(doubting) = &mut self.doubting {
-            doubting.is_loss_accepted &= !is_over;
+        let is_over = self.recovery.as_deref().is_some_and(are_sure);
+        if let Some(recovery) = &mut self.recovery {
+            recovery.is_loss_accepted &= !is_over;
         }
-        self.maybe_settle_vote(out);
-        self.maybe_settle_log(out);
-        self.maybe_settle_as_newest(out);
+        self.maybe_recover_vote(out);
+        self.maybe_recover_log(out);
+        self.maybe_recover_as_newest(out);
     }
 
     /// Discards the acknowledgements of a follower that has lost blocks.
@@ -328,22 +331,22 @@ impl Raft {
         }
     }
 
-    fn maybe_settle_vote(&mut self, out: &mut Outbox) {
-        let Some(doubting) = &self.doubting else {
+    fn maybe_recover_vote(&mut self, out: &mut Outbox) {
+        let Some(recovery) = &self.recovery else {
             return;
         };
         // A majority that lost blocks may have lost a configuration, and the scope may be wrong.
-        let lacks_blocks = |node| match doubting.reports.get(&node) {
+        let lacks_blocks = |node| match recovery.reports.get(&node) {
             Some(report) => report.doubt.lacks_blocks(),
             None => node == self.config.me && self.reported_doubt().lacks_blocks(),
         };
-        let knows_scope = self.is_fixed || !doubting.scope.has_majority(lacks_blocks);
-        let is_minority = knows_scope && self.are_minority(doubting, |doubt| doubt.vote);
-        let may_settle = is_minority || doubting.is_loss_accepted;
-        if !doubting.doubt.vote || !self.has_all_reports(doubting) || !may_settle {
+        let knows_scope = self.is_fixed || !recovery.scope.has_majority(lacks_blocks);
+        let is_minority = knows_scope && self.are_minority(recovery, |doubt| doubt.vote);
+        let may_recover = is_minority || recovery.is_loss_accepted;
+        if !recovery.doubt.vote || !self.has_all_reports(recovery) || !may_recover {
             return;
         }
-        let reports = doubting.reports.values();
+        let reports = recovery.reports.values();
         let highest = reports.map(|report| report.term).max();
         let mut term = highest.unwrap_or_default().max(self.hard.term);
         if !is_minority {
@@ -357,108 +360,108 @@ impl Raft {
     }
 
     /// Ends log recovery once the log matches durably through the commit index that the leader reported.
-    pub(super) fn maybe_settle_log(&mut self, out: &mut Outbox) {
-        let Some(doubting) = &self.doubting else {
+    pub(super) fn maybe_recover_log(&mut self, out: &mut Outbox) {
+        let Some(recovery) = &self.recovery else {
             return;
         };
-        let Some((term, commit)) = doubting.floor else {
+        let Some((term, commit)) = recovery.floor else {
             return;
         };
         let is_verified = term == self.hard.term
             && self.tail.term_at(commit) == Some(term)
             && self.verified.min(self.durable()) >= commit;
-        if doubting.doubt.lacks_blocks() && !doubting.doubt.vote && is_verified {
+        if recovery.doubt.lacks_blocks() && !recovery.doubt.vote && is_verified {
             self.settle(out, |doubt| (doubt.log, doubt.holes) = (false, false));
         }
     }
 
     /// Ends log recovery without a leader if the reports show that this log is complete.
-    fn maybe_settle_as_newest(&mut self, out: &mut Outbox) {
-        let Some(doubting) = &self.doubting else {
+    fn maybe_recover_as_newest(&mut self, out: &mut Outbox) {
+        let Some(recovery) = &self.recovery else {
             return;
         };
-        let doubt = doubting.doubt;
+        let doubt = recovery.doubt;
         // Without a loss this matters when every quorum needs this replica, as a small voter set
         // does during a change: it would refuse all older logs and never campaign itself.
-        let may_settle = !self.is_fixed || doubting.is_loss_accepted;
-        if may_settle
+        let may_recover = !self.is_fixed || recovery.is_loss_accepted;
+        if may_recover
             && doubt.log
             && !doubt.vote
             && !doubt.holes
-            && self.is_complete(doubting, self.log_end())
+            && self.is_complete(recovery, self.log_end())
         {
             self.settle(out, |doubt| doubt.log = false);
         }
     }
 
     /// Whether the loss is accepted, and no log can still grow by filling a gap.
-    fn may_go_on_with_loss(&self, doubting: &Doubting) -> bool {
-        let mut reports = doubting.reports.values();
-        let is_mended = !doubting.doubt.holes && reports.all(|report| !report.doubt.holes);
-        doubting.is_loss_accepted && is_mended
+    fn may_continue_with_loss(&self, recovery: &Recovery) -> bool {
+        let mut reports = recovery.reports.values();
+        let has_no_gap = !recovery.doubt.holes && reports.all(|report| !report.doubt.holes);
+        recovery.is_loss_accepted && has_no_gap
     }
 
     fn settle(&mut self, out: &mut Outbox, change: impl FnOnce(&mut Doubt)) {
-        let Some(doubting) = &mut self.doubting else {
+        let Some(recovery) = &mut self.recovery else {
             return;
         };
-        change(&mut doubting.doubt);
-        let doubt = doubting.doubt;
+        change(&mut recovery.doubt);
+        let doubt = recovery.doubt;
         if !doubt.is_any() {
-            self.doubting = None;
+            self.recovery = None;
             self.timers.stop(Timer::Report);
         }
         out.list.push(Output::Doubts(doubt));
     }
 
     /// Whether recovery allows this vote. The usual election rules apply as well.
-    pub(super) fn may_grant(&self, question: &candidate::VoteQuestion) -> bool {
-        let Some(doubting) = &self.doubting else {
+    pub(super) fn may_grant(&self, request: &candidate::VoteRequest) -> bool {
+        let Some(recovery) = &self.recovery else {
             return true;
         };
-        if doubting.doubt.vote {
+        if recovery.doubt.vote {
             return false;
         }
         if bugs::is_on(Bug::UnsureReplicaVotes) {
             return true;
         }
-        doubting
+        recovery
             .reports
             .values()
-            .all(|report| question.term > report.term)
-            && self.is_complete(doubting, (question.last_term, question.last_index))
+            .all(|report| request.term > report.term)
+            && self.is_complete(recovery, (request.last_term, request.last_index))
     }
 
     /// Whether the reports show that a log ending at `end` has every committed block, apart from
     /// an accepted loss.
-    fn is_complete(&self, doubting: &Doubting, end: (Term, Index)) -> bool {
-        let is_minority = self.are_minority(doubting, Doubt::is_any);
-        if !is_minority && !self.may_go_on_with_loss(doubting) {
+    fn is_complete(&self, recovery: &Recovery, end: (Term, Index)) -> bool {
+        let is_minority = self.are_minority(recovery, Doubt::is_any);
+        if !is_minority && !self.may_continue_with_loss(recovery) {
             return false;
         }
-        self.has_all_reports(doubting)
-            && doubting.reports.iter().all(|(node, report)| {
-                let is_sure_voter = !report.doubt.lacks_blocks() && doubting.scope.is_voter(*node);
+        self.has_all_reports(recovery)
+            && recovery.reports.iter().all(|(node, report)| {
+                let is_sure_voter = !report.doubt.lacks_blocks() && recovery.scope.is_voter(*node);
                 end >= (report.last_term, report.last_index) || is_minority && !is_sure_voter
             })
     }
 
     /// Whether this replica and the others whose [`Doubt`] satisfies `is_such` are a minority.
-    fn are_minority(&self, doubting: &Doubting, is_such: impl Fn(Doubt) -> bool) -> bool {
-        !self.is_reported_quorum(doubting, |report| is_such(report.doubt))
+    fn are_minority(&self, recovery: &Recovery, is_such: impl Fn(Doubt) -> bool) -> bool {
+        !self.is_reported_quorum(recovery, |report| is_such(report.doubt))
     }
 
     /// Whether this replica and those with a selected report are a majority.
-    fn is_reported_quorum(&self, doubting: &Doubting, selects: impl Fn(&Report) -> bool) -> bool {
-        doubting.scope.has_majority(|node| {
-            node == self.config.me || doubting.reports.get(&node).is_some_and(&selects)
+    fn is_reported_quorum(&self, recovery: &Recovery, selects: impl Fn(&Report) -> bool) -> bool {
+        recovery.scope.has_majority(|node| {
+            node == self.config.me || recovery.reports.get(&node).is_some_and(&selects)
         })
     }
 
-    fn has_all_reports(&self, doubting: &Doubting) -> bool {
-        doubting
+    fn has_all_reports(&self, recovery: &Recovery) -> bool {
+        recovery
             .scope
             .others(self.config.me)
-            .all(|node| doubting.reports.contains_key(&node))
+            .all(|node| recovery.reports.contains_key(&node))
     }
 }

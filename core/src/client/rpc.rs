@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 
 use super::effects::{Effect, Effects};
-use super::sealed::Name;
+use super::sealed::AppendId;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
 use crate::frame::v2::append::Conditions;
@@ -20,13 +20,13 @@ const SCRATCH_SIZE: usize = 16 << 10;
 
 /// The purpose of an outstanding request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Purpose {
     /// An append with this epoch and sequence.
-    Append(GroupId, Name),
+    Append(GroupId, AppendId),
     /// A request that the client does not number.
     Direct(GroupId),
     /// A fetch, trim or transfer with this token.
-    Ask(GroupId, u64),
+    Request(GroupId, u64),
     /// A probe for the group's leader.
     Probe(GroupId),
     /// A status request for the survey with this token.
@@ -35,7 +35,7 @@ pub(super) enum Asked {
 
 /// The outstanding requests on all connections.
 #[derive(Debug)]
-pub(super) struct Post {
+pub(super) struct Rpc {
     /// Linearizable fetches may use the leader's lease.
     pub(super) uses_leases: bool,
     writer: FrameWriter,
@@ -43,12 +43,12 @@ pub(super) struct Post {
     next_request: u64,
     /// The connections to nodes that speak wire version 2.
     v2: BTreeSet<ConnectionId>,
-    asked: BTreeMap<(ConnectionId, RequestId), Asked>,
+    outstanding: BTreeMap<(ConnectionId, RequestId), Purpose>,
     /// For each connection with outstanding requests, since when it has not replied.
-    owing: BTreeMap<ConnectionId, Nanos>,
+    awaiting: BTreeMap<ConnectionId, Nanos>,
 }
 
-impl Post {
+impl Rpc {
     pub(super) fn new() -> Self {
         Self {
             uses_leases: false,
@@ -56,8 +56,8 @@ impl Post {
             scratch: BytesMut::new(),
             next_request: 1,
             v2: BTreeSet::new(),
-            asked: BTreeMap::new(),
-            owing: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
+            awaiting: BTreeMap::new(),
         }
     }
 
@@ -75,11 +75,16 @@ impl Post {
     }
 
     /// Registers a request that is about to be sent, and returns its id.
-    pub(super) fn ask(&mut self, now: Nanos, connection: ConnectionId, asked: Asked) -> RequestId {
+    pub(super) fn register(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        purpose: Purpose,
+    ) -> RequestId {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        self.asked.insert((connection, request), asked);
-        self.owing.entry(connection).or_insert(now);
+        self.outstanding.insert((connection, request), purpose);
+        self.awaiting.entry(connection).or_insert(now);
         request
     }
 
@@ -125,28 +130,30 @@ impl Post {
     }
 
     /// Removes and returns the request that a reply answers; `None` if it is not outstanding.
-    pub(super) fn on_answer(
+    pub(super) fn take_request(
         &mut self,
         now: Nanos,
         connection: ConnectionId,
         request: RequestId,
-    ) -> Option<Asked> {
-        let asked = self.asked.remove(&(connection, request))?;
+    ) -> Option<Purpose> {
+        let purpose = self.outstanding.remove(&(connection, request))?;
         if self.of(connection).next().is_some() {
-            self.owing.insert(connection, now);
+            self.awaiting.insert(connection, now);
         } else {
-            self.owing.remove(&connection);
+            self.awaiting.remove(&connection);
         }
-        Some(asked)
+        Some(purpose)
     }
 
     fn of(&self, connection: ConnectionId) -> impl Iterator<Item = RequestId> + '_ {
         let range = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        self.asked.range(range).map(|((_, request), _)| *request)
+        self.outstanding
+            .range(range)
+            .map(|((_, request), _)| *request)
     }
 
     pub(super) fn unanswered_count(&self) -> usize {
-        self.asked.len()
+        self.outstanding.len()
     }
 
     /// Drops the outstanding requests of a closed connection.
@@ -154,26 +161,26 @@ impl Post {
         self.v2.remove(&connection);
         let lost: Vec<_> = self.of(connection).collect();
         for request in lost {
-            self.asked.remove(&(connection, request));
+            self.outstanding.remove(&(connection, request));
         }
-        self.owing.remove(&connection);
+        self.awaiting.remove(&connection);
     }
 
     /// Since when this connection has had outstanding requests without replying.
-    pub(super) fn owing_since(&self, connection: ConnectionId) -> Option<Nanos> {
-        self.owing.get(&connection).copied()
+    pub(super) fn awaiting_since(&self, connection: ConnectionId) -> Option<Nanos> {
+        self.awaiting.get(&connection).copied()
     }
 
     /// A connection that has had outstanding requests for `silence` without replying.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
-        let mut owing = self.owing.iter();
-        owing
+        let mut awaiting = self.awaiting.iter();
+        awaiting
             .find(|(_, since)| since.after(silence) <= now)
             .map(|(connection, _)| *connection)
     }
 
-    /// The earliest `owing_since` of all connections.
-    pub(super) fn oldest_owing(&self) -> Option<Nanos> {
-        self.owing.values().min().copied()
+    /// The earliest `awaiting_since` of all connections.
+    pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
+        self.awaiting.values().min().copied()
     }
 }

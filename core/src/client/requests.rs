@@ -13,7 +13,8 @@ use bytes::BytesMut;
 use super::AppendError;
 use super::effects::{Effect, Effects};
 use super::fetched::Fetched;
-use super::post::{Asked, Post};
+use super::produce::Advice;
+use super::rpc::{Purpose, Rpc};
 use crate::frame::client::{
     ArchivedFetchReply, ArchivedTransferReply, ArchivedTrimReply, Fetch, Transfer, TrimRequest,
 };
@@ -24,16 +25,16 @@ use crate::frame::v2::append::MODE_ATTRIBUTES;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
 /// A long poll is split into waits of this length, so that a live node replies at least this often.
-const WAIT_PIECE: Nanos = Nanos::from_millis(1_000);
+const WAIT_MAX: Nanos = Nanos::from_millis(1_000);
 
 /// A request is resent if it is unanswered for this long beyond the wait that it asked for.
-const OVERDUE: Nanos = Nanos::from_millis(1_000);
+const REPLY_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
 /// Pause before retrying when all replicas have lost a block. One may be repaired meanwhile.
 const REPAIR_PAUSE: Nanos = Nanos::from_millis(100);
 
 /// Polling interval for a started transfer, and the minimum pause after a "busy" reply.
-const ASK_AGAIN: Nanos = Nanos::from_millis(10);
+const RETRY_PAUSE: Nanos = Nanos::from_millis(10);
 
 /// A trim to this offset is refused whenever it arrives, and the refusal names the committed end.
 const TRIM_PROBE: Offset = Offset(u64::MAX);
@@ -115,13 +116,13 @@ impl std::error::Error for AskError {}
 
 /// The kind of a request, with its arguments.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Question {
+pub(super) enum RequestKind {
     Fetch(FetchRequest),
     Transfer { to: NodeId },
     Trim { before: Offset },
 }
 
-impl Question {
+impl RequestKind {
     fn end(&self, token: u64, error: AskError, effects: &mut Effects) {
         effects.push(self.failed(token, error));
     }
@@ -145,19 +146,19 @@ impl Question {
 }
 
 #[derive(Debug)]
-struct Ask {
+struct Request {
     token: u64,
-    question: Question,
+    kind: RequestKind,
     /// Until when a fetch waits at the log's end.
     wait_until: Nanos,
     /// When the request times out.
     deadline: Nanos,
     not_before: Nanos,
-    current: Option<Try>,
+    current: Option<Attempt>,
     /// Set once a node reports the fetched blocks as corrupt.
-    loss: Option<Loss>,
+    lost_blocks: Option<LostBlocks>,
     /// A leader has started this transfer.
-    begun: bool,
+    is_started: bool,
     /// The log is known to reach this trim's offset.
     is_within_log: bool,
 }
@@ -165,110 +166,111 @@ struct Ask {
 /// Tracks a fetch of blocks that a node could not read. That node found them below the committed end after
 /// the fetch's consistency check, so any replica may serve them.
 #[derive(Debug)]
-struct Loss {
+struct LostBlocks {
     /// The highest committed end reported with the failure.
     end_offset: Offset,
     /// Connections that did not supply the blocks, because they are corrupt or missing there.
-    asked: Vec<ConnectionId>,
+    tried: Vec<ConnectionId>,
     /// When the last of those replied.
-    asked_at: Nanos,
+    tried_at: Nanos,
 }
 
-impl Ask {
+impl Request {
     fn needs_leader(&self) -> bool {
         let any =
-            matches!(self.question, Question::Fetch(fetch) if fetch.mode == ReadMode::AnyReplica);
-        !any && self.loss.is_none()
+            matches!(self.kind, RequestKind::Fetch(fetch) if fetch.mode == ReadMode::AnyReplica);
+        !any && self.lost_blocks.is_none()
     }
 
     /// Records that the node at `by` cannot supply the committed blocks.
-    fn on_loss(&mut self, now: Nanos, by: ConnectionId, end_offset: Offset) {
-        let loss = self.loss.get_or_insert(Loss {
+    fn on_blocks_lost(&mut self, now: Nanos, by: ConnectionId, end_offset: Offset) {
+        let lost_blocks = self.lost_blocks.get_or_insert(LostBlocks {
             end_offset,
-            asked: Vec::new(),
-            asked_at: now,
+            tried: Vec::new(),
+            tried_at: now,
         });
-        loss.asked_at = now;
-        loss.end_offset = loss.end_offset.max(end_offset);
-        loss.asked.push(by);
+        lost_blocks.tried_at = now;
+        lost_blocks.end_offset = lost_blocks.end_offset.max(end_offset);
+        lost_blocks.tried.push(by);
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Try {
+struct Attempt {
     connection: ConnectionId,
     /// When the reply is due, given the wait that was requested.
     due: Nanos,
 }
 
-/// What a reply implies about the log's leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AskAdvice {
-    Serves,
-    Denies,
-    None,
-}
-
 /// The pending requests to one log.
 #[derive(Debug, Default)]
-pub(super) struct Asks {
-    list: Vec<Ask>,
+pub(super) struct Requests {
+    list: Vec<Request>,
     /// Round-robin counter for requests that any replica may serve.
     turn: usize,
 }
 
-impl Asks {
+impl Requests {
     pub(super) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    pub(super) fn push(&mut self, now: Nanos, token: u64, question: Question, timeout: Nanos) {
-        let wait = match question {
-            Question::Fetch(fetch) => fetch.wait,
-            Question::Transfer { .. } | Question::Trim { .. } => Nanos(0),
+    pub(super) fn push(&mut self, now: Nanos, token: u64, kind: RequestKind, timeout: Nanos) {
+        let wait = match kind {
+            RequestKind::Fetch(fetch) => fetch.wait,
+            RequestKind::Transfer { .. } | RequestKind::Trim { .. } => Nanos(0),
         };
-        self.list.push(Ask {
+        self.list.push(Request {
             token,
-            question,
+            kind,
             wait_until: now.after(wait),
             deadline: now.after(wait).after(timeout),
             not_before: now,
             current: None,
-            loss: None,
-            begun: false,
+            lost_blocks: None,
+            is_started: false,
             is_within_log: false,
         });
     }
 
     /// Whether an unsent request can go to any replica.
     pub(super) fn wants_any(&self) -> bool {
-        let any = |ask: &Ask| ask.current.is_none() && !ask.needs_leader();
+        let any = |pending: &Request| pending.current.is_none() && !pending.needs_leader();
         self.list.iter().any(any)
     }
 
     /// Whether a fetch is searching the replicas for blocks that one node has lost.
-    pub(super) fn wants_everybody(&self) -> bool {
-        self.list.iter().any(|ask| ask.loss.is_some())
+    pub(super) fn needs_all_nodes(&self) -> bool {
+        self.list
+            .iter()
+            .any(|pending| pending.lost_blocks.is_some())
     }
 
     /// Whether a request needs the leader.
     pub(super) fn wants_leader(&self) -> bool {
-        self.list.iter().any(|ask| ask.needs_leader())
+        self.list.iter().any(|pending| pending.needs_leader())
     }
 
     /// Marks requests that were sent to a former leader for resending.
-    pub(super) fn aim_at(&mut self, leader: ConnectionId) {
-        for ask in &mut self.list {
-            if ask.needs_leader() && ask.current.is_some_and(|t| t.connection != leader) {
-                ask.current = None;
+    pub(super) fn retarget(&mut self, leader: ConnectionId) {
+        for pending in &mut self.list {
+            if pending.needs_leader()
+                && pending
+                    .current
+                    .is_some_and(|attempt| attempt.connection != leader)
+            {
+                pending.current = None;
             }
         }
     }
 
     pub(super) fn on_closed(&mut self, lost: ConnectionId) {
-        for ask in &mut self.list {
-            if ask.current.is_some_and(|t| t.connection == lost) {
-                ask.current = None;
+        for pending in &mut self.list {
+            if pending
+                .current
+                .is_some_and(|attempt| attempt.connection == lost)
+            {
+                pending.current = None;
             }
         }
     }
@@ -280,24 +282,27 @@ impl Asks {
         group: GroupId,
         leader: Option<ConnectionId>,
         any: &[ConnectionId],
-        post: &mut Post,
+        rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
-        for ask in &mut self.list {
-            if ask.current.is_some_and(|t| t.due.after(OVERDUE) <= now) {
-                ask.current = None;
+        for pending in &mut self.list {
+            if pending
+                .current
+                .is_some_and(|attempt| attempt.due.after(REPLY_TIMEOUT) <= now)
+            {
+                pending.current = None;
             }
-            if ask.current.is_some() || ask.not_before > now {
+            if pending.current.is_some() || pending.not_before > now {
                 continue;
             }
-            let connection = if ask.needs_leader() {
+            let connection = if pending.needs_leader() {
                 leader
-            } else if let Some(loss) = &mut ask.loss {
+            } else if let Some(lost_blocks) = &mut pending.lost_blocks {
                 let mut others = any.iter().copied();
-                let other = others.find(|connection| !loss.asked.contains(connection));
-                if other.is_none() && loss.asked_at.after(REPAIR_PAUSE) <= now {
-                    loss.asked.clear();
-                    loss.asked_at = now;
+                let other = others.find(|connection| !lost_blocks.tried.contains(connection));
+                if other.is_none() && lost_blocks.tried_at.after(REPAIR_PAUSE) <= now {
+                    lost_blocks.tried.clear();
+                    lost_blocks.tried_at = now;
                     any.first().copied()
                 } else {
                     other
@@ -309,15 +314,17 @@ impl Asks {
             let Some(connection) = connection else {
                 continue;
             };
-            let request = post.ask(now, connection, Asked::Ask(group, ask.token)).0;
+            let request = rpc
+                .register(now, connection, Purpose::Request(group, pending.token))
+                .0;
             let group = group.0;
             let mut due = now;
-            match ask.question {
-                Question::Fetch(fetch) => {
-                    let mut wait = ask.wait_until.since(now).min(WAIT_PIECE);
+            match pending.kind {
+                RequestKind::Fetch(fetch) => {
+                    let mut wait = pending.wait_until.since(now).min(WAIT_MAX);
                     let mut mode = fetch.mode;
-                    let uses_leases = post.uses_leases;
-                    if ask.loss.is_some() {
+                    let uses_leases = rpc.uses_leases;
+                    if pending.lost_blocks.is_some() {
                         // A replica that lacks the blocks should reply at once.
                         (wait, mode) = (Nanos(0), ReadMode::AnyReplica);
                     }
@@ -327,48 +334,51 @@ impl Asks {
                         from: fetch.from.0,
                         group,
                         size_max: fetch.size_max,
-                        // `WAIT_PIECE` fits in 32 bits of microseconds.
+                        // `WAIT_MAX` fits in 32 bits of microseconds.
                         wait_us: (wait.0 / 1_000) as u32,
                         mode: match mode {
                             ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
                             _ => mode.code(),
-                        } | if post.is_v2(connection) {
+                        } | if rpc.is_v2(connection) {
                             MODE_ATTRIBUTES
                         } else {
                             0
                         },
                     };
-                    post.send(connection, &body, effects);
+                    rpc.send(connection, &body, effects);
                 }
-                Question::Transfer { to } => {
+                RequestKind::Transfer { to } => {
                     let body = Transfer {
                         request,
                         to: to.0,
                         group,
                     };
-                    post.send(connection, &body, effects);
+                    rpc.send(connection, &body, effects);
                 }
-                Question::Trim { before } => {
+                RequestKind::Trim { before } => {
                     let body = TrimRequest {
                         request,
-                        before: if ask.is_within_log {
+                        before: if pending.is_within_log {
                             before.0
                         } else {
                             TRIM_PROBE.0
                         },
                         group,
                     };
-                    post.send(connection, &body, effects);
+                    rpc.send(connection, &body, effects);
                 }
             }
-            ask.current = Some(Try { connection, due });
+            pending.current = Some(Attempt { connection, due });
         }
     }
 
     /// The index of the request with `token`, if its current attempt was sent on `connection`.
     fn find(&mut self, connection: ConnectionId, token: u64) -> Option<usize> {
-        let found = |ask: &Ask| {
-            ask.token == token && ask.current.is_some_and(|t| t.connection == connection)
+        let found = |pending: &Request| {
+            pending.token == token
+                && pending
+                    .current
+                    .is_some_and(|attempt| attempt.connection == connection)
         };
         self.list.iter().position(found)
     }
@@ -382,41 +392,46 @@ impl Asks {
         reply: &ArchivedFetchReply,
         payload: Payload<'_>,
         effects: &mut Effects,
-    ) -> Option<AskAdvice> {
+    ) -> Option<Advice> {
         let outcome = FetchOutcome::from_code(reply.outcome)?;
-        let Some(place) = self.find(connection, token) else {
-            return Some(AskAdvice::None);
+        let Some(position) = self.find(connection, token) else {
+            return Some(Advice::None);
         };
-        let ask = &mut self.list[place];
-        let served = if ask.needs_leader() {
-            AskAdvice::Serves
+        let pending = &mut self.list[position];
+        let served = if pending.needs_leader() {
+            Advice::Serving
         } else {
-            AskAdvice::None
+            Advice::None
         };
         let end_offset = Offset(reply.end_offset.to_native());
         let first_offset = Offset(reply.first_offset.to_native());
-        ask.current = None;
-        let lacks = payload.is_empty() && outcome == FetchOutcome::Ok;
+        pending.current = None;
+        let is_empty = payload.is_empty() && outcome == FetchOutcome::Ok;
         let error = match outcome {
             FetchOutcome::Damaged => {
-                ask.on_loss(now, connection, end_offset);
+                pending.on_blocks_lost(now, connection, end_offset);
                 return Some(served);
             }
-            FetchOutcome::BeyondEnd | FetchOutcome::NotLeader if ask.loss.is_some() => {
-                ask.on_loss(now, connection, Offset(0));
+            FetchOutcome::BeyondEnd | FetchOutcome::NotLeader if pending.lost_blocks.is_some() => {
+                pending.on_blocks_lost(now, connection, Offset(0));
                 return Some(served);
             }
-            FetchOutcome::Ok if lacks && ask.loss.is_some() => {
-                ask.on_loss(now, connection, Offset(0));
+            FetchOutcome::Ok if is_empty && pending.lost_blocks.is_some() => {
+                pending.on_blocks_lost(now, connection, Offset(0));
                 return Some(served);
             }
-            FetchOutcome::Ok if payload.is_empty() && now < ask.wait_until => return Some(served),
+            FetchOutcome::Ok if payload.is_empty() && now < pending.wait_until => {
+                return Some(served);
+            }
             FetchOutcome::Ok => {
                 let mut blocks = BytesMut::with_capacity(payload.size());
                 for chunk in payload.chunks() {
                     blocks.extend_from_slice(chunk);
                 }
-                let known = ask.loss.as_ref().map(|loss| loss.end_offset);
+                let known = pending
+                    .lost_blocks
+                    .as_ref()
+                    .map(|lost_blocks| lost_blocks.end_offset);
                 let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
                 effects.push(Effect::Fetched {
                     token,
@@ -426,29 +441,29 @@ impl Asks {
                         first_offset,
                     }),
                 });
-                self.list.swap_remove(place);
+                self.list.swap_remove(position);
                 return Some(served);
             }
             FetchOutcome::NotLeader => {
-                return Some(if served == AskAdvice::Serves {
-                    AskAdvice::Denies
+                return Some(if served == Advice::Serving {
+                    Advice::NotLeader
                 } else {
                     // This replica cannot serve the log yet; try another.
-                    ask.not_before = now.after(ASK_AGAIN);
-                    AskAdvice::None
+                    pending.not_before = now.after(RETRY_PAUSE);
+                    Advice::None
                 });
             }
             FetchOutcome::Busy => {
                 let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
-                ask.not_before = now.after(wait.clamp(ASK_AGAIN, WAIT_PIECE));
+                pending.not_before = now.after(wait.clamp(RETRY_PAUSE, WAIT_MAX));
                 return Some(served);
             }
             FetchOutcome::UnknownLog => AskError::UnknownLog,
             FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
             FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
         };
-        let ask = self.list.swap_remove(place);
-        ask.question.end(token, error, effects);
+        let pending = self.list.swap_remove(position);
+        pending.kind.end(token, error, effects);
         Some(served)
     }
 
@@ -460,41 +475,41 @@ impl Asks {
         token: u64,
         reply: &ArchivedTransferReply,
         effects: &mut Effects,
-    ) -> Option<AskAdvice> {
+    ) -> Option<Advice> {
         let outcome = TransferOutcome::from_code(reply.outcome)?;
-        let Some(place) = self.find(connection, token) else {
-            return Some(AskAdvice::None);
+        let Some(position) = self.find(connection, token) else {
+            return Some(Advice::None);
         };
-        let ask = &mut self.list[place];
-        ask.current = None;
+        let pending = &mut self.list[position];
+        pending.current = None;
         let error = match outcome {
             TransferOutcome::Done => {
-                self.list.swap_remove(place);
+                self.list.swap_remove(position);
                 effects.push(Effect::Transferred {
                     token,
                     result: Ok(()),
                 });
-                return Some(AskAdvice::None);
+                return Some(Advice::None);
             }
             TransferOutcome::Started => {
                 // Poll until a node, eventually the new leader, replies `Done`.
-                ask.begun = true;
-                ask.not_before = now.after(ASK_AGAIN);
-                return Some(AskAdvice::None);
+                pending.is_started = true;
+                pending.not_before = now.after(RETRY_PAUSE);
+                return Some(Advice::None);
             }
-            TransferOutcome::Busy if ask.begun => {
-                ask.not_before = now.after(ASK_AGAIN);
-                return Some(AskAdvice::None);
+            TransferOutcome::Busy if pending.is_started => {
+                pending.not_before = now.after(RETRY_PAUSE);
+                return Some(Advice::None);
             }
-            TransferOutcome::NotLeader => return Some(AskAdvice::Denies),
+            TransferOutcome::NotLeader => return Some(Advice::NotLeader),
             TransferOutcome::Busy => AskError::Busy,
             TransferOutcome::UnknownLog => AskError::UnknownLog,
             TransferOutcome::NotVoter => AskError::NotVoter,
             TransferOutcome::TimedOut => AskError::NotTakenOver,
         };
-        let ask = self.list.swap_remove(place);
-        ask.question.end(token, error, effects);
-        Some(AskAdvice::None)
+        let pending = self.list.swap_remove(position);
+        pending.kind.end(token, error, effects);
+        Some(Advice::None)
     }
 
     /// Handles a trim reply. Returns `None` if its outcome code is unknown.
@@ -505,46 +520,49 @@ impl Asks {
         token: u64,
         reply: &ArchivedTrimReply,
         effects: &mut Effects,
-    ) -> Option<AskAdvice> {
+    ) -> Option<Advice> {
         let outcome = TrimOutcome::from_code(reply.outcome)?;
-        let Some(place) = self.find(connection, token) else {
-            return Some(AskAdvice::None);
+        let Some(position) = self.find(connection, token) else {
+            return Some(Advice::None);
         };
-        let ask = &mut self.list[place];
-        ask.current = None;
+        let pending = &mut self.list[position];
+        pending.current = None;
         let end_offset = Offset(reply.end_offset.to_native());
-        let is_reached = matches!(ask.question, Question::Trim { before } if before <= end_offset);
+        let is_reached =
+            matches!(pending.kind, RequestKind::Trim { before } if before <= end_offset);
         let result = match outcome {
-            TrimOutcome::BeyondEnd if is_reached && !ask.is_within_log => {
-                ask.is_within_log = true;
-                return Some(AskAdvice::Serves);
+            TrimOutcome::BeyondEnd if is_reached && !pending.is_within_log => {
+                pending.is_within_log = true;
+                return Some(Advice::Serving);
             }
             // Only a deposed leader has a shorter log. Another copy of the trim may have been applied.
-            TrimOutcome::BeyondEnd if ask.is_within_log => {
-                ask.not_before = now.after(ASK_AGAIN);
-                return Some(AskAdvice::None);
+            TrimOutcome::BeyondEnd if pending.is_within_log => {
+                pending.not_before = now.after(RETRY_PAUSE);
+                return Some(Advice::None);
             }
-            TrimOutcome::NotLeader => return Some(AskAdvice::Denies),
+            TrimOutcome::NotLeader => return Some(Advice::NotLeader),
             TrimOutcome::Busy => {
-                ask.not_before = now.after(ASK_AGAIN);
-                return Some(AskAdvice::Serves);
+                pending.not_before = now.after(RETRY_PAUSE);
+                return Some(Advice::Serving);
             }
             TrimOutcome::Done => Ok(Offset(reply.first_offset.to_native())),
             TrimOutcome::UnknownLog => Err(AskError::UnknownLog),
             TrimOutcome::BeyondEnd => Err(AskError::BeyondEnd { end_offset }),
         };
-        self.list.swap_remove(place);
+        self.list.swap_remove(position);
         effects.push(Effect::Trimmed { token, result });
-        Some(AskAdvice::Serves)
+        Some(Advice::Serving)
     }
 
     /// Fails the timed-out requests with `reason`, or with `Damaged` if their blocks were reported corrupt.
     pub(super) fn expire(&mut self, now: Nanos, reason: AskError, effects: &mut Effects) {
-        self.list.retain(|ask| {
-            let expired = ask.deadline <= now;
+        self.list.retain(|pending| {
+            let expired = pending.deadline <= now;
             if expired {
-                let lost = ask.loss.as_ref().map(|_| AskError::Damaged);
-                ask.question.end(ask.token, lost.unwrap_or(reason), effects);
+                let lost = pending.lost_blocks.as_ref().map(|_| AskError::Damaged);
+                pending
+                    .kind
+                    .end(pending.token, lost.unwrap_or(reason), effects);
             }
             !expired
         });
@@ -553,42 +571,47 @@ impl Asks {
     /// Ends the requests with these tokens as not authorised. [`AskError`] cannot grow, so the cause
     /// accompanies the effect.
     pub(super) fn deny(&mut self, is_denied: impl Fn(u64) -> bool, effects: &mut Effects) {
-        for ask in self.list.extract_if(.., |ask| is_denied(ask.token)) {
-            let effect = ask.question.failed(ask.token, AskError::UnknownLog);
+        for pending in self.list.extract_if(.., |pending| is_denied(pending.token)) {
+            let effect = pending.kind.failed(pending.token, AskError::UnknownLog);
             effects.push_with_error(effect, Some(AppendError::Denied));
         }
     }
 
     /// Fails all requests because the log does not exist.
     pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
-        for ask in self.list.drain(..) {
-            ask.question.end(ask.token, AskError::UnknownLog, effects);
+        for pending in self.list.drain(..) {
+            pending
+                .kind
+                .end(pending.token, AskError::UnknownLog, effects);
         }
     }
 
     pub(super) fn stop(&mut self, effects: &mut Effects) {
-        for ask in self.list.drain(..) {
-            ask.question.end(ask.token, AskError::Stopped, effects);
+        for pending in self.list.drain(..) {
+            pending.kind.end(pending.token, AskError::Stopped, effects);
         }
     }
 
     /// The time of the next retry or timeout.
     pub(super) fn next_timer(&self, now: Nanos) -> Option<Nanos> {
-        let timers = self.list.iter().map(|ask| {
-            let own = match (ask.current, &ask.loss) {
-                (Some(current), _) => current.due.after(OVERDUE),
-                (None, _) if ask.not_before > now => ask.not_before,
-                (None, Some(loss)) => loss.asked_at.after(REPAIR_PAUSE),
-                (None, None) => ask.deadline,
+        let timers = self.list.iter().map(|pending| {
+            let own = match (pending.current, &pending.lost_blocks) {
+                (Some(current), _) => current.due.after(REPLY_TIMEOUT),
+                (None, _) if pending.not_before > now => pending.not_before,
+                (None, Some(lost_blocks)) => lost_blocks.tried_at.after(REPAIR_PAUSE),
+                (None, None) => pending.deadline,
             };
-            own.min(ask.deadline)
+            own.min(pending.deadline)
         });
         timers.min()
     }
 
     /// The earliest time at which an outstanding reply from the leader is due.
     pub(super) fn oldest_due(&self) -> Option<Nanos> {
-        let waiting = self.list.iter().filter(|ask| ask.needs_leader());
-        waiting.filter_map(|ask| ask.current).map(|t| t.due).min()
+        let waiting = self.list.iter().filter(|pending| pending.needs_leader());
+        waiting
+            .filter_map(|pending| pending.current)
+            .map(|attempt| attempt.due)
+            .min()
     }
 }

@@ -104,22 +104,22 @@ impl Raft {
             entry.configuration = entry.configuration.without_outgoing();
         }
         self.history = History::new(entry);
-        self.begin_behind(base, lsn, out);
+        self.restart_after(base, lsn, out);
         if let Some(leader) = from {
             self.ack_append(leader, base.index, base.index, out);
         }
     }
 
-    fn begin_behind(&mut self, base: Base, lsn: Lsn, out: &mut Outbox) {
+    fn restart_after(&mut self, base: Base, lsn: Lsn, out: &mut Outbox) {
         // Forget any accepted blocks that were not copied because the journal was full.
         let is_follower = matches!(self.role, RoleState::Follower { .. });
-        assert!(is_follower, "only a follower begins anew");
+        assert!(is_follower, "only a follower installs a snapshot");
         self.role = RoleState::Follower { appending: None };
         assert!(
             base.index > self.commit,
-            "what is committed is never given up"
+            "a snapshot is not below the commit index"
         );
-        assert!(lsn >= self.durable, "the checkpoint is on its way");
+        assert!(lsn >= self.durable, "the checkpoint is not durable yet");
         self.installing = Some(Installing {
             lsn,
             durable: self.durable().min(self.commit),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_the_block_is_kept() {
+    fn a_snapshot_does_not_replace_a_matching_log() {
         let mut raft = follower(&[1, 1, 4]);
         let mut out = outbox();
         assert!(!raft.offer(NOW, LEADER, Term(5), &base(3, 4), &mut out));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_found_no_room_are_no_half_message() {
+    fn a_snapshot_discards_accepted_blocks_that_were_not_copied() {
         let mut raft = follower(&[1, 1]);
         let mut out = outbox();
         let block = BlockId {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_it_begins_anew_and_nothing_counts_before_that_is_durable() {
+    fn a_snapshot_replaces_the_log_and_is_acknowledged_once_durable() {
         // Block 3 conflicts with the snapshot, so the whole log is discarded.
         let mut raft = follower(&[1, 1, 3, 3]);
         let mut out = outbox();

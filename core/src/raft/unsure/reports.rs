@@ -52,9 +52,9 @@ impl Raft {
             return;
         }
         let is_in_scope = self
-            .doubting
+            .recovery
             .as_ref()
-            .is_some_and(|doubting| doubting.scope.contains(from));
+            .is_some_and(|recovery| recovery.scope.contains(from));
         let term = report.term;
         if term > self.hard.term && (is_in_scope || self.admits_member(from)) {
             self.become_follower(HardState { term, vote: None }, None, out);
@@ -75,39 +75,39 @@ impl Raft {
             return false;
         }
         let (me, own) = (self.config.me, self.configuration_report());
-        self.doubting
+        self.recovery
             .as_mut()
-            .is_some_and(|doubting| doubting.update_scope(me, own))
+            .is_some_and(|recovery| recovery.update_scope(me, own))
     }
 
-    pub(in crate::raft) fn ask_outsider(&mut self, node: NodeId, out: &mut Outbox) {
-        if let Some(doubting) = &mut self.doubting
-            && doubting.scope.note_outsider(node)
+    pub(in crate::raft) fn request_outside_report(&mut self, node: NodeId, out: &mut Outbox) {
+        if let Some(recovery) = &mut self.recovery
+            && recovery.scope.note_outsider(node)
         {
-            let number = doubting.number;
+            let number = recovery.number;
             self.send_report(node, number, false, out);
         }
     }
 
     pub(in crate::raft) fn on_report_timeout(&mut self, out: &mut Outbox) {
-        if let Some(doubting) = &mut self.doubting {
-            doubting.scope.outsiders.clear();
+        if let Some(recovery) = &mut self.recovery {
+            recovery.scope.outsiders.clear();
         }
         self.update_own_scope();
         // Ask first: a report of the learner's new term would make this replica refuse its vote request.
-        self.ask_for_reports(out);
+        self.request_reports(out);
         self.maybe_call_learner(out);
     }
 
     /// After an accepted loss, asks a learner to campaign if its log is newer than every voter's.
     fn maybe_call_learner(&self, out: &mut Outbox) {
-        let Some(doubting) = &self.doubting else {
+        let Some(recovery) = &self.recovery else {
             return;
         };
-        let logs = doubting.reports.iter().map(|(node, report)| {
+        let logs = recovery.reports.iter().map(|(node, report)| {
             (
                 (report.last_term, report.last_index),
-                doubting.scope.is_voter(*node),
+                recovery.scope.is_voter(*node),
                 *node,
             )
         });
@@ -127,13 +127,13 @@ impl Raft {
         }
     }
 
-    pub(super) fn ask_for_reports(&mut self, out: &mut Outbox) {
-        let Some(doubting) = &self.doubting else {
+    pub(super) fn request_reports(&mut self, out: &mut Outbox) {
+        let Some(recovery) = &self.recovery else {
             self.timers.stop(Timer::Report);
             return;
         };
-        let number = doubting.round(self.config.me);
-        for to in doubting.scope.others(self.config.me) {
+        let number = recovery.round(self.config.me);
+        for to in recovery.scope.others(self.config.me) {
             self.send_report(to, number, false, out);
         }
         self.timers
@@ -175,37 +175,37 @@ impl Raft {
             return;
         }
         let term = self.hard.term;
-        let Some(doubting) = &mut self.doubting else {
+        let Some(recovery) = &mut self.recovery else {
             return;
         };
-        let round = doubting.round(self.config.me);
-        let is_second = report.number == doubting.number + 1;
-        if !is_second && report.number != doubting.number {
+        let round = recovery.round(self.config.me);
+        let is_second = report.number == recovery.number + 1;
+        if !is_second && report.number != recovery.number {
             return;
         }
-        if doubting.scope.contains(from) {
+        if recovery.scope.contains(from) {
             if is_second {
-                doubting.reports.insert(from, report);
+                recovery.reports.insert(from, report);
             } else {
-                doubting.answered.insert(from, report.doubt.is_any());
+                recovery.answered.insert(from, report.doubt.is_any());
             }
         }
         // A late reply to the first round must not replace the configurations of the second.
         if let Some(configurations) = configurations
-            && (is_second || !doubting.reports.contains_key(&from))
+            && (is_second || !recovery.reports.contains_key(&from))
             && !bugs::is_on(Bug::UnsureTrustsOwnConfiguration)
         {
-            doubting.update_scope(from, configurations);
+            recovery.update_scope(from, configurations);
         }
-        let is_next_round = doubting.round(self.config.me) != round;
+        let is_next_round = recovery.round(self.config.me) != round;
         if report.is_leader && report.term == term {
-            let floor = doubting.floor.filter(|(known, _)| *known == term);
+            let floor = recovery.floor.filter(|(known, _)| *known == term);
             let commit = floor.map_or(report.commit, |(_, index)| index.max(report.commit));
-            doubting.floor = Some((term, commit));
+            recovery.floor = Some((term, commit));
         }
         if is_next_round {
-            self.ask_for_reports(out);
+            self.request_reports(out);
         }
-        self.settle_what_may_be(out);
+        self.maybe_recover(out);
     }
 }
