@@ -15,7 +15,7 @@ use crate::report::Report;
 /// An optimisation helps only if the median ratio of some metric is at least this.
 const GAIN_MIN: f64 = 1.03;
 
-/// That metric must also improve in at least this share of rounds, to rule out noise.
+/// To rule out noise, a gain counts only if it appears in at least this share of rounds.
 const BETTER_SHARE_MIN: f64 = 0.8;
 
 /// One cluster's results under one load.

@@ -10,8 +10,8 @@
 //!                           | in flight, oldest first
 //!                       collect <-- poll the oldest of each log --> tally
 //! ```
-//! Acknowledgements arrive in batches and in order, so only the oldest append of each lane is
-//! polled, and one wake-up collects a whole batch.
+//! Acknowledgements arrive in batches and in order, so only the oldest append of each lane (one
+//! producer of one log) is polled, and one wake-up collects a whole batch.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -10,6 +10,8 @@ use ringwood_net::node::backend::split_storage_text;
 use super::{Answer, Log, Node, Replica, Scrub, StageSpan, gossip};
 use crate::cli::output::Wide;
 
+/// Combines the nodes' answers into one entry per node and one per log.
+///
 /// `logs` holds group ids and names in display order.
 pub(super) fn merge(logs: &[(u32, String)], answers: &[Answer]) -> (Vec<Node>, Vec<Log>) {
     let mut views = View::by_group(answers);

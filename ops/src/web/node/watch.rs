@@ -28,7 +28,7 @@ const SAMPLE_COUNT_MAX: usize = 300;
 pub(super) struct Sample {
     at_ms: u64,
     records_per_second: f64,
-    /// The time from a leader's write to a quorum, on the slowest node.
+    /// Time from the leader's write until a quorum has the record, on the slowest node.
     p50_us: Option<u64>,
     p99_us: Option<u64>,
 }
