@@ -1,175 +1,111 @@
-//! Describes and changes settings. Only a topic's retention can be changed.
+//! Describes the settings of topics and brokers, and changes those of topics.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
+use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
 use kafka_protocol::messages::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResult,
+    DescribeConfigsResourceResult as Entry, DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use kafka_protocol::messages::{
-    AlterConfigsResponse, DescribeConfigsResponse, IncrementalAlterConfigsResponse,
-    alter_configs_response, incremental_alter_configs_response,
-};
-use ringwood_net::client::admin::{Change, LogOptions, LogView};
+use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
+use ringwood_core::topology::Level;
+use ringwood_net::client::admin::Change;
+use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
-use crate::topics::first_partition;
-use crate::wire::request::{Resource, Setting};
-use crate::wire::{Code, Error, status, text};
+use crate::settings::{self, BATCH_SIZE_MAX, Kind, MIN_INSYNC_REPLICAS, Rules, Settings};
+use crate::survey::broker_id;
+use crate::wire::request::{Edit, Resource};
+use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
 
-pub(crate) const RESOURCE_TOPIC: i8 = 2;
+const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 const SOURCE_TOPIC: i8 = 1;
-const SOURCE_DEFAULT: i8 = 5;
-const OPERATION_SET: i8 = 0;
-const OPERATION_RESET: i8 = 1;
 
-/// Settings with only one possible value.
-const FIXED: [(&str, &str); 4] = [
-    ("cleanup.policy", "delete"),
-    ("max.message.bytes", "1048588"),
-    ("message.timestamp.type", "CreateTime"),
-    ("unclean.leader.election.enable", "false"),
-];
-/// Settings that programs commonly give, and that have no counterpart here.
-const IGNORED: [&str; 4] = [
-    "compression.type",
-    "min.insync.replicas",
-    "segment.bytes",
-    "segment.ms",
-];
-
-pub(crate) fn apply(mut options: LogOptions, settings: &[Setting]) -> Result<LogOptions, Error> {
-    for (name, operation, value) in settings {
-        let invalid = |why: &str| Error::new(Code::InvalidConfig, format!("{name:.100} {why}"));
-        let value = match *operation {
-            OPERATION_SET => value.as_deref().map(str::trim),
-            OPERATION_RESET => None,
-            _ => return Err(invalid("can only be set or reset")),
-        };
-        let limit = || {
-            value
-                .filter(|it| *it != "-1")
-                .map(str::parse::<u64>)
-                .transpose()
-                .map_err(|_| invalid("must be a number, or -1 for no limit"))
-        };
-        match (name.as_str(), FIXED.iter().find(|(fixed, _)| fixed == name)) {
-            ("retention.ms", _) => {
-                options = options.retain_for(limit()?.map(Duration::from_millis))
-            }
-            ("retention.bytes", _) => options = options.retain_size(limit()?),
-            (_, Some((_, only))) if value.is_some_and(|it| it != *only) => {
-                return Err(invalid(&format!("must be {only} in Ringwood")));
-            }
-            (name, None) if !IGNORED.contains(&name) => {
-                return Err(invalid("is not supported by Ringwood"));
-            }
-            _ => {}
-        }
-    }
-    Ok(options)
-}
-
-fn entry(name: &str, value: impl ToString) -> DescribeConfigsResourceResult {
-    let entry = DescribeConfigsResourceResult::default()
+fn entry(name: &str, value: &str, kind: Kind) -> Entry {
+    Entry::default()
         .with_name(text(name))
-        .with_value(Some(text(&value.to_string())));
-    entry
+        .with_value(Some(text(value)))
+        .with_config_type(kind.code())
         .with_config_source(SOURCE_DEFAULT)
-        .with_read_only(true)
+        .with_documentation(None)
 }
 
-fn topic_entries(log: &LogView) -> Vec<DescribeConfigsResourceResult> {
-    let limit = |name, value: Option<u64>| match value {
-        Some(value) => entry(name, value.min(i64::MAX as u64))
-            .with_config_source(SOURCE_TOPIC)
-            .with_read_only(false),
-        None => entry(name, -1).with_read_only(false),
-    };
-    let limits = log.retention.unwrap_or_default();
-    let mut entries = vec![
-        limit(
-            "retention.ms",
-            limits.seconds.map(|it| it.saturating_mul(1000)),
-        ),
-        limit("retention.bytes", limits.bytes),
-        entry("min.insync.replicas", log.voters.len() / 2 + 1),
-        entry("compression.type", "uncompressed"),
-    ];
-    entries.extend(FIXED.map(|(name, value)| entry(name, value)));
-    entries
+/// All settings of a topic with this many replicas.
+pub(crate) fn topic_entries(set: &Settings, replicas: usize) -> Vec<Entry> {
+    let quorum = (replicas / 2 + 1).to_string();
+    let entries = settings::ALL.iter().filter_map(|&(name, default, kind)| {
+        Some(match set.get(name) {
+            Some(value) => entry(name, value, kind).with_config_source(SOURCE_TOPIC),
+            None if name == MIN_INSYNC_REPLICAS => entry(name, &quorum, kind),
+            None => entry(name, default?, kind),
+        })
+    });
+    entries.collect()
 }
 
 impl Broker {
+    /// The default rules if the topic does not exist.
+    pub(crate) async fn rules(&self, topic: &str) -> Rules {
+        let first = self.partition(topic, 0).await;
+        first.map_or_else(|_| Rules::default(), |log| Rules::of(&log.settings))
+    }
+
+    /// Applies edits to `base`, and keeps what this cluster can store.
+    pub(crate) fn edit_settings(&self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
+        let mut new = settings::edit(base, edits)?;
+        if self.topology().level < Level::V2 {
+            settings::drop_unstorable(&mut new);
+        }
+        Ok(new)
+    }
+
+    /// Adds the difference between two sets of settings to a change.
+    pub(crate) fn with_settings(&self, change: Change, old: &Settings, new: &Settings) -> Change {
+        let stores_all = self.topology().level >= Level::V2;
+        let changed = old.keys().chain(new.keys()).filter(|name| {
+            old.get(*name) != new.get(*name) && (stores_all || !settings::is_retention(name))
+        });
+        change.with_settings(
+            changed
+                .map(|name| (name.clone(), new.get(name).cloned()))
+                .collect(),
+        )
+    }
+
     pub(crate) async fn describe_configs(
         &self,
-        resources: Vec<Resource<String>>,
+        user: &User,
+        mut resources: Vec<Resource<String>>,
+        wants_synonyms: bool,
     ) -> DescribeConfigsResponse {
-        let overview = self.client.overview().await;
-        let protocol = self.security.server_config().map_or("PLAINTEXT", |_| "SSL");
-        let entries = |kind, name: &str| match kind {
-            RESOURCE_TOPIC => Ok(topic_entries(first_partition(
-                overview.as_ref().map_err(Clone::clone)?,
-                name,
-            )?)),
-            RESOURCE_BROKER => Ok(vec![
-                entry("auto.create.topics.enable", self.settings.auto_create),
-                entry(
-                    "advertised.listeners",
-                    format!("{protocol}://{}", self.settings.advertised),
-                ),
-                entry("num.partitions", self.settings.partitions),
-            ]),
-            _ => Err(Error::new(
-                Code::InvalidRequest,
-                "only topics and brokers have settings",
-            )),
-        };
-        let results = resources.into_iter().map(|(kind, name, keys)| {
-            let (found, mut result) = (entries(kind, &name), DescribeConfigsResult::default());
+        self.refresh().await;
+        // A repeated name would multiply the size of the response.
+        let mut seen = BTreeSet::new();
+        resources.retain(|it| seen.insert((it.kind, it.name.clone())));
+        let mut response = DescribeConfigsResponse::default();
+        for Resource {
+            kind,
+            name,
+            settings: wanted,
+        } in resources
+        {
+            let found = self.entries(user, kind, &name).await;
+            let mut result = DescribeConfigsResult::default();
             (result.error_code, result.error_message) = status(&found);
             result.configs = found.unwrap_or_default();
             result
                 .configs
-                .retain(|it| keys.is_empty() || keys.iter().any(|key| key == it.name.as_str()));
-            result
-                .with_resource_type(kind)
-                .with_resource_name(text(&name))
-        });
-        DescribeConfigsResponse::default().with_results(results.collect())
-    }
-
-    pub(crate) async fn alter_configs(
-        &self,
-        user: &User,
-        resources: Vec<Resource<Setting>>,
-        is_dry_run: bool,
-    ) -> IncrementalAlterConfigsResponse {
-        self.refresh().await;
-        let mut response = IncrementalAlterConfigsResponse::default();
-        for (kind, name, settings) in resources {
-            let altered = async {
-                if kind != RESOURCE_TOPIC {
-                    return Err(Error::new(
-                        Code::InvalidRequest,
-                        "only the settings of topics can be changed",
-                    ));
-                }
-                self.change(
-                    user,
-                    Change::AlterLogs(
-                        self.existing_logs(&name)?,
-                        apply(LogOptions::default(), &settings)?,
-                    ),
-                    is_dry_run,
-                )
-                .await
-            };
-            let mut result =
-                incremental_alter_configs_response::AlterConfigsResourceResponse::default();
-            (result.error_code, result.error_message) = status(&altered.await);
-            response.responses.push(
+                .retain(|it| wanted.is_empty() || wanted.iter().any(|key| key == it.name.as_str()));
+            for it in result.configs.iter_mut().filter(|_| wants_synonyms) {
+                let synonym = DescribeConfigsSynonym::default().with_name(it.name.clone());
+                it.synonyms = vec![
+                    synonym
+                        .with_value(it.value.clone())
+                        .with_source(it.config_source),
+                ];
+            }
+            response.results.push(
                 result
                     .with_resource_type(kind)
                     .with_resource_name(text(&name)),
@@ -178,32 +114,112 @@ impl Broker {
         response
     }
 
-    /// The older API, which resets the settings that are not given.
-    pub(crate) async fn replace_configs(
+    async fn entries(&self, user: &User, kind: i8, name: &str) -> Result<Vec<Entry>, Error> {
+        match kind {
+            RESOURCE_TOPIC => {
+                user.check_visible(name)?;
+                let first = self.partition(name, 0).await?;
+                Ok(topic_entries(&settings::of(&first), first.voters.len()))
+            }
+            // The empty name stands for the dynamic defaults of all brokers.
+            RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
+            RESOURCE_BROKER => Ok(self.broker_entries()),
+            _ => Err(Error::new(
+                Code::InvalidRequest,
+                "only topics and brokers have settings",
+            )),
+        }
+    }
+
+    fn broker_entries(&self) -> Vec<Entry> {
+        let (it, int) = (&self.settings, Kind::Int(0, 0));
+        let protocol = self.security.server_config().map_or("PLAINTEXT", |_| "SSL");
+        let id = broker_id(self.node).0.to_string();
+        let retention = it
+            .offset_retention
+            .map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));
+        let entries = [
+            (
+                "advertised.listeners",
+                format!("{protocol}://{}", it.advertised),
+                Kind::Text,
+            ),
+            (
+                "auto.create.topics.enable",
+                it.auto_create.to_string(),
+                Kind::Boolean,
+            ),
+            ("broker.id", id.clone(), int),
+            (
+                "default.replication.factor",
+                self.default_replicas().to_string(),
+                int,
+            ),
+            ("delete.topic.enable", "true".into(), Kind::Boolean),
+            (
+                "group.initial.rebalance.delay.ms",
+                it.initial_rebalance_delay.as_millis().to_string(),
+                int,
+            ),
+            ("log.cleanup.policy", "delete".into(), Kind::Policy),
+            ("message.max.bytes", BATCH_SIZE_MAX.to_string(), int),
+            ("node.id", id, int),
+            ("num.partitions", it.partitions.to_string(), int),
+            ("offsets.retention.minutes", retention.to_string(), int),
+        ];
+        entries
+            .map(|(name, value, kind)| entry(name, &value, kind).with_read_only(true))
+            .into()
+    }
+
+    /// With `replaces`, the settings that are not given are reset.
+    pub(crate) async fn alter_configs(
         &self,
         user: &User,
-        mut resources: Vec<Resource<Setting>>,
+        resources: Vec<Resource<Edit>>,
+        replaces: bool,
         is_dry_run: bool,
     ) -> AlterConfigsResponse {
-        for (.., settings) in &mut resources {
-            settings.splice(
-                ..0,
-                ["retention.ms", "retention.bytes"]
-                    .map(|name| (name.into(), OPERATION_RESET, None)),
+        self.refresh().await;
+        let mut response = AlterConfigsResponse::default();
+        for Resource {
+            kind,
+            name,
+            settings: edits,
+        } in resources
+        {
+            let altered = async {
+                if kind != RESOURCE_TOPIC {
+                    user.check_admin()?;
+                    return Err(Error::new(
+                        Code::InvalidRequest,
+                        "only the settings of topics can be changed",
+                    ));
+                }
+                user.check_topic(Right::Admin, &name)?;
+                let old = settings::of(&*self.partition(&name, 0).await?);
+                let base = if replaces {
+                    Settings::new()
+                } else {
+                    old.clone()
+                };
+                let new = self.edit_settings(base, &edits)?;
+                if new == old {
+                    return Ok(());
+                }
+                let options = settings::log_options(&old, &new);
+                let change = Change::AlterLogs(self.logs_of(&name)?, options);
+                self.change(user, &self.with_settings(change, &old, &new), is_dry_run)
+                    .await
+            };
+            let mut result = AlterConfigsResourceResponse::default();
+            (result.error_code, result.error_message) = status(&altered.await);
+            response.responses.push(
+                result
+                    .with_resource_type(kind)
+                    .with_resource_name(text(&name)),
             );
         }
-        let results = self
-            .alter_configs(user, resources, is_dry_run)
-            .await
-            .responses
-            .into_iter()
-            .map(|it| {
-                alter_configs_response::AlterConfigsResourceResponse::default()
-                    .with_error_code(it.error_code)
-                    .with_error_message(it.error_message)
-                    .with_resource_type(it.resource_type)
-                    .with_resource_name(it.resource_name)
-            });
-        AlterConfigsResponse::default().with_responses(results.collect())
+        response
     }
 }

@@ -1,279 +1,315 @@
-//! One client connection. Replies leave in the order of the requests, and only Produce requests are
-//! processed while earlier ones wait.
+//! One client connection. Replies leave in the order of the requests. A Produce request starts as
+//! soon as it arrives; any other is decoded only in its turn.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse,
-    OffsetCommitResponse, OffsetFetchResponse, ResponseHeader, SyncGroupResponse,
-};
-use kafka_protocol::protocol::Encodable;
-use ringwood_net::security::Right;
+use kafka_protocol::messages::ApiKey;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Broker;
-use crate::access::{Denied, User};
+use crate::access::User;
+use crate::dispatch::{api_versions, is_change};
 use crate::fetch::Fetcher;
 use crate::login::{Login, Reply};
-use crate::produce::{self, Producer, Submitted};
-use crate::wire::request::{self, Header, Query, Request, VERSIONS};
-use crate::wire::{Code, encode};
+use crate::memory::{Charge, ELEMENT_SIZE, Owner};
+use crate::produce::{Producer, Submitted};
+use crate::wire::reader::Reader;
+use crate::wire::request::{self, Header, Query, Request};
+use crate::wire::{Frame, encode};
 
 const REQUEST_SIZE_MAX: usize = 32 << 20;
-/// Requests up to this size need no share of the common budget, so that heartbeats always get through.
-const SMALL_SIZE: usize = 4 << 10;
+/// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
+/// get through. It also limits a request before the login.
+const ALLOWANCE: usize = 4 << 10;
 /// Requests that are read ahead of the replies.
 const PIPELINE_COUNT_MAX: usize = 16;
-/// How long a client may take to send the rest of a request, or to read a reply.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may hold scarce memory with a half-sent request or an unread reply. With its
+/// default settings, it has given up on the request by then.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Kafka's default.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
+struct Connection<'a> {
+    broker: &'a Broker,
+    peer: IpAddr,
+    allowance: Semaphore,
+}
+
+/// A request that waits for its turn.
+struct Queued<'a> {
+    header: Header,
+    work: Work,
+    owner: Owner,
+    memory: (Option<SemaphorePermit<'a>>, Charge),
+}
+
 enum Work {
-    Produce(Submitted, Denied),
-    Query(Query, User, Denied),
+    Produce(Submitted),
     Sasl(Reply),
-    /// An API that needs no login.
-    Versions(bool),
+    ApiVersions,
+    Query(Reader, User),
 }
 
 /// Any protocol error closes the connection, as it does in Kafka.
 pub(crate) async fn serve(
     broker: &Broker,
     reader: impl AsyncRead + Unpin,
-    mut writer: impl AsyncWrite + Unpin,
-    mut login: Login,
+    writer: impl AsyncWrite + Unpin,
+    login: Login,
 ) {
-    let ((queue, mut queued), peer) = (mpsc::channel(PIPELINE_COUNT_MAX), login.peer);
-    let (connected, mut disconnected) = oneshot::channel::<()>();
-    let receive = async {
-        let (queue, mut reader, mut producer) = (
-            queue,
-            BufReader::with_capacity(SMALL_SIZE, reader),
-            Producer::default(),
-        );
-        while let size_max = login
-            .principal
-            .as_ref()
-            .map_or(SMALL_SIZE, |_| REQUEST_SIZE_MAX)
-            && let Some((bytes, memory)) =
-                read_request(&mut reader, size_max, &broker.request_memory).await
-            && let Some((header, mut request)) = request::decode(bytes)
-        {
-            let user = login.principal.clone().map(|principal| User {
-                principal,
-                policy: broker.security.policy(),
-            });
-            let denied = user.as_ref().map(|user| user.restrict(&mut request));
-            let work = match (request, user.zip(denied)) {
-                (Request::Sasl(request), _) => {
-                    Work::Sasl(login.on_sasl(broker, header.version, request))
-                }
-                (Request::Other(Query::ApiVersions { is_supported }), None) => {
-                    Work::Versions(is_supported)
-                }
-                (_, None) => {
-                    login.report(broker, "it did not authenticate; give it a certificate, or use SASL_SSL with SCRAM");
-                    break;
-                }
-                (Request::Produce { acks, topics }, Some((_, denied))) => Work::Produce(
-                    Box::pin(producer.submit(broker, acks, topics)).await,
-                    denied,
-                ),
-                (Request::Other(query), Some((user, denied))) => Work::Query(query, user, denied),
-            };
-            let _ = queue.send(Box::new((header, work, memory))).await;
-        }
-        drop((queue, connected));
-        // The client may have closed only its own direction.
-        tokio::time::sleep(TRANSFER_TIMEOUT).await;
+    let connection = Connection {
+        broker,
+        peer: login.peer,
+        allowance: Semaphore::new(ALLOWANCE),
     };
-    let reply = async {
-        let (mut fetcher, mut is_open) = (Fetcher::new(broker), true);
-        while is_open {
-            let (header, work, _memory) = *timeout(IDLE_TIMEOUT, queued.recv()).await.ok()??;
-            let frame = match work {
-                Work::Query(query, user, denied) => {
-                    let is_change = is_change(&query);
-                    let frame = Box::pin(answer(
-                        broker,
-                        &mut fetcher,
-                        peer,
-                        &header,
-                        query,
-                        &user,
-                        denied,
-                    ));
-                    tokio::select! {
-                        biased;
-                        _ = &mut disconnected, if is_change => return None,
-                        frame = frame => frame?,
+    let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
+    let (connected, disconnected) = oneshot::channel::<()>();
+    let receive = async {
+        connection.receive(reader, login, queue).await;
+        drop(connected);
+        // The client may have closed only its own direction.
+        sleep(TRANSFER_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        () = receive => {}
+        _ = connection.reply(writer, queued, disconnected) => {}
+    }
+}
+
+impl Connection<'_> {
+    /// Logs why the connection is closed.
+    fn refuse<T>(&self, cause: &str) -> Option<T> {
+        self.broker
+            .report(self.peer, &format!("closed the connection: {cause}"));
+        None
+    }
+
+    fn decode(&self, header: &Header, body: &mut Reader) -> Option<Request> {
+        request::decode(header.key, body).or_else(|| {
+            let Header { key, version, .. } = header;
+            self.refuse(&format!(
+                "{key:?} version {version} is malformed, or has too many elements"
+            ))
+        })
+    }
+
+    async fn receive<'a>(
+        &'a self,
+        reader: impl AsyncRead + Unpin,
+        mut login: Login,
+        queue: mpsc::Sender<Box<Queued<'a>>>,
+    ) -> Option<()> {
+        let (broker, mut producer) = (self.broker, Producer::default());
+        let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
+        loop {
+            let size = reader.read_u32().await.ok()? as usize;
+            if size > ALLOWANCE {
+                login.user(broker)?;
+            }
+            if size > REQUEST_SIZE_MAX {
+                return self
+                    .refuse("the request exceeds 32 MiB, or is not a plaintext Kafka request");
+            }
+            let mut memory = self.reserve(size, login.owner().as_ref()).await?;
+            let owner = login.owner().unwrap_or(Owner::Anonymous);
+            let bytes = self
+                .transfer(&owner, size, read_exact(&mut reader, size))
+                .await?;
+            let (header, mut body) =
+                request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
+            let work = match header.key {
+                ApiKey::ApiVersions => Work::ApiVersions,
+                ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+                    match self.decode(&header, &mut body)? {
+                        Request::Produce(request) => {
+                            let user = login.user(broker)?;
+                            let elements = body.element_count() * ELEMENT_SIZE;
+                            memory.1.set(size + elements);
+                            let submitted = Box::pin(producer.submit(broker, user, request)).await;
+                            memory.1.set(elements);
+                            Work::Produce(submitted)
+                        }
+                        Request::Sasl(request) => {
+                            Work::Sasl(login.on_sasl(broker, header.version, request))
+                        }
+                        Request::Query(_) => return None,
                     }
                 }
-                Work::Versions(is_supported) => encode(&header, api_versions(is_supported))?,
+                _ => Work::Query(body, login.user(broker)?.clone()),
+            };
+            let queued = Queued {
+                header,
+                work,
+                owner,
+                memory,
+            };
+            queue.send(Box::new(queued)).await.ok()?;
+        }
+    }
+
+    /// Waits for the memory of a request. Without an owner, it can use only the allowance.
+    async fn reserve(
+        &self,
+        size: usize,
+        owner: Option<&Owner>,
+    ) -> Option<(Option<SemaphorePermit<'_>>, Charge)> {
+        let pool = &self.broker.memory.requests;
+        match owner {
+            Some(owner) if size > self.allowance.available_permits() => {
+                pool.admit(owner).await;
+                Some((None, pool.charge(owner, size)))
+            }
+            _ => {
+                let permit = self.allowance.acquire_many(size as u32).await.ok()?;
+                Some((
+                    Some(permit),
+                    pool.charge(owner.unwrap_or(&Owner::Anonymous), 0),
+                ))
+            }
+        }
+    }
+
+    /// Reads or writes `size` bytes. A slow client is cut off only if others need its memory.
+    async fn transfer<T>(
+        &self,
+        owner: &Owner,
+        size: usize,
+        transfer: impl Future<Output = std::io::Result<T>>,
+    ) -> Option<T> {
+        let stalled = async {
+            let start = Instant::now();
+            sleep(TRANSFER_TIMEOUT).await;
+            while start.elapsed() < IDLE_TIMEOUT
+                && !(size > ALLOWANCE && self.broker.memory.is_scarce(owner))
+            {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = transfer => result.ok(),
+            () = stalled => self.refuse("it stalled in a request or reply for over 30 s"),
+        }
+    }
+
+    async fn reply(
+        &self,
+        mut writer: impl AsyncWrite + Unpin,
+        mut queued: mpsc::Receiver<Box<Queued<'_>>>,
+        mut disconnected: oneshot::Receiver<()>,
+    ) -> Option<()> {
+        let mut fetcher = Fetcher::default();
+        loop {
+            let Queued {
+                header,
+                work,
+                owner,
+                memory,
+            } = *timeout(IDLE_TIMEOUT, queued.recv()).await.ok()??;
+            let budget = &self.broker.memory;
+            let mut charge = budget.replies.charge(&owner, 0);
+            let (mut is_last, mut _window) = (false, Vec::new());
+            let frame = match work {
+                Work::ApiVersions => api_versions(&header)?,
                 Work::Sasl(reply) => {
-                    is_open = !reply.is_failure();
+                    is_last = reply.is_failure();
                     match reply {
                         Reply::Handshake(response) => encode(&header, response)?,
                         Reply::Authenticate(response) => encode(&header, response)?,
                     }
                 }
-                Work::Produce(submitted, denied) => {
-                    let response;
-                    (response, is_open) = submitted.finish().await;
-                    // Closing is the only way to tell a producer that wants no reply.
-                    is_open &= response.is_some() || denied.is_empty();
-                    let Some(response) = response else { continue };
-                    encode(&header, denied.add_to(response))?
+                Work::Produce(mut submitted) => {
+                    _window = std::mem::take(&mut submitted.window);
+                    let wants_reply = submitted.wants_reply;
+                    let response = Box::pin(submitted.finish(self.broker)).await;
+                    let mut partitions = response
+                        .responses
+                        .iter()
+                        .flat_map(|it| &it.partition_responses);
+                    match wants_reply {
+                        true => encode(&header, response)?,
+                        false if partitions.all(|it| it.error_code == 0) => continue,
+                        // Closing is the only way to tell a producer that wants no reply.
+                        false => return None,
+                    }
+                }
+                Work::Query(mut body, user) => {
+                    if memory.0.is_none() || !has_small_reply(header.key) {
+                        budget.replies.admit(&owner).await;
+                    }
+                    let size = body.bytes.len();
+                    let Request::Query(query) = self.decode(&header, &mut body)? else {
+                        return None;
+                    };
+                    // These wait for other members, and the groups' share covers their contents.
+                    if !matches!(header.key, ApiKey::JoinGroup | ApiKey::SyncGroup) {
+                        charge.set(size + body.element_count() * ELEMENT_SIZE);
+                    }
+                    drop((body, memory));
+                    let answer = self.answer(&header, query, &user, &mut fetcher, &mut charge);
+                    tokio::select! {
+                        biased;
+                        _ = &mut disconnected, if is_change(header.key) => return None,
+                        frame = Box::pin(answer) => frame?,
+                    }
                 }
             };
+            charge.set(frame.capacity());
             let write = async {
                 writer.write_all(&frame).await?;
                 writer.flush().await
             };
-            timeout(TRANSFER_TIMEOUT, write).await.ok()?.ok()?;
+            self.transfer(&owner, frame.len(), write).await?;
+            if is_last {
+                return None;
+            }
         }
-        Some(())
-    };
-    tokio::select! {
-        biased;
-        () = receive => {}
-        _ = reply => {}
+    }
+
+    /// A Fetch replaces `charge` with one for its records.
+    async fn answer(
+        &self,
+        header: &Header,
+        query: Query,
+        user: &User,
+        fetcher: &mut Fetcher,
+        charge: &mut Charge,
+    ) -> Option<Frame> {
+        let Query::Fetch(request) = query else {
+            return self.broker.answer(header, self.peer, query, user).await;
+        };
+        let mut records = self.broker.memory.records.charge(&user.owner, 0);
+        let response = fetcher
+            .fetch(self.broker, user, request, &mut records)
+            .await;
+        *charge = records;
+        encode(header, response)
     }
 }
 
-/// Whether a request is abandoned once its client has disconnected. Clients do that when a request
-/// times out, and a node that was paused must not execute it after they have moved on.
-fn is_change(query: &Query) -> bool {
+/// Whether the reply is about as large as the request.
+fn has_small_reply(key: ApiKey) -> bool {
     matches!(
-        query,
-        Query::CreateTopics { .. }
-            | Query::CreatePartitions { .. }
-            | Query::DeleteTopics(_)
-            | Query::AlterConfigs { .. }
-            | Query::DeleteRecords(_)
-            | Query::Group(crate::group::wire::Request::DeleteGroups(_))
+        key,
+        ApiKey::Heartbeat
+            | ApiKey::OffsetCommit
+            | ApiKey::LeaveGroup
+            | ApiKey::FindCoordinator
+            | ApiKey::InitProducerId
     )
 }
 
-/// The buffer grows with the bytes that arrive, not with the size that is claimed.
-async fn read_request<'a>(
-    reader: &mut (impl AsyncRead + Unpin),
-    size_max: usize,
-    budget: &'a Semaphore,
-) -> Option<(Bytes, SemaphorePermit<'a>)> {
-    let size = Some(reader.read_u32().await.ok()? as usize).filter(|size| *size <= size_max)?;
-    let (mut bytes, mut memory) = (
-        Vec::with_capacity(size.min(SMALL_SIZE)),
-        budget.try_acquire_many(0).ok()?,
-    );
-    let mut reader = reader.take(size as u64);
-    let read = async {
-        while bytes.len() < size {
-            if bytes.len() == bytes.capacity() {
-                let more = (size - bytes.len()).min(15 * bytes.len());
-                memory.merge(budget.try_acquire_many(more as u32).ok()?);
-                bytes.reserve_exact(more);
-            }
-            reader
-                .read_buf(&mut bytes)
-                .await
-                .ok()
-                .filter(|count| *count > 0)?;
+async fn read_exact(reader: impl AsyncRead + Unpin, size: usize) -> std::io::Result<Bytes> {
+    let (mut reader, mut bytes) = (reader.take(size as u64), Vec::with_capacity(size));
+    while bytes.len() < size {
+        if reader.read_buf(&mut bytes).await? == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
-        Some((bytes.into(), memory))
-    };
-    timeout(TRANSFER_TIMEOUT, read).await.ok()?
-}
-
-async fn answer(
-    broker: &Broker,
-    fetcher: &mut Fetcher,
-    peer: IpAddr,
-    header: &Header,
-    query: Query,
-    user: &User,
-    denied: Denied,
-) -> Option<Vec<u8>> {
-    match query {
-        Query::ApiVersions { is_supported } => encode(header, api_versions(is_supported)),
-        Query::Metadata { topics, may_create } => encode(
-            header,
-            denied.add_to(broker.metadata(user, topics, may_create).await),
-        ),
-        Query::InitProducerId { is_transactional } => {
-            encode(header, produce::init_producer(is_transactional))
-        }
-        Query::Fetch(request) => {
-            encode(header, denied.add_to(fetcher.fetch(broker, request).await))
-        }
-        Query::ListOffsets(topics) => {
-            encode(header, denied.add_to(broker.list_offsets(topics).await))
-        }
-        Query::DeleteRecords(topics) => {
-            encode(header, denied.add_to(broker.delete_records(topics).await))
-        }
-        Query::CreateTopics { topics, is_dry_run } => encode(
-            header,
-            denied.add_to(broker.create_topics(user, topics, is_dry_run).await),
-        ),
-        Query::CreatePartitions { topics, is_dry_run } => encode(
-            header,
-            denied.add_to(broker.create_partitions(user, topics, is_dry_run).await),
-        ),
-        Query::DeleteTopics(names) => encode(
-            header,
-            denied.add_to(broker.delete_topics(user, names).await),
-        ),
-        Query::DescribeConfigs(resources) => encode(
-            header,
-            denied.add_to(broker.describe_configs(resources).await),
-        ),
-        Query::AlterConfigs {
-            resources,
-            is_dry_run,
-        } if header.key == ApiKey::AlterConfigs => encode(
-            header,
-            denied.add_to(broker.replace_configs(user, resources, is_dry_run).await),
-        ),
-        Query::AlterConfigs {
-            resources,
-            is_dry_run,
-        } => encode(
-            header,
-            denied.add_to(broker.alter_configs(user, resources, is_dry_run).await),
-        ),
-        Query::FindCoordinator { is_for_group } => {
-            encode(header, broker.find_coordinator(is_for_group).await)
-        }
-        Query::Group(request) => broker.answer_group(header, peer, request, user).await,
     }
-}
-
-fn api_versions(is_supported: bool) -> ApiVersionsResponse {
-    let range = |&(key, min, max): &(ApiKey, i16, i16)| {
-        ApiVersion::default()
-            .with_api_key(key as i16)
-            .with_min_version(min)
-            .with_max_version(max)
-    };
-    let code = if is_supported {
-        0
-    } else {
-        Code::UnsupportedVersion.code()
-    };
-    ApiVersionsResponse::default()
-        .with_error_code(code)
-        .with_api_keys(
-            VERSIONS
-                .iter()
-                .chain(crate::group::wire::VERSIONS)
-                .map(range)
-                .collect(),
-        )
+    Ok(bytes.into())
 }

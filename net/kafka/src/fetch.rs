@@ -1,46 +1,49 @@
-//! Fetch and ListOffsets. Readers see only committed records, so the high watermark is the log's end.
+//! Fetch. Readers see only committed records, so the high watermark is the log's end.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
+use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
-use kafka_protocol::messages::list_offsets_response::{
-    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
-};
-use kafka_protocol::messages::{FetchResponse, ListOffsetsResponse};
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Client, FetchError, FetchSet, Messages, ReadMode};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use ringwood_net::client::{Client, FetchError, Messages, ReadMode};
+use ringwood_net::security::Right;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use crate::Broker;
-use crate::metadata::log_name;
-use crate::wire::request::{ByPartition, Fetch};
-use crate::wire::{Code, batch, code, text};
+use crate::access::User;
+use crate::memory::Charge;
+use crate::names::log_name;
+use crate::wire::request::Fetch;
+use crate::wire::{Code, batch, text};
 
-/// The records in one response, whatever the client allows.
-const RESPONSE_SIZE_MAX: usize = 8 << 20;
-/// Partitions that are read at a time. Each read returns up to 1 MiB.
+/// A response takes at most this part of the memory that is left for records. Responses therefore
+/// shrink as slow consumers use it up.
+const MEMORY_DIVISOR: usize = 8;
+/// Partitions that one request reads at a time.
 const PARALLEL_COUNT_MAX: usize = 16;
-/// What a long poll reads. More follows with the next request.
-const POLL_SIZE: u32 = 64 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a partition without a leader may delay the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 
 /// The state of one connection.
+#[derive(Default)]
 pub(crate) struct Fetcher {
-    polls: FetchSet,
-    /// Rotates the partition that is read first, so that a full response starves none.
-    turn: usize,
+    /// The first log that the memory limit kept out of the last response. Clients rotate their
+    /// partitions only for their own limits.
+    resume_at: Option<GroupId>,
 }
 
 #[derive(Default)]
 struct Partition {
+    log: String,
+    group: GroupId,
     next: u64,
     size_max: usize,
+    has_append_times: bool,
     records: Vec<u8>,
     first_offset: Option<u64>,
     end_offset: Option<u64>,
@@ -48,12 +51,16 @@ struct Partition {
 }
 
 /// A response in the making.
-struct Gathered {
-    partitions: BTreeMap<String, Partition>,
+struct Response<'a> {
+    broker: &'a Broker,
+    /// In the order of the request.
+    partitions: Vec<Partition>,
+    memory: &'a mut Charge,
     size: usize,
     size_max: usize,
-    /// A partition has an error or more records, so waiting would gain nothing.
-    is_urgent: bool,
+    /// A partition has an error or records that do not fit, so waiting would gain nothing.
+    is_final: bool,
+    left_out: Option<GroupId>,
 }
 
 pub(crate) fn code_of(error: FetchError) -> Code {
@@ -65,226 +72,280 @@ pub(crate) fn code_of(error: FetchError) -> Code {
     }
 }
 
-/// An offset past the end resets the consumer, so a majority must confirm it.
-async fn read(
+/// Starts a read at once. An offset past the end resets the consumer, so a majority must confirm it.
+pub(crate) fn read(
     client: &Client,
     log: &str,
     from: u64,
     size_max: usize,
-) -> Result<Messages, FetchError> {
-    let fetch = |mode| {
-        client.fetch_messages(
-            log,
-            from,
-            size_max.min(FETCH_SIZE_MAX as usize) as u32,
-            Duration::ZERO,
-            mode,
-        )
-    };
-    match fetch(ReadMode::Committed).await {
-        Err(FetchError::BeyondEnd { .. }) if from != u64::MAX => {
-            fetch(ReadMode::Linearizable).await
+) -> impl Future<Output = Result<Messages, FetchError>> + use<> {
+    let (client, log, size_max) = (
+        client.clone(),
+        log.to_owned(),
+        size_max.min(FETCH_SIZE_MAX as usize),
+    );
+    let fetch =
+        move |mode| client.fetch_messages(&log, from, size_max as u32, Duration::ZERO, mode);
+    let first = fetch(ReadMode::Committed);
+    async move {
+        match first.await {
+            Err(FetchError::BeyondEnd { .. }) if from != u64::MAX => {
+                fetch(ReadMode::Linearizable).await
+            }
+            result => result,
         }
-        result => result,
     }
 }
 
 impl Fetcher {
-    pub(crate) fn new(broker: &Broker) -> Self {
-        Self {
-            polls: broker.client.fetch_set(POLL_SIZE),
-            turn: 0,
-        }
-    }
-
-    pub(crate) async fn fetch(&mut self, broker: &Broker, request: Fetch) -> FetchResponse {
+    /// Charges the response's records to `memory`.
+    pub(crate) async fn fetch(
+        &mut self,
+        broker: &Broker,
+        user: &User,
+        request: Fetch,
+        memory: &mut Charge,
+    ) -> FetchResponse {
         if request.session != 0 {
             return FetchResponse::default().with_error_code(Code::FetchSessionIdNotFound.code());
         }
         let deadline = Instant::now() + request.wait.min(WAIT_MAX);
-        broker.expect_logs(&request.topics).await;
-        let mut gathered = Gathered::new(&request);
-        self.turn += 1;
-        gathered.read_all(&broker.client, self.turn).await;
-        self.polls.retain(|log| {
-            gathered
-                .partitions
-                .get(log)
-                .is_some_and(|it| it.records.is_empty())
-        });
-        while gathered.size < request.size_min && !gathered.is_urgent && Instant::now() < deadline {
-            for (log, partition) in &gathered.partitions {
-                self.polls.seek(log, partition.next);
-            }
-            for (log, result) in self.polls.fetch(deadline - Instant::now()).await {
-                match result {
-                    Ok(_) => gathered.add(&log, result),
-                    // The poll may be older than this request. The next one finds out what holds.
-                    Err(_) => gathered.is_urgent = true,
-                }
-            }
-        }
-        gathered.into_response(request.topics)
-    }
-}
-
-impl Gathered {
-    fn new(request: &Fetch) -> Self {
-        let mut partitions = BTreeMap::new();
-        for (topic, wanted) in &request.topics {
-            for &(index, (offset, size_max)) in wanted {
-                let next = u64::try_from(offset).unwrap_or(u64::MAX);
-                partitions.insert(
-                    log_name(topic, index),
-                    Partition {
-                        next,
-                        size_max,
-                        ..Partition::default()
-                    },
-                );
-            }
-        }
-        Self {
-            partitions,
+        broker.memory.records.admit(&user.owner).await;
+        let mut response = Response {
+            broker,
+            partitions: Vec::new(),
+            memory,
             size: 0,
-            size_max: request.size_max.min(RESPONSE_SIZE_MAX),
-            is_urgent: false,
-        }
-    }
-
-    /// Reads what each partition has now. Once the response is nearly full, it asks only for their ends.
-    async fn read_all(&mut self, client: &Client, turn: usize) {
-        let mut logs: Vec<String> = self.partitions.keys().cloned().collect();
-        logs.rotate_left(turn % self.partitions.len().max(1));
-        let mut reads = JoinSet::new();
-        loop {
-            while reads.len() < PARALLEL_COUNT_MAX
-                && let Some(log) = logs.pop()
-            {
-                let (client, is_skipped) = (client.clone(), self.size > self.size_max / 2);
-                let Partition { next, size_max, .. } = self.partitions[&log];
-                reads.spawn_local(async move {
-                    let read = read(
-                        &client,
-                        &log,
-                        if is_skipped { u64::MAX } else { next },
-                        size_max,
-                    );
-                    (
-                        timeout(READ_TIMEOUT, read)
-                            .await
-                            .unwrap_or(Err(FetchError::TimedOut)),
-                        is_skipped,
-                        log,
-                    )
-                });
-            }
-            match reads.join_next().await.and_then(Result::ok) {
-                None => return,
-                Some((Err(FetchError::BeyondEnd { end_offset }), true, log)) => {
-                    self.partitions.entry(log).or_default().end_offset = Some(end_offset)
-                }
-                Some((result, _, log)) => self.add(&log, result),
-            }
-        }
-    }
-
-    fn add(&mut self, log: &str, result: Result<Messages, FetchError>) {
-        let Some(partition) = self.partitions.get_mut(log) else {
-            return;
+            size_max: request.size_max,
+            is_final: false,
+            left_out: None,
         };
-        match result {
-            Ok(read) => {
-                let before = partition.records.len();
-                let size_max = partition
-                    .size_max
-                    .min(before + self.size_max.saturating_sub(self.size));
-                let count = batch::encode(
-                    &read.messages,
-                    size_max,
-                    self.size == 0,
-                    &mut partition.records,
-                );
-                partition.next += count as u64;
-                (partition.first_offset, partition.end_offset) =
-                    (Some(read.first_offset), Some(read.end_offset));
-                self.size += partition.records.len() - before;
-                self.is_urgent |= partition.next < read.end_offset;
-            }
-            Err(error) => (partition.error, self.is_urgent) = (Some(code_of(error)), true),
+        let mut names = Vec::new();
+        for (topic, partitions) in &request.topics {
+            let name = broker.resolve(topic).await;
+            let name = name.and_then(|name| user.check_topic(Right::Read, &name).map(|()| name));
+            response.add_topic(&name, partitions).await;
+            names.push(name);
         }
-    }
+        let first = response
+            .partitions
+            .iter()
+            .position(|it| Some(it.group) == self.resume_at);
+        response
+            .fill(first.unwrap_or(0), request.size_min, deadline)
+            .await;
+        self.resume_at = response.left_out;
 
-    fn into_response<T>(mut self, topics: ByPartition<T>) -> FetchResponse {
-        let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
-        let topics = topics.into_iter().map(|(name, wanted)| {
-            let partitions = wanted.into_iter().map(|(index, _)| {
-                let it = self.partitions.entry(log_name(&name, index)).or_default();
-                PartitionData::default()
-                    .with_partition_index(index)
-                    .with_error_code(it.error.map_or(0, |it| it.code()))
-                    .with_high_watermark(offset(it.end_offset))
-                    .with_last_stable_offset(offset(it.end_offset))
-                    .with_log_start_offset(offset(it.first_offset))
-                    .with_records(Some(std::mem::take(&mut it.records).into()))
+        let mut partitions = response.partitions.into_iter();
+        let topics = request
+            .topics
+            .iter()
+            .zip(names)
+            .map(|((topic, wanted), name)| {
+                // The grant may have been revoked during the wait.
+                let denied = name
+                    .ok()
+                    .and_then(|name| user.check_topic(Right::Read, &name).err());
+                let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
+                    denied
+                        .map_or(it, Partition::failed)
+                        .into_data()
+                        .with_partition_index(*index)
+                });
+                let (name, id) = topic.fields();
+                FetchableTopicResponse::default()
+                    .with_topic(text(name))
+                    .with_topic_id(id)
+                    .with_partitions(partitions.collect())
             });
-            FetchableTopicResponse::default()
-                .with_topic(text(&name))
-                .with_partitions(partitions.collect())
-        });
         FetchResponse::default().with_responses(topics.collect())
     }
 }
 
-impl Broker {
-    pub(crate) async fn list_offsets(&self, topics: ByPartition<i64>) -> ListOffsetsResponse {
-        self.expect_logs(&topics).await;
-        let mut response = ListOffsetsResponse::default();
-        for (name, partitions) in topics {
-            let mut topic = ListOffsetsTopicResponse::default().with_name(text(&name));
-            for (index, time) in partitions {
-                let found = match time {
-                    ..EARLIEST => Err(Code::UnsupportedVersion),
-                    _ => self
-                        .find_offset(&log_name(&name, index), time)
-                        .await
-                        .map_err(code_of),
-                };
-                let mut partition = ListOffsetsPartitionResponse::default()
-                    .with_partition_index(index)
-                    .with_error_code(code(&found));
-                if let Ok(Some((offset, time))) = found {
-                    (partition.offset, partition.timestamp) =
-                        (offset.cast_signed(), time.unwrap_or(-1));
-                }
-                topic.partitions.push(partition);
-            }
-            response.topics.push(topic);
+impl Partition {
+    fn failed(code: Code) -> Self {
+        Self {
+            error: Some(code),
+            ..Self::default()
         }
-        response
     }
 
-    /// The offset, and its record's timestamp if it was found by time.
-    async fn find_offset(
-        &self,
-        log: &str,
-        time: i64,
-    ) -> Result<Option<(u64, Option<i64>)>, FetchError> {
-        let offset = match time {
-            LATEST => return Ok(Some((self.client.end_offset(log).await?, None))),
-            EARLIEST => Some(self.client.end_offset(log).await?),
-            _ => self.client.offset_at_time(log, time).await?,
+    fn set_offsets(&mut self, offsets: Range<u64>) {
+        (self.first_offset, self.end_offset) = (Some(offsets.start), Some(offsets.end));
+    }
+
+    fn into_data(self) -> PartitionData {
+        let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
+        PartitionData::default()
+            .with_error_code(self.error.map_or(0, |it| it.code()))
+            .with_high_watermark(offset(self.end_offset))
+            .with_last_stable_offset(offset(self.end_offset))
+            .with_log_start_offset(offset(self.first_offset))
+            .with_records(Some(self.records.into()))
+    }
+}
+
+impl Response<'_> {
+    async fn add_topic(&mut self, name: &Result<String, Code>, wanted: &[(i32, (i64, usize))]) {
+        let (broker, mut has_append_times) = (self.broker, false);
+        if let Ok(name) = name {
+            broker
+                .expect_named(wanted.iter().map(|it| log_name(name, it.0)))
+                .await;
+            has_append_times = broker.rules(name).await.has_append_times;
+        }
+        for &(index, (offset, size_max)) in wanted {
+            let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
+                let log = log_name(name, index);
+                Ok(Partition {
+                    group: broker
+                        .client
+                        .log_id(&log)
+                        .ok_or(Code::UnknownTopicOrPartition)?,
+                    log,
+                    next: u64::try_from(offset).map_err(|_| Code::OffsetOutOfRange)?,
+                    size_max,
+                    has_append_times,
+                    ..Partition::default()
+                })
+            });
+            self.is_final |= partition.is_err();
+            self.partitions
+                .push(partition.unwrap_or_else(Partition::failed));
+        }
+    }
+
+    /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes.
+    async fn fill(&mut self, first: usize, size_min: usize, deadline: Instant) {
+        let (tails, will_wait) = (
+            &self.broker.tails,
+            size_min > 0 && Instant::now() < deadline,
+        );
+        let mut watched: Vec<usize> = (first..self.partitions.len()).chain(0..first).collect();
+        watched.retain(|at| self.partitions[*at].error.is_none());
+        let mut unread = Vec::new();
+        for &at in &watched {
+            let it = &mut self.partitions[at];
+            match tails.offsets(it.group) {
+                Some(offsets) if will_wait && offsets.end == it.next => it.set_offsets(offsets),
+                _ => unread.push(at),
+            }
+        }
+        let (waiter, mut arrivals) = mpsc::unbounded_channel();
+        loop {
+            self.read_all(&unread).await;
+            if self.is_final || self.size >= size_min || Instant::now() >= deadline {
+                return;
+            }
+            // A partition without a poll to wait for is read again, which starts one.
+            let subscribe = |at: &mut usize| {
+                let it = &self.partitions[*at];
+                tails.subscribe(it.group, it.next, &waiter, *at)
+            };
+            watched.extract_if(.., subscribe).for_each(drop);
+            unread = watched.clone();
+            if unread.is_empty()
+                && let Ok(Some(arrival)) = timeout_at(deadline, arrivals.recv()).await
+            {
+                let rest = std::iter::from_fn(|| arrivals.try_recv().ok());
+                for (at, read) in [arrival].into_iter().chain(rest) {
+                    watched.push(at);
+                    match read {
+                        Some(read) => self.add(at, &read),
+                        None => unread.push(at),
+                    }
+                }
+            }
+        }
+    }
+
+    /// The bytes that the response may still take.
+    fn room(&self) -> usize {
+        let size_max = self.size_max.min(self.memory.available() / MEMORY_DIVISOR);
+        size_max.saturating_sub(self.size)
+    }
+
+    /// Adds what the partitions have now, in order: the first record is included whatever its size.
+    async fn read_all(&mut self, positions: &[usize]) {
+        let (broker, mut positions) = (self.broker, positions.iter().copied().peekable());
+        let mut reads = VecDeque::new();
+        loop {
+            while reads.len() < PARALLEL_COUNT_MAX
+                && let Some(&at) = positions.peek()
+            {
+                let slot = match reads.is_empty() {
+                    true => broker.memory.reads.acquire().await.ok(),
+                    false => broker.memory.reads.try_acquire().ok(),
+                };
+                let Some(slot) = slot else { break };
+                let it = &self.partitions[at];
+                // A response that is nearly full needs only the partition's end.
+                let is_skipped = self.size > self.room();
+                let from = if is_skipped { u64::MAX } else { it.next };
+                let read = read(&broker.client, &it.log, from, it.size_max.min(self.room()));
+                reads.push_back((
+                    at,
+                    is_skipped,
+                    timeout_at(Instant::now() + READ_TIMEOUT, read),
+                    slot,
+                ));
+                positions.next();
+            }
+            let Some((at, is_skipped, read, _slot)) = reads.pop_front() else {
+                return;
+            };
+            let it = &mut self.partitions[at];
+            let result = match broker.unless_leaderless(&it.log, read).await {
+                _ if broker.client.log_id(&it.log) != Some(it.group) => Err(FetchError::UnknownLog),
+                Some(Ok(result)) => result,
+                _ => Err(FetchError::TimedOut),
+            };
+            match result {
+                Ok(read) => self.add(at, &read),
+                Err(FetchError::BeyondEnd { end_offset }) if is_skipped => {
+                    it.end_offset = Some(end_offset.max(it.next));
+                    self.on_full(at);
+                }
+                Err(error) => {
+                    // Records that were added earlier are still delivered.
+                    it.error = Some(code_of(error)).filter(|_| it.records.is_empty());
+                    self.is_final = true;
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, at: usize, read: &Messages) {
+        let (room, it) = (self.room(), &mut self.partitions[at]);
+        let new = &read.messages[read
+            .messages
+            .partition_point(|message| message.offset < it.next)..];
+        let before = it.records.len();
+        let limit = batch::Limit {
+            size: it.size_max.min(before + room),
+            needs_one: self.size == 0 && self.memory.available() > 0,
         };
-        let Some(offset) = offset else {
-            return Ok(None);
-        };
-        Ok(Some(match read(&self.client, log, offset, 1).await {
-            Err(FetchError::Trimmed { first_offset }) => (first_offset, None),
-            read if time == EARLIEST => (read?.first_offset, None),
-            read => (
-                offset,
-                read?.messages.first().and_then(|it| it.message.timestamp),
-            ),
-        }))
+        let count = batch::encode(new, limit, it.has_append_times, &mut it.records);
+        it.next += count as u64;
+        it.set_offsets(read.first_offset..read.end_offset.max(it.next));
+        self.size += it.records.len() - before;
+        self.memory.set(self.size);
+        if count < new.len() {
+            self.on_full(at);
+        } else if it.next >= read.end_offset {
+            self.broker
+                .tails
+                .follow(&it.log, it.group, read.first_offset..it.next);
+        }
+    }
+
+    fn on_full(&mut self, at: usize) {
+        let it = &self.partitions[at];
+        let is_own_limit =
+            self.memory.available() / MEMORY_DIVISOR < self.size_max && self.room() < it.size_max;
+        if is_own_limit && it.records.is_empty() && it.end_offset > Some(it.next) {
+            self.left_out.get_or_insert(it.group);
+        }
+        self.is_final = true;
     }
 }

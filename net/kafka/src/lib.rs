@@ -15,44 +15,56 @@
 //! | module | job |
 //! | --- | --- |
 //! | `wire` | bounded decoding of requests and record batches |
-//! | `connection` | framing, and the order of replies |
+//! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
+//! | `memory` | the memory budget |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
-//! | `metadata` | brokers, topics and leaders |
-//! | `produce`, `fetch` | records |
-//! | `topics`, `configs` | administration |
+//! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
+//! | `produce`, `fetch`, `tails`, `offsets` | records |
+//! | `topics`, `settings`, `configs`, `replicas` | administration |
 //! | `group` | consumer groups and their offsets |
 
 mod access;
 mod configs;
 mod connection;
+mod dispatch;
 mod fetch;
 mod group;
 mod login;
+mod memory;
 mod metadata;
+mod names;
+mod offsets;
 mod produce;
+mod replicas;
 mod scram;
+mod settings;
+mod survey;
+mod tails;
 mod topics;
 mod wire;
 
-use std::cell::Cell;
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{ClusterId, NodeId};
+use ringwood_core::topology::Topology;
 use ringwood_net::Node;
 use ringwood_net::client::{Client, ClientBuilder};
+use ringwood_net::node::Notifier;
 use ringwood_net::security::Security;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
-pub use self::metadata::brokers;
 pub use self::scram::set_password;
+pub use self::survey::brokers;
 #[doc(hidden)]
 pub use self::wire::decode_for_fuzzing;
 
@@ -63,10 +75,13 @@ pub const THREAD_NAME: &str = "kafka";
 const CONNECTION_COUNT_MAX: usize = 16_384;
 /// Connections that have not authenticated. Beyond this, the oldest is closed.
 const PENDING_COUNT_MAX: usize = 512;
-/// Bytes of all requests that are being received or answered, beyond a small allowance for each.
-const REQUEST_MEMORY_MAX: usize = 256 << 20;
-/// Bytes of records that wait for their commit.
-const QUEUE_SIZE: usize = 64 << 20;
+/// Beyond the budget's share for appends, so that the client's queue never makes a producer wait.
+const QUEUE_SIZE: usize = 256 << 20;
+/// Without a catalog quorum, the last known state is used after this time.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// Each cause is logged once in this time, and only so many causes are.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const REPORT_COUNT_MAX: usize = 32;
 /// Below the 30 s after which Kafka clients give up on a request.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -100,14 +115,40 @@ pub struct Listener {
 /// What all connections share.
 struct Broker {
     node: NodeId,
+    cluster: ClusterId,
+    directory: String,
     settings: Settings,
     client: Client,
     security: Security,
-    /// Makes the SCRAM salt of an unknown user look like a real one.
-    decoy_secret: [u8; 32],
-    request_memory: Semaphore,
-    metadata: metadata::Cache,
+    topology: watch::Receiver<Arc<Topology>>,
+    notifier: Notifier,
+    /// The causes that were logged recently, and when.
+    reported: RefCell<BTreeMap<String, Instant>>,
+    memory: memory::Budget,
+    /// One user may have half of the connections.
+    connections: Rc<memory::Pool>,
+    survey: survey::Survey,
+    refresh_failed_at: Cell<Option<Instant>>,
+    tails: tails::Tails,
+    starts: offsets::Starts,
     coordinator: group::Coordinator,
+}
+
+impl Broker {
+    /// Adds a line to the server log.
+    fn log(&self, line: impl std::fmt::Display) {
+        self.notifier.notify(format!("kafka: {line}"));
+    }
+
+    /// Logs what a client did not get, unless that was logged recently.
+    fn report(&self, peer: IpAddr, cause: &str) {
+        let mut reported = self.reported.borrow_mut();
+        reported.retain(|_, at| at.elapsed() < REPORT_INTERVAL);
+        if reported.len() < REPORT_COUNT_MAX && !reported.contains_key(cause) {
+            reported.insert(cause.into(), Instant::now());
+            self.log(format_args!("client {peer}: {cause}"));
+        }
+    }
 }
 
 impl Listener {
@@ -168,13 +209,37 @@ impl ListenerBuilder {
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { socket, settings } = self;
         let advertised = settings.advertised.clone();
-        if metadata::split_address(&advertised).is_none() {
+        if survey::split_address(&advertised).is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!("Kafka clients cannot connect to {advertised}"),
             ));
         }
-        let (id, client, security) = (node.id(), node.client_builder(), node.security());
+        let client = node
+            .client_builder()
+            .queue_bytes(QUEUE_SIZE)
+            .append_timeout(APPEND_TIMEOUT);
+        let (id, directory) = (node.id(), node.dir().display().to_string());
+        let (security, topology, notifier) =
+            (node.security(), node.watch_topology(), node.notifier());
+        let broker = move |client: Client| Broker {
+            node: id,
+            cluster: client.cluster().id,
+            directory,
+            settings,
+            security,
+            topology,
+            notifier,
+            reported: RefCell::default(),
+            memory: memory::Budget::default(),
+            connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
+            survey: survey::Survey::default(),
+            refresh_failed_at: Cell::new(None),
+            tails: tails::Tails::new(&client),
+            starts: offsets::Starts::default(),
+            coordinator: group::Coordinator::default(),
+            client,
+        };
         let ((stop, stopped), (report, started)) = (oneshot::channel(), std::sync::mpsc::channel());
         let run = move || -> io::Result<_> {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -182,10 +247,7 @@ impl ListenerBuilder {
                 .build()?;
             let socket = runtime.block_on(async { tokio::net::TcpListener::from_std(socket) })?;
             Ok(move || {
-                LocalSet::new().block_on(
-                    &runtime,
-                    serve(socket, id, client, security, settings, stopped),
-                );
+                LocalSet::new().block_on(&runtime, serve(socket, client, broker, stopped));
                 runtime.shutdown_background();
             })
         };
@@ -220,15 +282,10 @@ impl Drop for Listener {
 
 async fn serve(
     socket: tokio::net::TcpListener,
-    node: NodeId,
     builder: ClientBuilder,
-    security: Security,
-    settings: Settings,
+    broker: impl FnOnce(Client) -> Broker,
     mut stopped: oneshot::Receiver<()>,
 ) {
-    let builder = builder
-        .queue_bytes(QUEUE_SIZE)
-        .append_timeout(APPEND_TIMEOUT);
     let client = loop {
         tokio::select! {
             _ = &mut stopped => return,
@@ -238,20 +295,12 @@ async fn serve(
             },
         }
     };
-    let broker = Rc::new(Broker {
-        node,
-        settings,
-        client: client.clone(),
-        security,
-        decoy_secret: scram::random(),
-        request_memory: Semaphore::new(REQUEST_MEMORY_MAX),
-        metadata: metadata::Cache::default(),
-        coordinator: group::Coordinator::default(),
-    });
+    let broker = Rc::new(broker(client.clone()));
     tokio::select! {
         _ = stopped => {}
         () = accept(&broker, socket) => {}
         () = broker.register() => {}
+        () = broker.run_surveys() => {}
         () = broker.coordinate() => {}
     }
     let _ = timeout(STOP_TIMEOUT, client.close()).await;

@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
+use crate::access::User;
+use crate::memory::{Charge, Owner};
 use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
 use crate::wire::request::Sasl;
 use crate::wire::{Code, text};
@@ -21,6 +23,9 @@ use crate::{Broker, connection};
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The content type of a TLS handshake record. No request is large enough to start with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
+
+const NO_LOGIN: &str = "it did not authenticate; give it a certificate, or use SASL_SSL with SCRAM";
+const NO_GRANTS: &str = "its user has no grants; see `ringwood user grant`";
 
 enum Step {
     Start,
@@ -32,9 +37,10 @@ enum Step {
 /// The authentication state of one connection.
 pub(crate) struct Login {
     pub(crate) peer: IpAddr,
-    /// `None` until it has authenticated. A SASL login takes precedence over a certificate.
-    pub(crate) principal: Option<Rc<Principal>>,
-    /// Cleared when it first has a principal.
+    /// The user and its connection slot, or why the connection is not served. A SASL login takes
+    /// precedence over a certificate.
+    admitted: Result<(User, Charge), &'static str>,
+    /// Cleared when it is first admitted.
     is_pending: Rc<Cell<bool>>,
     step: Step,
 }
@@ -64,7 +70,7 @@ pub(crate) async fn serve(
 ) {
     let login = Login {
         peer,
-        principal: None,
+        admitted: Err(NO_LOGIN),
         is_pending: Rc::clone(&is_pending),
         step: Step::Start,
     };
@@ -98,13 +104,14 @@ impl Login {
                     })
                     .ok()?;
                 self.set_principal(
+                    broker,
                     security.principal(stream.get_ref().1.peer_certificates().unwrap_or_default()),
                 );
                 let (reader, writer) = tokio::io::split(stream);
                 connection::serve(broker, reader, writer, self).await;
             }
             _ if security.accepts_plaintext() => {
-                self.set_principal(Some(Principal::Anonymous));
+                self.set_principal(broker, Some(Principal::Anonymous));
                 let (reader, writer) = stream.split();
                 connection::serve(broker, reader, writer, self).await;
             }
@@ -118,13 +125,39 @@ impl Login {
         Some(())
     }
 
-    fn set_principal(&mut self, principal: Option<Principal>) {
-        self.is_pending
-            .set(self.is_pending.get() && principal.is_none());
-        self.principal = principal.map(Rc::new);
+    fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
+        self.admitted = Err(NO_LOGIN);
+        let Some(user) = principal.map(|it| User::new(it, &broker.security)) else {
+            return;
+        };
+        self.admitted = if !user.has_grants() {
+            Err(NO_GRANTS)
+        } else if broker.connections.free(&user.owner) == 0 {
+            Err("its user has too many connections")
+        } else {
+            self.is_pending.set(false);
+            let slot = broker.connections.charge(&user.owner, 1);
+            Ok((user, slot))
+        };
     }
 
-    pub(crate) fn report(&self, broker: &Broker, cause: &str) {
+    /// Who is charged for its requests; `None` before its login.
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        Some(self.admitted.as_ref().ok()?.0.owner.clone())
+    }
+
+    /// The user, if it has any grant at this moment. Otherwise the connection must be closed.
+    pub(crate) fn user(&self, broker: &Broker) -> Option<&User> {
+        let cause = match &self.admitted {
+            Ok((user, _)) if user.has_grants() => return Some(user),
+            Ok(_) => NO_GRANTS,
+            Err(cause) => cause,
+        };
+        self.report(broker, cause);
+        None
+    }
+
+    fn report(&self, broker: &Broker, cause: &str) {
         broker
             .security
             .report_refusal("Kafka client", self.peer, cause);
@@ -133,7 +166,7 @@ impl Login {
     pub(crate) fn on_sasl(&mut self, broker: &Broker, version: i16, request: Sasl) -> Reply {
         match (request, std::mem::replace(&mut self.step, Step::Done)) {
             (Sasl::Handshake(name), step) => {
-                self.set_principal(None);
+                self.set_principal(broker, None);
                 let code = match MECHANISMS.iter().find(|it| it.name == name) {
                     _ if !matches!(step, Step::Start) => Code::IllegalSaslState.code(),
                     // Version 0 continues outside the Kafka protocol.
@@ -156,7 +189,7 @@ impl Login {
                 Reply::Authenticate(match self.authenticate(broker, step, &message) {
                     Ok(message) => response.with_auth_bytes(Bytes::from(message)),
                     Err(cause) => {
-                        self.set_principal(None);
+                        self.set_principal(broker, None);
                         self.report(broker, cause);
                         response
                             .with_error_code(Code::SaslAuthenticationFailed.code())
@@ -182,7 +215,7 @@ impl Login {
                         .policy()
                         .verifier(user, mechanism.name)
                         .cloned();
-                    known.unwrap_or_else(|| mechanism.decoy(&broker.decoy_secret, user))
+                    known.unwrap_or_else(|| mechanism.decoy(&broker.security.decoy_secret(), user))
                 };
                 let challenge = Challenge::new(mechanism, message, &scram::nonce(), verifier_of)
                     .ok_or("the SCRAM message is malformed")?;
@@ -194,8 +227,11 @@ impl Login {
                 let reply = challenge
                     .verify(message)
                     .ok_or("wrong user name or password")?;
-                self.set_principal(Some(Principal::User(challenge.user)));
-                Ok(reply)
+                self.set_principal(broker, Some(Principal::User(challenge.user)));
+                self.admitted
+                    .as_ref()
+                    .map(|_| reply)
+                    .map_err(|cause| *cause)
             }
             Step::Start | Step::Done => Err("no SASL exchange is in progress"),
         }

@@ -1,21 +1,32 @@
 //! Produce and InitProducerId. A producer's id, epoch and sequence go to the log unchanged, so a retry
 //! is recognised by any listener and under any leader.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{InitProducerIdResponse, ProduceResponse};
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, GROUP_COUNT_MAX};
+use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, GROUP_COUNT_MAX, PRODUCER_WINDOW};
 use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason, PendingBatch};
 use ringwood_net::clock;
+use ringwood_net::security::Right;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::timeout;
 
-use crate::Broker;
-use crate::metadata::log_name;
-use crate::wire::request::ByPartition;
+use crate::access::User;
+use crate::memory::Owner;
+use crate::names::log_name;
+use crate::settings::Rules;
+use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, status, text};
+use crate::{APPEND_TIMEOUT, Broker};
 
 /// Kafka's sequences wrap here, and the log's do not.
 const SEQUENCE_PERIOD: u64 = 1 << 31;
@@ -27,17 +38,36 @@ const RECORD_PREFIX_SIZE: usize = 4;
 /// The state of one connection.
 #[derive(Default)]
 pub(crate) struct Producer {
-    /// A recent sequence for each log, producer and epoch.
-    sequences: BTreeMap<(GroupId, u64, u32), (u64, Instant)>,
+    /// By log, producer id and epoch.
+    streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
 
-/// The appends of one batch, with their record counts.
-type Parts = Vec<(PendingBatch, u64)>;
+/// The batches that an idempotent producer sends to one log.
+struct Stream {
+    /// A recent full sequence, and when the log reported it.
+    near: Cell<Option<(u64, Instant)>>,
+    /// One permit per append whose reply is unsent. The log recognises a retry of only so many.
+    window: Arc<Semaphore>,
+    /// The lowest sequence that has failed and that the client will send again.
+    failed: Cell<Option<u64>>,
+}
+
+/// A batch that is on its way.
+struct InFlight {
+    log: String,
+    /// For an idempotent producer: its stream, and the batch's sequence.
+    sequenced: Option<(Rc<Stream>, u64)>,
+    count: u64,
+    append_time: Option<i64>,
+    offset: JoinHandle<Result<Option<u64>, AppendError>>,
+}
 
 /// A request whose batches are on their way.
 pub(crate) struct Submitted {
-    wants_reply: bool,
-    topics: ByPartition<Result<Parts, Error>>,
+    pub(crate) wants_reply: bool,
+    /// To be held until the reply is sent.
+    pub(crate) window: Vec<OwnedSemaphorePermit>,
+    topics: ByPartition<Result<InFlight, Error>, TopicRef>,
 }
 
 pub(crate) fn init_producer(is_transactional: bool) -> InitProducerIdResponse {
@@ -59,40 +89,60 @@ fn widen(sequence: u32, near: u64) -> u64 {
     periods * SEQUENCE_PERIOD + u64::from(sequence)
 }
 
-/// How many messages fit in one append. Stored records are a little larger than Kafka's, so a full
-/// batch of small ones needs two appends. A retry is split at the same places.
-fn fitting_count(messages: &[Message]) -> usize {
-    let mut size = 0;
-    let fits = |message: &&Message| {
-        size += RECORD_PREFIX_SIZE + message.size();
-        size <= APPEND_PAYLOAD_SIZE_MAX
-    };
-    messages.iter().take_while(fits).count().max(1)
+/// Splits messages into appends. Stored records are a little larger than Kafka's, so a full batch of
+/// small ones needs two. A retry is split at the same places.
+fn split(mut messages: Vec<Message>) -> Vec<Vec<Message>> {
+    let mut parts = Vec::new();
+    while !messages.is_empty() {
+        let mut size = 0;
+        let fits = |message: &&Message| {
+            size += RECORD_PREFIX_SIZE + message.size();
+            size <= APPEND_PAYLOAD_SIZE_MAX
+        };
+        let rest = messages.split_off(messages.iter().take_while(fits).count().max(1));
+        parts.push(std::mem::replace(&mut messages, rest));
+    }
+    parts
+}
+
+fn no_quorum() -> Error {
+    Error::new(Code::NotLeaderOrFollower, "the partition has no quorum")
 }
 
 impl Producer {
     pub(crate) async fn submit(
         &mut self,
         broker: &Broker,
-        acks: i16,
-        topics: ByPartition<Bytes>,
+        user: &User,
+        request: Produce,
     ) -> Submitted {
-        broker.expect_logs(&topics).await;
         let mut submitted = Submitted {
-            wants_reply: acks != 0,
+            wants_reply: request.acks != 0,
+            window: Vec::new(),
             topics: Vec::new(),
         };
-        for (topic, partitions) in topics {
-            let mut results = Vec::new();
+        for (topic, partitions) in request.topics {
+            let target = async {
+                let name = broker.resolve(&topic).await?;
+                user.check_topic(Right::Append, &name)?;
+                if !(-1..=1).contains(&request.acks) {
+                    return Err(Code::InvalidRequiredAcks);
+                }
+                broker
+                    .expect_named(partitions.iter().map(|it| log_name(&name, it.0)))
+                    .await;
+                Ok((broker.rules(&name).await, name))
+            };
+            let (target, mut results) = (target.await, Vec::new());
             for (index, records) in partitions {
-                results.push(match acks {
-                    -1..=1 => (
-                        index,
-                        self.submit_batch(broker, &log_name(&topic, index), records)
-                            .await,
-                    ),
-                    _ => (index, Err(Code::InvalidRequiredAcks.into())),
-                });
+                let result = match &target {
+                    Ok((rules, name)) => {
+                        let (log, window) = (log_name(name, index), &mut submitted.window);
+                        self.submit_batch(broker, log, rules, records, window).await
+                    }
+                    Err(code) => Err((*code).into()),
+                };
+                results.push((index, result));
                 tokio::task::coop::consume_budget().await;
             }
             submitted.topics.push((topic, results));
@@ -103,97 +153,248 @@ impl Producer {
     async fn submit_batch(
         &mut self,
         broker: &Broker,
-        log: &str,
+        log: String,
+        rules: &Rules,
         records: Bytes,
-    ) -> Result<Parts, Error> {
+        window: &mut Vec<OwnedSemaphorePermit>,
+    ) -> Result<InFlight, Error> {
         let group = broker
             .client
-            .log_id(log)
+            .log_id(&log)
             .ok_or(Code::UnknownTopicOrPartition)?;
-        let batch::Produced {
-            producer,
-            mut messages,
-        } = batch::decode(records)?;
-        let mut sequence = 0;
-        if let Some((id, epoch, short)) = producer {
-            let key = (group, id, epoch);
-            if self
-                .sequences
-                .get(&key)
-                .is_none_or(|(_, at)| at.elapsed() > SEQUENCE_CACHE_TIME)
-            {
-                let next = match broker.client.next_sequence(log, id, epoch).await {
-                    Err(AppendError::UnknownProducer) => 0,
-                    result => result.map_err(error_of)?,
-                };
-                if self.sequences.len() > GROUP_COUNT_MAX {
-                    self.sequences.clear();
+        rules.check_size(records.len())?;
+        let header = batch::check(records)?;
+        let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
+        let stream = header
+            .producer
+            .map(|it| (self.stream(group, it.id, it.epoch), it));
+        // Everything that can wait comes before the records are decompressed.
+        let prepare = async {
+            let mut sequenced = None;
+            if let Some((stream, producer)) = stream {
+                let sequence = stream.full_sequence(broker, &log, producer).await?;
+                sequenced = Some((stream, sequence));
+            }
+            let is_oldest = sequenced
+                .as_ref()
+                .is_some_and(|(stream, sequence)| stream.is_oldest(*sequence));
+            let permits = match &sequenced {
+                Some((stream, _)) => Arc::clone(&stream.window).acquire_many_owned(2).await.ok(),
+                None => None,
+            };
+            pool.admit(&owner).await;
+            Ok((sequenced, is_oldest, permits))
+        };
+        let prepared = match broker.is_leaderless(&log) {
+            true => None,
+            false => {
+                broker
+                    .unless_leaderless(&log, timeout(APPEND_TIMEOUT, prepare))
+                    .await
+            }
+        };
+        let prepared = prepared
+            .ok_or_else(no_quorum)
+            .and_then(|it| it.unwrap_or(Err(Code::RequestTimedOut.into())));
+        let (sequenced, is_oldest, permits) = prepared.inspect_err(|_| {
+            if let Some(producer) = header.producer {
+                self.stream(group, producer.id, producer.epoch)
+                    .on_refused(producer.sequence);
+            }
+        })?;
+
+        let mut messages = header.messages()?;
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |it| it.as_millis() as i64);
+        let append_time = rules.apply_times(&mut messages, now)?;
+        let charge = pool.charge(&owner, messages.iter().map(Message::size).sum());
+        let (mut appends, mut count) = (Vec::new(), 0);
+        for part in split(messages) {
+            let size = part.len() as u64;
+            let mut batch = Batch::new(part);
+            if let Some((producer, (_, sequence))) = header.producer.zip(sequenced.as_ref()) {
+                batch = batch.sequenced(producer.id, producer.epoch, sequence + count);
+                // A producer that the log does not know may start at any sequence, as in Kafka. Only
+                // its oldest batch may, or a later one could overtake it.
+                if is_oldest && count == 0 && *sequence > 0 {
+                    batch = batch.start_anywhere();
                 }
-                self.sequences.insert(key, (next, Instant::now()));
             }
-            sequence = widen(short, self.sequences[&key].0);
+            appends.push((broker.client.enqueue_batch(&log, batch).await, count));
+            count += size;
         }
-        let mut parts = Vec::new();
-        while !messages.is_empty() {
-            let rest = messages.split_off(fitting_count(&messages));
-            let count = messages.len() as u64;
-            let mut batch = Batch::new(std::mem::replace(&mut messages, rest));
-            if let Some((id, epoch, _)) = producer {
-                batch = batch.sequenced(id, epoch, sequence);
-            }
-            sequence = sequence.saturating_add(count);
-            parts.push((broker.client.enqueue_batch(log, batch).await, count));
+        window.extend(permits.and_then(|mut it| it.split(appends.len().min(2))));
+        // A task of its own frees the memory at the commit, also if the client reads no replies.
+        let offset = spawn_local(async move {
+            let _charge = charge;
+            first_offset(appends, append_time.is_some()).await
+        });
+        Ok(InFlight {
+            log,
+            sequenced,
+            count,
+            append_time,
+            offset,
+        })
+    }
+
+    fn stream(&mut self, group: GroupId, id: u64, epoch: u32) -> Rc<Stream> {
+        if self.streams.len() > GROUP_COUNT_MAX {
+            self.streams.clear();
         }
-        Ok(parts)
+        let stream = self.streams.entry((group, id, epoch)).or_insert_with(|| {
+            Rc::new(Stream {
+                near: Cell::new(None),
+                window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
+                failed: Cell::new(None),
+            })
+        });
+        Rc::clone(stream)
+    }
+}
+
+impl Stream {
+    async fn full_sequence(
+        &self,
+        broker: &Broker,
+        log: &str,
+        producer: batch::Producer,
+    ) -> Result<u64, Error> {
+        if let Some((near, at)) = self.near.get()
+            && at.elapsed() < SEQUENCE_CACHE_TIME
+        {
+            return Ok(widen(producer.sequence, near));
+        }
+        let next = match broker
+            .client
+            .next_sequence(log, producer.id, producer.epoch)
+            .await
+        {
+            Err(AppendError::UnknownProducer) => producer.sequence.into(),
+            result => result.map_err(error_of)?,
+        };
+        self.near.set(Some((next, Instant::now())));
+        Ok(widen(producer.sequence, next))
+    }
+
+    fn follows_failure(&self, sequence: u64) -> bool {
+        self.failed.get().is_some_and(|failed| failed < sequence)
+    }
+
+    /// Whether all earlier batches that this connection has seen are committed.
+    fn is_oldest(&self, sequence: u64) -> bool {
+        self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence)
+    }
+
+    fn on_refused(&self, sequence: u32) {
+        self.on_failure(widen(sequence, self.near.get().map_or(0, |it| it.0)));
+    }
+
+    fn on_failure(&self, sequence: u64) {
+        if !self.follows_failure(sequence) {
+            self.failed.set(Some(sequence));
+        }
+    }
+
+    /// A gap behind a failed batch closes when the client retries both. Clients treat a gap as fatal
+    /// or start a new epoch, so it is reported as a failure that they retry.
+    fn settle<T>(&self, sequence: u64, result: Result<T, Error>) -> Result<T, Error> {
+        let Err(error) = result else {
+            self.failed
+                .set(self.failed.get().filter(|failed| *failed > sequence));
+            return result;
+        };
+        let error = match error.0 {
+            Code::OutOfOrderSequenceNumber if !self.follows_failure(sequence) => error,
+            Code::OutOfOrderSequenceNumber | Code::UnknownProducerId => Error::new(
+                Code::NotEnoughReplicas,
+                "an earlier batch has to be sent again first",
+            ),
+            _ => error,
+        };
+        if error.0.is_retriable() {
+            self.on_failure(sequence);
+        }
+        Err(error)
+    }
+}
+
+/// The offset of the batch's first record, or `None` if its appends are not known to be adjacent.
+/// Each append comes with the number of records before it.
+async fn first_offset(
+    appends: Vec<(PendingBatch, u64)>,
+    is_stamped: bool,
+) -> Result<Option<u64>, AppendError> {
+    let (mut starts, last) = (Vec::new(), appends.len() - 1);
+    for (at, (pending, before)) in appends.into_iter().enumerate() {
+        starts.push(match pending.await {
+            Ok(committed) => committed.offset.checked_sub(before),
+            // The retry of a committed batch, which has been stamped with a later time.
+            Err(AppendError::SequenceConflict) if is_stamped => None,
+            // It is stored if the next append is.
+            Err(AppendError::SequenceTooOld) if at < last => None,
+            Err(error) => return Err(error),
+        });
+    }
+    starts.dedup();
+    Ok(if let [offset] = starts[..] {
+        offset
+    } else {
+        None
+    })
+}
+
+impl InFlight {
+    async fn finish(self, broker: &Broker) -> Result<PartitionProduceResponse, Error> {
+        let result = match broker.unless_leaderless(&self.log, self.offset).await {
+            Some(Ok(result)) => result.map_err(error_of),
+            _ => Err(Error::new(
+                Code::NotEnoughReplicasAfterAppend,
+                "the partition has lost its quorum; the batch may still be stored",
+            )),
+        };
+        let offset = match &self.sequenced {
+            Some((stream, sequence)) => stream.settle(*sequence, result)?,
+            None => result?,
+        };
+        let response = PartitionProduceResponse::default();
+        let Some(offset) = offset else {
+            return Ok(response.with_base_offset(-1));
+        };
+        let start = broker.start_offset(&self.log, offset + self.count).await;
+        Ok(response
+            .with_base_offset(offset.cast_signed())
+            .with_log_append_time_ms(self.append_time.unwrap_or(-1))
+            .with_log_start_offset(start.map_or(-1, u64::cast_signed)))
     }
 }
 
 impl Submitted {
-    /// The reply, if one is wanted, and whether the connection may stay open. After a timeout it may
-    /// not: the following batches would be out of order, which clients treat as fatal.
-    pub(crate) async fn finish(self) -> (Option<ProduceResponse>, bool) {
-        let (mut response, mut stays_open) = (ProduceResponse::default(), true);
-        for (name, partitions) in self.topics {
-            let mut topic = TopicProduceResponse::default().with_name(text(&name));
-            for (index, parts) in partitions {
-                let result = async { first_offset(parts?).await }.await;
-                stays_open &= !result
-                    .as_ref()
-                    .is_err_and(|it| !self.wants_reply || it.0 == Code::RequestTimedOut);
-                let mut partition = PartitionProduceResponse::default().with_index(index);
-                (partition.error_code, partition.error_message) = status(&result);
-                topic
-                    .partition_responses
-                    .push(partition.with_base_offset(result.unwrap_or(-1)));
-            }
-            response.responses.push(topic);
-        }
-        (self.wants_reply.then_some(response), stays_open)
-    }
-}
-
-/// The offset of the batch's first record, or -1 if its parts are not known to be adjacent.
-async fn first_offset(parts: Parts) -> Result<i64, Error> {
-    let (mut starts, mut before) = (Vec::new(), 0);
-    for (pending, count) in parts {
-        starts.push(match pending.await {
-            Ok(committed) => committed.offset.checked_sub(before),
-            // It is stored, but the log no longer remembers where.
-            Err(AppendError::SequenceTooOld) => None,
-            Err(error) => return Err(error_of(error)),
+    pub(crate) async fn finish(self, broker: &Broker) -> ProduceResponse {
+        let partition = async |(index, batch): (i32, Result<InFlight, Error>)| {
+            let result = async { batch?.finish(broker).await }.await;
+            let (error_code, error_message) = status(&result);
+            result
+                .unwrap_or_else(|_| PartitionProduceResponse::default().with_base_offset(-1))
+                .with_index(index)
+                .with_error_code(error_code)
+                .with_error_message(error_message)
+        };
+        let topics = self.topics.into_iter().map(async |(topic, batches)| {
+            let (name, id) = topic.fields();
+            let response = TopicProduceResponse::default()
+                .with_name(text(name))
+                .with_topic_id(id);
+            response.with_partition_responses(join_all(batches.into_iter().map(partition)).await)
         });
-        before += count;
-    }
-    starts.dedup();
-    match starts[..] {
-        [Some(offset)] => Ok(offset.cast_signed()),
-        [None] => Err(Code::DuplicateSequenceNumber.into()),
-        _ => Ok(-1),
+        ProduceResponse::default().with_responses(join_all(topics).await)
     }
 }
 
 fn error_of(error: AppendError) -> Error {
     let code = match error {
+        // A batch that is too old may never have been stored, so it is not reported as a duplicate.
         AppendError::SequenceGap { .. }
         | AppendError::SequenceConflict
         | AppendError::SequenceTooOld => Code::OutOfOrderSequenceNumber,
@@ -202,6 +403,7 @@ fn error_of(error: AppendError) -> Error {
         AppendError::StaleToken { .. } | AppendError::NotUpgraded => Code::PolicyViolation,
         AppendError::NotCommitted(NotCommittedReason::UnknownLog) => Code::UnknownTopicOrPartition,
         AppendError::NotCommitted(NotCommittedReason::Malformed) => Code::InvalidRecord,
+        AppendError::NotCommitted(NotCommittedReason::DiskFull) => Code::KafkaStorageError,
         _ => Code::RequestTimedOut,
     };
     Error::new(code, error)

@@ -1,29 +1,35 @@
-//! Creates, grows and deletes topics, and deletes records. Each change to a topic is atomic.
+//! Creates, grows and deletes topics. Each change to a topic is atomic.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
 
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
-use kafka_protocol::messages::delete_records_response::{
-    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+use kafka_protocol::messages::create_topics_response::{
+    CreatableTopicConfigs, CreatableTopicResult,
 };
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
-    CreatePartitionsResponse, CreateTopicsResponse, DeleteRecordsResponse, DeleteTopicsResponse,
+    CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
-use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
+use ringwood_core::topology::Level;
 use ringwood_net::client::CatalogError;
-use ringwood_net::client::admin::{Change, Check, LogOptions, LogView, Overview};
+use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::security::Right;
+use tokio::time::timeout;
 
 use crate::access::User;
-use crate::metadata::{check_topic, log_name};
-use crate::wire::request::{ByPartition, NewTopic};
-use crate::wire::{Code, Error, code, status, text};
-use crate::{Broker, configs, fetch};
+use crate::configs::topic_entries;
+use crate::names::{check_topic, log_name};
+use crate::settings::{self, Settings};
+use crate::wire::request::{NewTopic, TopicRef};
+use crate::wire::{Code, Error, status, text};
+use crate::{Broker, CATALOG_TIMEOUT};
 
-/// In requests: use the broker's default, or the end of the log.
+/// In requests: use the broker's default.
 const DEFAULT: i16 = -1;
+/// The fewest replicas that survive the loss of one.
+const FAULT_TOLERANT_COUNT: usize = 3;
 
 impl From<CatalogError> for Error {
     fn from(error: CatalogError) -> Self {
@@ -33,88 +39,76 @@ impl From<CatalogError> for Error {
         let code = match refusal.check {
             Check::Duplicate => Code::TopicAlreadyExists,
             Check::NotFound => Code::UnknownTopicOrPartition,
-            Check::TooFewNodes | Check::Invalid => Code::InvalidReplicationFactor,
+            Check::TooFewNodes => Code::InvalidReplicationFactor,
             Check::Denied => Code::TopicAuthorizationFailed,
             Check::Limit => Code::InvalidPartitions,
             _ => Code::PolicyViolation,
         };
-        Self::new(code, refusal.reason)
+        Self::new(code, format!("{}; {}", refusal.reason, refusal.fix))
     }
 }
 
-/// A topic has the settings of its first partition.
-pub(crate) fn first_partition<'a>(
-    overview: &'a Overview,
-    topic: &str,
-) -> Result<&'a LogView, Code> {
-    let name = log_name(topic, 0);
-    overview
-        .logs
-        .iter()
-        .find(|log| log.name == name)
-        .ok_or(Code::UnknownTopicOrPartition)
+/// The logs of these new partitions of a topic.
+fn new_logs(topic: &NewTopic, partitions: Range<i32>) -> Result<Vec<String>, Error> {
+    if topic.has_assignments {
+        return Err(Error::new(
+            Code::InvalidReplicaAssignment,
+            "Ringwood places replicas itself",
+        ));
+    }
+    if partitions.is_empty() || partitions.end as usize > GROUP_COUNT_MAX {
+        let rule = format!(
+            "the partition count must be {} to {GROUP_COUNT_MAX}",
+            partitions.start + 1
+        );
+        return Err(Error::new(Code::InvalidPartitions, rule));
+    }
+    Ok(partitions
+        .map(|index| log_name(&topic.name, index))
+        .collect())
+}
+
+/// Keeps one entry per topic, and says whether the request repeats it.
+fn by_name(topics: Vec<NewTopic>) -> impl Iterator<Item = (NewTopic, Result<(), Error>)> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for topic in &topics {
+        *counts.entry(topic.name.clone()).or_default() += 1;
+    }
+    topics.into_iter().filter_map(move |topic| {
+        let repeated = Error::new(Code::InvalidRequest, "the request names the topic twice");
+        let is_single = counts.remove(&topic.name)? == 1;
+        Some((topic, is_single.then_some(()).ok_or(repeated)))
+    })
 }
 
 impl Broker {
+    /// Returns once this listener sees the change.
     pub(crate) async fn change(
         &self,
         user: &User,
-        change: Change,
+        change: &Change,
         is_dry_run: bool,
     ) -> Result<(), Error> {
-        match is_dry_run {
-            true => drop(self.client.plan(&change).await?),
-            false => drop(
-                self.client
-                    .on_behalf_of(&user.principal)
-                    .apply(&change)
-                    .await?,
-            ),
+        if is_dry_run {
+            return Ok(self.client.plan(change).await.map(drop)?);
         }
+        let revision = self
+            .client
+            .on_behalf_of(&user.principal)
+            .apply(change)
+            .await?
+            .revision;
+        let mut updates = self.topology.clone();
+        let _ = timeout(
+            CATALOG_TIMEOUT,
+            updates.wait_for(|it| it.revision >= revision),
+        )
+        .await;
         Ok(())
     }
 
-    pub(crate) fn existing_logs(&self, topic: &str) -> Result<Vec<String>, Code> {
-        Some(self.logs_of(topic))
-            .filter(|logs| !logs.is_empty())
-            .ok_or(Code::UnknownTopicOrPartition)
-    }
-
-    async fn create(
-        &self,
-        user: &User,
-        topic: &NewTopic,
-        partitions: Range<i32>,
-        options: LogOptions,
-        is_dry_run: bool,
-    ) -> Result<(), Error> {
-        check_topic(&topic.name)?;
-        if topic.has_assignments {
-            return Err(Error::new(
-                Code::InvalidReplicaAssignment,
-                "Ringwood places replicas itself",
-            ));
-        }
-        if partitions.is_empty() || partitions.end as usize > GROUP_COUNT_MAX {
-            return Err(Error::new(
-                Code::InvalidPartitions,
-                format!(
-                    "the partition count must be {} to {GROUP_COUNT_MAX}",
-                    partitions.start + 1
-                ),
-            ));
-        }
-        self.change(
-            user,
-            Change::CreateLogs(
-                partitions
-                    .map(|index| log_name(&topic.name, index))
-                    .collect(),
-                options,
-            ),
-            is_dry_run,
-        )
-        .await
+    pub(crate) fn default_replicas(&self) -> usize {
+        self.topology().nodes.len().min(FAULT_TOLERANT_COUNT)
     }
 
     pub(crate) async fn create_topics(
@@ -124,35 +118,88 @@ impl Broker {
         is_dry_run: bool,
     ) -> CreateTopicsResponse {
         let mut response = CreateTopicsResponse::default();
-        for topic in topics {
-            let count = if topic.partitions == i32::from(DEFAULT) {
-                self.settings.partitions.into()
-            } else {
-                topic.partitions
+        for (topic, unique) in by_name(topics) {
+            let created = match unique {
+                Ok(()) => self.create_topic(user, &topic, is_dry_run).await,
+                Err(error) => Err(error),
             };
-            let options = match topic.replicas {
-                DEFAULT => LogOptions::default(),
-                replicas => LogOptions::default().replicas(replicas.try_into().unwrap_or(0)),
-            };
-            let created = async {
-                self.create(
-                    user,
-                    &topic,
-                    0..count,
-                    configs::apply(options, &topic.settings)?,
-                    is_dry_run,
-                )
-                .await
-            };
-            let mut result = CreatableTopicResult::default().with_name(text(&topic.name));
-            (result.error_code, result.error_message) = status(&created.await);
+            let (error_code, error_message) = status(&created);
+            let result = created.unwrap_or_default().with_name(text(&topic.name));
             response.topics.push(
                 result
-                    .with_num_partitions(count)
-                    .with_replication_factor(topic.replicas),
+                    .with_error_code(error_code)
+                    .with_error_message(error_message),
             );
         }
         response
+    }
+
+    async fn create_topic(
+        &self,
+        user: &User,
+        topic: &NewTopic,
+        is_dry_run: bool,
+    ) -> Result<CreatableTopicResult, Error> {
+        user.check_topic(Right::Admin, &topic.name)?;
+        check_topic(&topic.name)?;
+        let count = match topic.partitions == i32::from(DEFAULT) {
+            true => self.settings.partitions.into(),
+            false => topic.partitions,
+        };
+        let logs = new_logs(topic, 0..count)?;
+        if self.topology().level < Level::V2 && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
+            let cause = "a name of this length needs `ringwood cluster upgrade`";
+            return Err(Error::new(Code::InvalidTopicException, cause));
+        }
+        let (none, settings) = (
+            Settings::new(),
+            self.edit_settings(Settings::new(), &topic.settings)?,
+        );
+        let (options, replicas) = (
+            settings::log_options(&none, &settings),
+            self.replicas(topic.replicas)?,
+        );
+        let change = Change::CreateLogs(
+            logs,
+            replicas.map_or(options, |count| options.replicas(count)),
+        );
+        let change = self.with_settings(change, &none, &settings);
+        self.change(user, &change, is_dry_run).await?;
+
+        let created = self
+            .partition(&topic.name, 0)
+            .await
+            .ok()
+            .filter(|_| !is_dry_run);
+        let replicas = created
+            .map(|it| it.voters.len())
+            .or(replicas)
+            .unwrap_or(self.default_replicas());
+        let configs = topic_entries(&settings, replicas).into_iter().map(|it| {
+            CreatableTopicConfigs::default()
+                .with_name(it.name)
+                .with_value(it.value)
+                .with_config_source(it.config_source)
+        });
+        Ok(CreatableTopicResult::default()
+            .with_topic_id(self.topic_id(&topic.name))
+            .with_num_partitions(count)
+            .with_replication_factor(replicas as i16)
+            .with_configs(Some(configs.collect())))
+    }
+
+    /// The replicas for a replication factor; `None` for the default. In Raft, two replicas need both
+    /// nodes, so they become three where there are three nodes.
+    fn replicas(&self, factor: i16) -> Result<Option<usize>, Error> {
+        match usize::try_from(factor) {
+            Err(_) if factor == DEFAULT => Ok(None),
+            Ok(2) => Ok(Some(self.default_replicas().max(2))),
+            Ok(count @ 1..=VOTER_COUNT_MAX) => Ok(Some(count)),
+            _ => Err(Error::new(
+                Code::InvalidReplicationFactor,
+                format!("the replication factor must be 1 to {VOTER_COUNT_MAX}"),
+            )),
+        }
     }
 
     pub(crate) async fn create_partitions(
@@ -161,29 +208,24 @@ impl Broker {
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     ) -> CreatePartitionsResponse {
-        let (overview, ()) = tokio::join!(self.client.overview(), self.refresh());
+        self.refresh().await;
         let mut response = CreatePartitionsResponse::default();
-        for topic in topics {
+        for (topic, unique) in by_name(topics) {
             let grown = async {
-                let first = first_partition(overview.as_ref().map_err(Clone::clone)?, &topic.name)?;
-                let mut options = LogOptions::default();
+                unique?;
+                user.check_topic(Right::Admin, &topic.name)?;
+                let first = self.partition(&topic.name, 0).await?;
+                let logs = new_logs(
+                    &topic,
+                    self.logs_of(&topic.name)?.len() as i32..topic.partitions,
+                )?;
+                let mut options = settings::log_options(&Settings::new(), &settings::of(&first));
                 // Otherwise the new partitions would not grow with the cluster, as the first will.
-                if first.wanted_replicas <= Some(first.voters.len()) {
+                if first.wanted.map(usize::from) <= Some(first.voters.len()) {
                     options = options.replicas(first.voters.len());
                 }
-                if let Some(limits) = first.retention {
-                    options = options
-                        .retain_size(limits.bytes)
-                        .retain_for(limits.seconds.map(Duration::from_secs));
-                }
-                self.create(
-                    user,
-                    &topic,
-                    self.logs_of(&topic.name).len() as i32..topic.partitions,
-                    options,
-                    is_dry_run,
-                )
-                .await
+                self.change(user, &Change::CreateLogs(logs, options), is_dry_run)
+                    .await
             };
             let mut result = CreatePartitionsTopicResult::default().with_name(text(&topic.name));
             (result.error_code, result.error_message) = status(&grown.await);
@@ -195,47 +237,25 @@ impl Broker {
     pub(crate) async fn delete_topics(
         &self,
         user: &User,
-        names: Vec<String>,
+        topics: Vec<TopicRef>,
     ) -> DeleteTopicsResponse {
         self.refresh().await;
         let mut response = DeleteTopicsResponse::default();
-        for name in names {
+        for topic in topics {
+            let (name, id) = topic.fields();
+            let mut result = DeletableTopicResult::default()
+                .with_name(id.is_nil().then(|| text(name)))
+                .with_topic_id(id);
             let deleted = async {
-                self.change(user, Change::DeleteLogs(self.existing_logs(&name)?), false)
+                let name = self.resolve(&topic).await?;
+                user.check_topic(Right::Admin, &name)?;
+                (result.name, result.topic_id) = (Some(text(&name)), self.topic_id(&name));
+                self.change(user, &Change::DeleteLogs(self.logs_of(&name)?), false)
                     .await
             };
-            let mut result = DeletableTopicResult::default().with_name(Some(text(&name)));
-            (result.error_code, result.error_message) = status(&deleted.await);
+            let deleted = deleted.await;
+            (result.error_code, result.error_message) = status(&deleted);
             response.responses.push(result);
-        }
-        response
-    }
-
-    pub(crate) async fn delete_records(&self, topics: ByPartition<i64>) -> DeleteRecordsResponse {
-        self.expect_logs(&topics).await;
-        let mut response = DeleteRecordsResponse::default();
-        for (name, partitions) in topics {
-            let mut topic = DeleteRecordsTopicResult::default().with_name(text(&name));
-            for (index, offset) in partitions {
-                let log = log_name(&name, index);
-                let trim = async {
-                    // Any other negative offset becomes one past the end, and is refused.
-                    let before = if offset == i64::from(DEFAULT) {
-                        self.client.end_offset(&log).await?
-                    } else {
-                        offset.cast_unsigned()
-                    };
-                    self.client.trim(&log, before).await
-                };
-                let first = trim.await.map_err(fetch::code_of);
-                let result = DeleteRecordsPartitionResult::default()
-                    .with_partition_index(index)
-                    .with_error_code(code(&first));
-                topic
-                    .partitions
-                    .push(result.with_low_watermark(first.map_or(-1, u64::cast_signed)));
-            }
-            response.topics.push(topic);
         }
         response
     }

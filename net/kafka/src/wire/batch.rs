@@ -18,18 +18,39 @@ const LENGTH_END: usize = 12;
 pub(super) const CHECKSUM_END: usize = 21;
 pub(super) const HEADER_SIZE: usize = 61;
 const CODEC_MASK: i16 = 0b111;
+const APPEND_TIME_FLAG: i16 = 0b1000;
+/// The varint before a record.
+const LENGTH_SIZE_MAX: usize = 4;
 /// The transactional and control flags.
 const TRANSACTION_MASK: i16 = 0b11_0000;
 /// What a header counts against [`HEADERS_SIZE_MAX`], beside its name and value.
 const HEADER_COST: usize = 8;
 const NO_TIMESTAMP: i64 = -1;
 
-/// A produced batch. It has at least one message, and each is within the log's limits.
-#[derive(Debug, PartialEq, Eq)]
+/// A produced batch whose header is valid.
+#[derive(Debug)]
 pub(crate) struct Produced {
-    /// The id, epoch and first sequence of an idempotent producer.
-    pub(crate) producer: Option<(u64, u32, u32)>,
-    pub(crate) messages: Vec<Message>,
+    pub(crate) producer: Option<Producer>,
+    codec: i16,
+    base_time: i64,
+    count: i32,
+    records: Bytes,
+}
+
+/// An idempotent producer, and the sequence of its batch's first record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Producer {
+    pub(crate) id: u64,
+    pub(crate) epoch: u32,
+    pub(crate) sequence: u32,
+}
+
+/// The size up to which records are encoded.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    pub(crate) size: usize,
+    /// The first record is included whatever its size.
+    pub(crate) needs_one: bool,
 }
 
 fn invalid() -> Error {
@@ -39,7 +60,7 @@ fn invalid() -> Error {
     )
 }
 
-pub(crate) fn decode(bytes: Bytes) -> Result<Produced, Error> {
+pub(crate) fn check(bytes: Bytes) -> Result<Produced, Error> {
     let (size, mut r) = (bytes.len(), Reader::new(bytes));
     let mut prefix = || Some((r.i64()?, r.i32()?, r.i32()?, r.i8()?, r.i32()?));
     let (_offset, length, _leader_epoch, magic, checksum) = prefix().ok_or_else(invalid)?;
@@ -58,11 +79,11 @@ pub(crate) fn decode(bytes: Bytes) -> Result<Produced, Error> {
             "the batch does not match its checksum",
         ));
     }
-    decode_checked(r.bytes)
+    read_header(r.bytes)
 }
 
-/// Decodes the part of a batch that its checksum covers.
-pub(super) fn decode_checked(bytes: Bytes) -> Result<Produced, Error> {
+/// Starts at the part of a batch that its checksum covers.
+pub(super) fn read_header(bytes: Bytes) -> Result<Produced, Error> {
     let mut r = Reader::new(bytes);
     let mut header = || {
         Some((
@@ -90,23 +111,37 @@ pub(super) fn decode_checked(bytes: Bytes) -> Result<Produced, Error> {
             "a batch holds at most 65,536 records",
         ));
     }
-    let mut r = Reader::new(decompress(attributes & CODEC_MASK, r.bytes)?);
-    let messages: Option<Vec<Message>> = (0..count)
-        .map(|_| decode_record(&mut r, base_time))
-        .collect();
-    let messages = messages
-        .filter(|_| r.bytes.is_empty())
-        .ok_or_else(invalid)?;
-    if !messages.iter().all(fits) {
-        return Err(Error::new(
-            Code::MessageTooLarge,
-            "a record holds at most 1 MiB, with a key and headers of 64 KiB each",
-        ));
-    }
     Ok(Produced {
-        producer: (id >= 0).then_some((id as u64, epoch as u32, sequence as u32)),
-        messages,
+        producer: (id >= 0).then_some(Producer {
+            id: id as u64,
+            epoch: epoch as u32,
+            sequence: sequence as u32,
+        }),
+        codec: attributes & CODEC_MASK,
+        base_time,
+        count,
+        records: r.bytes,
     })
+}
+
+impl Produced {
+    /// At least one message, each within the log's limits.
+    pub(crate) fn messages(&self) -> Result<Vec<Message>, Error> {
+        let mut r = Reader::new(decompress(self.codec, self.records.clone())?);
+        let messages: Option<Vec<Message>> = (0..self.count)
+            .map(|_| decode_record(&mut r, self.base_time))
+            .collect();
+        let messages = messages
+            .filter(|_| r.bytes.is_empty())
+            .ok_or_else(invalid)?;
+        if !messages.iter().all(fits) {
+            return Err(Error::new(
+                Code::MessageTooLarge,
+                "a record holds at most 1 MiB, with a key and headers of 64 KiB each",
+            ));
+        }
+        Ok(messages)
+    }
 }
 
 fn fits(message: &Message) -> bool {
@@ -139,29 +174,46 @@ fn decode_record(r: &mut Reader, base_time: i64) -> Option<Message> {
     (r.bytes.len() == left_after).then_some(message)
 }
 
-/// Appends an uncompressed batch of as many messages as keep `out` within `size_max`, and returns
-/// their count. With `needs_one`, the first is included whatever its size.
+/// Appends uncompressed batches of as many messages as keep `out` within the limit, and returns their
+/// count. In a batch with append times, all records have the batch's time.
 pub(crate) fn encode(
     messages: &[StoredMessage],
-    size_max: usize,
-    needs_one: bool,
+    mut limit: Limit,
+    has_append_times: bool,
     out: &mut Vec<u8>,
 ) -> usize {
-    let first = messages.first().map_or(0, |it| it.offset);
-    encode_from(
-        first,
-        messages.iter().map(|it| &it.message),
-        size_max,
-        needs_one,
-        out,
-    )
+    let (mut count, attributes) = (
+        0,
+        if has_append_times {
+            APPEND_TIME_FLAG
+        } else {
+            0
+        },
+    );
+    let shares_batch = |a: &StoredMessage, b: &StoredMessage| {
+        !has_append_times || a.message.timestamp == b.message.timestamp
+    };
+    for batch in messages.chunk_by(shares_batch) {
+        let added = encode_one(
+            batch[0].offset,
+            batch.iter().map(|it| &it.message),
+            limit,
+            attributes,
+            out,
+        );
+        (count, limit.needs_one) = (count + added, false);
+        if added < batch.len() {
+            break;
+        }
+    }
+    count
 }
 
-pub(super) fn encode_from<'a>(
+pub(super) fn encode_one<'a>(
     offset: u64,
     messages: impl Iterator<Item = &'a Message>,
-    size_max: usize,
-    needs_one: bool,
+    limit: Limit,
+    attributes: i16,
     out: &mut Vec<u8>,
 ) -> usize {
     let start = out.len();
@@ -183,12 +235,12 @@ pub(super) fn encode_from<'a>(
             put_field(&mut record, Some(name));
             put_field(&mut record, value.as_deref());
         }
-        let end = out.len();
-        put_field(out, Some(&record));
-        if out.len() > size_max && (count > 0 || !needs_one) {
-            out.truncate(end);
+        if out.len() + LENGTH_SIZE_MAX + record.len() > limit.size
+            && (count > 0 || !limit.needs_one)
+        {
             break;
         }
+        put_field(out, Some(&record));
         (count, max_time) = (count + 1, max_time.max(time));
     }
     if count == 0 {
@@ -196,7 +248,7 @@ pub(super) fn encode_from<'a>(
         return 0;
     }
     let mut header = &mut out[start + CHECKSUM_END..];
-    header.put_i16(0);
+    header.put_i16(attributes);
     header.put_i32(count - 1);
     header.put_i64(base_time.unwrap_or(NO_TIMESTAMP));
     header.put_i64(max_time);

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 mod compression;
+pub(crate) mod legacy;
 pub(crate) mod reader;
 pub(crate) mod request;
 #[cfg(test)]
@@ -9,8 +10,11 @@ mod tests;
 
 use bytes::Bytes;
 pub(crate) use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::ResponseHeader;
+use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Encodable, StrBytes};
+
+/// The source of a setting that has its default value.
+pub(crate) const SOURCE_DEFAULT: i8 = 5;
 
 /// An error code, and an explanation for the API versions that carry one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +58,20 @@ pub(crate) fn code<T>(result: &Result<T, Code>) -> i16 {
 pub(crate) type Frame = Vec<u8>;
 
 pub(crate) fn encode(header: &request::Header, response: impl Encodable) -> Option<Frame> {
-    let mut frame = vec![0; 4];
+    let size = response.compute_size(header.version).ok()?;
+    frame(header, size, |out| {
+        response.encode(out, header.version).ok()
+    })
+}
+
+/// `size` is the expected size of the body.
+fn frame(
+    header: &request::Header,
+    size: usize,
+    body: impl FnOnce(&mut Frame) -> Option<()>,
+) -> Option<Frame> {
+    let mut frame = Frame::with_capacity(size + 16);
+    frame.extend([0; 4]);
     let prefix = ResponseHeader::default().with_correlation_id(header.correlation);
     prefix
         .encode(
@@ -62,7 +79,7 @@ pub(crate) fn encode(header: &request::Header, response: impl Encodable) -> Opti
             header.key.response_header_version(header.version),
         )
         .ok()?;
-    response.encode(&mut frame, header.version).ok()?;
+    body(&mut frame)?;
     let size = i32::try_from(frame.len() - 4).ok()?;
     frame[..4].copy_from_slice(&size.to_be_bytes());
     Some(frame)
@@ -76,11 +93,18 @@ pub(crate) fn text<T: From<StrBytes>>(text: &str) -> T {
 /// Runs every decoder on the same bytes, and returns how many accept them.
 pub fn decode_for_fuzzing(bytes: &[u8]) -> usize {
     let bytes = Bytes::copy_from_slice(bytes);
-    // A fuzzer cannot guess a checksum.
+    let request = request::decode_header(bytes.clone());
     [
-        request::decode(bytes.clone()).is_some(),
-        batch::decode(bytes.clone()).is_ok(),
-        batch::decode_checked(bytes).is_ok(),
+        request.is_ok_and(|(header, mut body)| {
+            header.key == ApiKey::ApiVersions || request::decode(header.key, &mut body).is_some()
+        }),
+        batch::check(bytes.clone())
+            .and_then(|it| it.messages())
+            .is_ok(),
+        // A fuzzer cannot guess a checksum.
+        batch::read_header(bytes)
+            .and_then(|it| it.messages())
+            .is_ok(),
     ]
     .into_iter()
     .filter(|it| *it)

@@ -1,6 +1,7 @@
 //! The primitive types of the Kafka protocol. `None` means that the input is malformed.
 
 use bytes::{Buf, Bytes};
+use uuid::Uuid;
 
 /// Array elements in one request. An element of one byte can take a hundred in memory.
 const ELEMENT_COUNT_MAX: usize = 100_000;
@@ -11,7 +12,8 @@ pub(crate) struct Reader {
     pub(crate) version: i16,
     /// Lengths are varints, and structures end with tagged fields.
     pub(crate) is_flexible: bool,
-    elements_left: usize,
+    element_count: usize,
+    element_count_max: usize,
 }
 
 impl Reader {
@@ -20,8 +22,18 @@ impl Reader {
             bytes,
             version: 0,
             is_flexible: false,
-            elements_left: ELEMENT_COUNT_MAX,
+            element_count: 0,
+            element_count_max: ELEMENT_COUNT_MAX,
         }
+    }
+
+    pub(crate) fn limit_elements(&mut self, count: usize) {
+        self.element_count_max = self.element_count_max.min(count);
+    }
+
+    /// The array elements that have been read.
+    pub(crate) fn element_count(&self) -> usize {
+        self.element_count
     }
 
     pub(crate) fn i8(&mut self) -> Option<i8> {
@@ -42,6 +54,10 @@ impl Reader {
 
     pub(crate) fn i64(&mut self) -> Option<i64> {
         self.bytes.try_get_i64().ok()
+    }
+
+    pub(crate) fn uuid(&mut self) -> Option<Uuid> {
+        self.bytes.try_get_u128().ok().map(Uuid::from_u128)
     }
 
     fn unsigned_varint(&mut self) -> Option<u64> {
@@ -114,15 +130,25 @@ impl Reader {
         }
     }
 
+    /// The length of an array, or null.
+    pub(crate) fn count(&mut self) -> Option<Option<usize>> {
+        let count = match self.length(Self::i32)? {
+            -1 => return Some(None),
+            count => usize::try_from(count)
+                .ok()
+                .filter(|it| *it <= self.bytes.len())?,
+        };
+        self.element_count += count;
+        (self.element_count <= self.element_count_max).then_some(Some(count))
+    }
+
     fn nullable_array<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Option<T>,
     ) -> Option<Option<Vec<T>>> {
-        let count = match self.length(Self::i32)? {
-            -1 => return Some(None),
-            count => usize::try_from(count).ok()?,
+        let Some(count) = self.count()? else {
+            return Some(None);
         };
-        self.elements_left = self.elements_left.checked_sub(count)?;
         (0..count)
             .map(|_| read(self))
             .collect::<Option<_>>()

@@ -1,42 +1,55 @@
-//! The supported requests. Trailing fields that do not affect the answer are not read.
+//! Decodes requests, except those about groups. Trailing fields that do not affect the answer are
+//! not read.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
+use uuid::Uuid;
 
 use super::reader::Reader;
+use crate::group;
 
-/// Each API with its lowest and highest version. Later versions name topics by id.
-pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
+/// Each API with its lowest and highest version.
+const VERSIONS: &[(ApiKey, i16, i16)] = &[
     // Served from version 3. librdkafka turns compression off unless version 0 is listed.
-    (ApiKey::Produce, 0, 9),
-    (ApiKey::Fetch, 4, 12),
-    (ApiKey::ListOffsets, 1, 6),
-    (ApiKey::Metadata, 0, 9),
-    (ApiKey::FindCoordinator, 0, 3),
-    (ApiKey::ApiVersions, 0, 3),
-    (ApiKey::CreateTopics, 2, 6),
-    (ApiKey::DeleteTopics, 1, 5),
-    (ApiKey::DeleteRecords, 0, 2),
-    (ApiKey::InitProducerId, 0, 4),
-    (ApiKey::DescribeConfigs, 1, 4),
-    (ApiKey::AlterConfigs, 0, 2),
+    (ApiKey::Produce, 0, 13),
+    (ApiKey::Fetch, 4, 18),
+    (ApiKey::ListOffsets, 1, 10),
+    (ApiKey::Metadata, 0, 13),
+    (ApiKey::FindCoordinator, 0, 6),
+    (ApiKey::ApiVersions, 0, 4),
+    (ApiKey::InitProducerId, 0, 5),
+    (ApiKey::CreateTopics, 1, 7),
+    (ApiKey::DeleteTopics, 0, 6),
     (ApiKey::CreatePartitions, 0, 3),
+    (ApiKey::DeleteRecords, 0, 2),
+    (ApiKey::DescribeConfigs, 0, 4),
+    (ApiKey::AlterConfigs, 0, 2),
     (ApiKey::IncrementalAlterConfigs, 0, 1),
+    (ApiKey::DescribeCluster, 0, 2),
+    (ApiKey::DescribeLogDirs, 0, 4),
+    (ApiKey::ElectLeaders, 0, 2),
+    (ApiKey::ListPartitionReassignments, 0, 0),
+    (ApiKey::DescribeAcls, 0, 3),
+    (ApiKey::CreateAcls, 0, 3),
+    (ApiKey::DeleteAcls, 0, 3),
+    (ApiKey::DescribeClientQuotas, 0, 1),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
     (ApiKey::SaslHandshake, 0, 1),
     (ApiKey::SaslAuthenticate, 0, 2),
 ];
 
-/// A value for each partition of each topic.
-pub(crate) type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
-/// The name of a setting, an operation (0 sets, 1 resets) and a value.
-pub(crate) type Setting = (String, i8, Option<String>);
-/// The type and name of a resource, and a list.
-pub(crate) type Resource<T> = (i8, String, Vec<T>);
+pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
+    VERSIONS.iter().chain(group::wire::VERSIONS).copied()
+}
 
-#[derive(Debug)]
+/// A value for each partition of each topic.
+pub(crate) type ByPartition<T, Topic = String> = Vec<(Topic, Vec<(i32, T)>)>;
+/// Some partitions of some topics; `None` for all.
+pub(crate) type Selection = Option<Vec<(String, Vec<i32>)>>;
+
+#[derive(Clone, Debug)]
 pub(crate) struct Header {
     pub(crate) key: ApiKey,
     pub(crate) version: i16,
@@ -44,14 +57,34 @@ pub(crate) struct Header {
     pub(crate) client: String,
 }
 
+/// A topic as a request names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TopicRef {
+    Name(String),
+    Id(Uuid),
+}
+
+impl TopicRef {
+    /// The two fields of a response, of which each version has one.
+    pub(crate) fn fields(&self) -> (&str, Uuid) {
+        match self {
+            Self::Name(name) => (name, Uuid::nil()),
+            Self::Id(id) => ("", *id),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Request {
-    Produce {
-        acks: i16,
-        topics: ByPartition<Bytes>,
-    },
+    Produce(Produce),
     Sasl(Sasl),
-    Other(Query),
+    Query(Query),
+}
+
+#[derive(Debug)]
+pub(crate) struct Produce {
+    pub(crate) acks: i16,
+    pub(crate) topics: ByPartition<Bytes, TopicRef>,
 }
 
 #[derive(Debug)]
@@ -64,13 +97,10 @@ pub(crate) enum Sasl {
 /// A request that is answered only after all earlier ones.
 #[derive(Debug)]
 pub(crate) enum Query {
-    ApiVersions {
-        is_supported: bool,
-    },
-    /// `None` asks for all topics.
-    Metadata {
-        topics: Option<Vec<String>>,
-        may_create: bool,
+    Metadata(Metadata),
+    FindCoordinator {
+        is_for_group: bool,
+        keys: Vec<String>,
     },
     InitProducerId {
         is_transactional: bool,
@@ -86,16 +116,38 @@ pub(crate) enum Query {
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     },
-    DeleteTopics(Vec<String>),
-    DescribeConfigs(Vec<Resource<String>>),
+    DeleteTopics(Vec<TopicRef>),
+    DescribeConfigs {
+        resources: Vec<Resource<String>>,
+        wants_synonyms: bool,
+    },
     AlterConfigs {
-        resources: Vec<Resource<Setting>>,
+        resources: Vec<Resource<Edit>>,
         is_dry_run: bool,
     },
-    FindCoordinator {
-        is_for_group: bool,
+    DescribeCluster {
+        wants_operations: bool,
+        is_for_brokers: bool,
     },
-    Group(crate::group::wire::Request),
+    DescribeLogDirs(Selection),
+    ElectLeaders {
+        is_unclean: bool,
+        partitions: Selection,
+    },
+    ListReassignments(Selection),
+    /// Any request about ACLs, with the number of its entries.
+    Acls(usize),
+    DescribeQuotas,
+    Group(group::wire::Request),
+}
+
+#[derive(Debug)]
+pub(crate) struct Metadata {
+    /// `None` asks for all topics.
+    pub(crate) topics: Option<Vec<TopicRef>>,
+    pub(crate) may_create: bool,
+    pub(crate) wants_cluster_operations: bool,
+    pub(crate) wants_topic_operations: bool,
 }
 
 #[derive(Debug)]
@@ -105,7 +157,7 @@ pub(crate) struct Fetch {
     pub(crate) size_max: usize,
     pub(crate) session: i32,
     /// The offset and the size limit.
-    pub(crate) topics: ByPartition<(i64, usize)>,
+    pub(crate) topics: ByPartition<(i64, usize), TopicRef>,
 }
 
 #[derive(Debug, Default)]
@@ -114,88 +166,86 @@ pub(crate) struct NewTopic {
     pub(crate) partitions: i32,
     pub(crate) replicas: i16,
     pub(crate) has_assignments: bool,
-    pub(crate) settings: Vec<Setting>,
+    pub(crate) settings: Vec<Edit>,
 }
 
-/// `None` if the request is malformed or not supported. The protocol has no reply for that.
-pub(crate) fn decode(bytes: Bytes) -> Option<(Header, Request)> {
-    let r = &mut Reader::new(bytes);
-    let (key, version, correlation) = (r.i16()?, r.i16()?, r.i32()?);
-    let &(key, min, max) = VERSIONS
-        .iter()
-        .chain(crate::group::wire::VERSIONS)
-        .find(|(known, ..)| *known as i16 == key)?;
-    if !(min..=max).contains(&version) {
-        // The client picks another version from the reply, which has version 0.
-        let header = Header {
-            key,
-            version: 0,
-            correlation,
-            client: String::new(),
-        };
-        return (key == ApiKey::ApiVersions).then_some((
-            header,
-            Request::Other(Query::ApiVersions {
-                is_supported: false,
-            }),
-        ));
+/// A topic or broker, and some of its settings.
+#[derive(Debug)]
+pub(crate) struct Resource<T> {
+    pub(crate) kind: i8,
+    pub(crate) name: String,
+    pub(crate) settings: Vec<T>,
+}
+
+/// A change to one setting.
+#[derive(Debug)]
+pub(crate) struct Edit {
+    pub(crate) name: String,
+    /// 0 sets, 1 resets, 2 appends to a list and 3 removes from one.
+    pub(crate) operation: i8,
+    pub(crate) value: Option<String>,
+}
+
+/// Returns a reader of the body, or says why the request is not served. An ApiVersions request that
+/// is too new keeps its version, because the protocol has a reply for that.
+pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
+    let mut r = Reader::new(bytes);
+    let mut fields = || Some((r.i16()?, r.i16()?, r.i32()?, r.string()?));
+    let (key, version, correlation, client) = fields().ok_or("it is not a Kafka request")?;
+    let key = ApiKey::try_from(key).map_err(|()| format!("API {key} is not supported"))?;
+    let Some((_, min, max)) = versions().find(|(known, ..)| *known == key) else {
+        return Err(format!("{key:?} is not supported"));
+    };
+    let min = if key == ApiKey::Produce { 3 } else { min };
+    if key != ApiKey::ApiVersions {
+        if !(min..=max).contains(&version) {
+            return Err(format!(
+                "{key:?} version {version} is not supported, only {min} to {max}"
+            ));
+        }
+        (r.version, r.is_flexible) = (version, key.request_header_version(version) >= 2);
+        r.skip_tags().ok_or("its header is malformed")?;
     }
     let header = Header {
         key,
         version,
         correlation,
-        client: r.string()?,
+        client,
     };
-    (r.version, r.is_flexible) = (version, key.request_header_version(version) >= 2);
-    r.skip_tags()?;
-    if key == ApiKey::Produce && version >= 3 {
-        let (_transaction, acks, _timeout) = (r.string()?, r.i16()?, r.i32()?);
-        return Some((
-            header,
-            Request::Produce {
-                acks,
-                topics: by_partition(r, Reader::bytes)?,
-            },
-        ));
-    }
-    let request = match key {
+    Ok((header, r))
+}
+
+/// `None` if the body is malformed or has too many elements.
+pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
+    Some(match key {
+        ApiKey::Produce => {
+            // A real partition has a batch, which is far larger than its decoded element.
+            r.limit_elements(64 + r.bytes.len() / 32);
+            let (_transaction, acks, _timeout) = (r.string()?, r.i16()?, r.i32()?);
+            let topics = by_topic(r, |r| topic(r, 13), Reader::bytes)?;
+            Request::Produce(Produce { acks, topics })
+        }
         ApiKey::SaslHandshake => Request::Sasl(Sasl::Handshake(r.string()?)),
         ApiKey::SaslAuthenticate => Request::Sasl(Sasl::Authenticate(r.bytes()?)),
-        _ => Request::Other(query(key, r)?),
-    };
-    Some((header, request))
+        _ => Request::Query(query(key, r)?),
+    })
 }
 
 fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
     Some(match key {
-        ApiKey::ApiVersions => Query::ApiVersions { is_supported: true },
-        ApiKey::Metadata => Query::Metadata {
-            topics: r
-                .nullable_structs(Reader::string)?
-                .filter(|topics| r.version > 0 || !topics.is_empty()),
-            may_create: r.version < 4 || r.bool()?,
+        ApiKey::Metadata => Query::Metadata(metadata(r)?),
+        ApiKey::FindCoordinator if r.version < 4 => Query::FindCoordinator {
+            keys: vec![r.string()?],
+            is_for_group: r.since(1, Reader::i8)? == 0,
+        },
+        ApiKey::FindCoordinator => Query::FindCoordinator {
+            is_for_group: r.i8()? == 0,
+            keys: r.array(Reader::string)?,
         },
         ApiKey::InitProducerId => Query::InitProducerId {
             is_transactional: !r.string()?.is_empty(),
         },
-        ApiKey::Fetch => {
-            let (_replica, wait, size_min, size_max, _isolation) =
-                (r.i32()?, millis(r)?, size(r)?, size(r)?, r.i8()?);
-            let (session, _epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
-            let topics = by_partition(r, |r| {
-                let (_leader_epoch, offset) = (r.since(9, Reader::i32)?, r.i64()?);
-                let (_fetched_epoch, _start) =
-                    (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
-                Some((offset, size(r)?))
-            })?;
-            Query::Fetch(Fetch {
-                wait,
-                size_min,
-                size_max,
-                session,
-                topics,
-            })
-        }
+        ApiKey::Fetch => Query::Fetch(fetch(r)?),
         ApiKey::ListOffsets => {
             let (_replica, _isolation) = (r.i32()?, r.since(2, Reader::i8)?);
             Query::ListOffsets(by_partition(r, |r| r.since(4, Reader::i32).and(r.i64()))?)
@@ -208,63 +258,137 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
                     partitions: r.i32()?,
                     replicas: r.i16()?,
                     has_assignments: !r.structs(|r| r.i32().and(r.array(Reader::i32)))?.is_empty(),
-                    settings: r.structs(|r| Some((r.string()?, 0, r.nullable_string()?)))?,
+                    settings: r.structs(|r| edit(r, false))?,
                 })
             })?,
             is_dry_run: r.i32().and(r.bool())?,
         },
         ApiKey::CreatePartitions => Query::CreatePartitions {
             topics: r.structs(|r| {
-                let (name, partitions, assignments) =
-                    (r.string()?, r.i32()?, r.structs(|r| r.array(Reader::i32))?);
                 Some(NewTopic {
-                    name,
-                    partitions,
-                    has_assignments: !assignments.is_empty(),
+                    name: r.string()?,
+                    partitions: r.i32()?,
+                    has_assignments: !r.structs(|r| r.array(Reader::i32))?.is_empty(),
                     ..NewTopic::default()
                 })
             })?,
             is_dry_run: r.i32().and(r.bool())?,
         },
-        ApiKey::DeleteTopics => Query::DeleteTopics(r.array(Reader::string)?),
-        ApiKey::DescribeConfigs => Query::DescribeConfigs(
-            r.structs(|r| Some((r.i8()?, r.string()?, r.array(Reader::string)?)))?,
-        ),
-        ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
-            let setting = |r: &mut Reader| {
-                Some((
-                    r.string()?,
-                    if key == ApiKey::AlterConfigs {
-                        0
-                    } else {
-                        r.i8()?
-                    },
-                    r.nullable_string()?,
-                ))
-            };
-            Query::AlterConfigs {
-                resources: r.structs(|r| Some((r.i8()?, r.string()?, r.structs(setting)?)))?,
-                is_dry_run: r.bool()?,
-            }
+        ApiKey::DeleteTopics if r.version < 6 => {
+            Query::DeleteTopics(r.array(|r| r.string().map(TopicRef::Name))?)
         }
-        _ => group_query(key, r)?,
+        ApiKey::DeleteTopics => {
+            Query::DeleteTopics(r.structs(|r| Some(id_or_name(r.string()?, r.uuid()?)))?)
+        }
+        ApiKey::DescribeConfigs => Query::DescribeConfigs {
+            resources: resources(r, |r| r.array(Reader::string))?,
+            wants_synonyms: r.since(1, Reader::bool)?,
+        },
+        ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => Query::AlterConfigs {
+            resources: resources(r, |r| r.structs(|r| edit(r, key != ApiKey::AlterConfigs)))?,
+            is_dry_run: r.bool()?,
+        },
+        ApiKey::DescribeCluster => Query::DescribeCluster {
+            wants_operations: r.bool()?,
+            is_for_brokers: r.version == 0 || r.i8()? == 1,
+        },
+        ApiKey::DescribeLogDirs => Query::DescribeLogDirs(selection(r)?),
+        ApiKey::ElectLeaders => Query::ElectLeaders {
+            is_unclean: r.since(1, Reader::i8)? == 1,
+            partitions: selection(r)?,
+        },
+        ApiKey::ListPartitionReassignments => Query::ListReassignments(r.i32().and(selection(r))?),
+        ApiKey::DescribeAcls => Query::Acls(0),
+        ApiKey::CreateAcls | ApiKey::DeleteAcls => Query::Acls(r.count()?.unwrap_or(0)),
+        ApiKey::DescribeClientQuotas => Query::DescribeQuotas,
+        _ => Query::Group(group::wire::decode(key, r)?),
     })
 }
 
-fn group_query(key: ApiKey, r: &mut Reader) -> Option<Query> {
-    Some(match key {
-        ApiKey::FindCoordinator => Query::FindCoordinator {
-            is_for_group: r.string().and(r.since(1, Reader::i8))? == 0,
-        },
-        _ => Query::Group(crate::group::wire::decode(key, r)?),
+fn metadata(r: &mut Reader) -> Option<Metadata> {
+    let topics = r.nullable_structs(|r| {
+        let id = r.since(10, Reader::uuid)?;
+        Some(id_or_name(r.string()?, id))
+    })?;
+    Some(Metadata {
+        topics: topics.filter(|topics| r.version > 0 || !topics.is_empty()),
+        may_create: r.version < 4 || r.bool()?,
+        wants_cluster_operations: (8..=10).contains(&r.version) && r.bool()?,
+        wants_topic_operations: r.since(8, Reader::bool)?,
     })
+}
+
+fn fetch(r: &mut Reader) -> Option<Fetch> {
+    let _replica = if r.version < 15 { r.i32()? } else { 0 };
+    let (wait, size_min, size_max, _isolation) = (millis(r)?, size(r)?, size(r)?, r.i8()?);
+    let (session, _epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
+    let position = |r: &mut Reader| {
+        let (_leader_epoch, offset) = (r.since(9, Reader::i32)?, r.i64()?);
+        let (_fetched_epoch, _start) = (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
+        Some((offset, size(r)?))
+    };
+    Some(Fetch {
+        wait,
+        size_min,
+        size_max,
+        session,
+        topics: by_topic(r, |r| topic(r, 13), position)?,
+    })
+}
+
+/// An id takes precedence, as in Kafka.
+fn id_or_name(name: String, id: Uuid) -> TopicRef {
+    match id.is_nil() {
+        true => TopicRef::Name(name),
+        false => TopicRef::Id(id),
+    }
+}
+
+fn topic(r: &mut Reader, id_since: i16) -> Option<TopicRef> {
+    match r.version >= id_since {
+        true => r.uuid().map(TopicRef::Id),
+        false => r.string().map(TopicRef::Name),
+    }
+}
+
+fn by_topic<T, Topic>(
+    r: &mut Reader,
+    topic: impl Fn(&mut Reader) -> Option<Topic>,
+    read: impl Fn(&mut Reader) -> Option<T>,
+) -> Option<ByPartition<T, Topic>> {
+    r.structs(|r| Some((topic(r)?, r.structs(|r| Some((r.i32()?, read(r)?)))?)))
 }
 
 pub(crate) fn by_partition<T>(
     r: &mut Reader,
     read: impl Fn(&mut Reader) -> Option<T>,
 ) -> Option<ByPartition<T>> {
-    r.structs(|r| Some((r.string()?, r.structs(|r| Some((r.i32()?, read(r)?)))?)))
+    by_topic(r, Reader::string, read)
+}
+
+fn selection(r: &mut Reader) -> Option<Selection> {
+    r.nullable_structs(|r| r.string().zip(r.array(Reader::i32)))
+}
+
+fn resources<T>(
+    r: &mut Reader,
+    settings: impl Fn(&mut Reader) -> Option<Vec<T>>,
+) -> Option<Vec<Resource<T>>> {
+    r.structs(|r| {
+        Some(Resource {
+            kind: r.i8()?,
+            name: r.string()?,
+            settings: settings(r)?,
+        })
+    })
+}
+
+fn edit(r: &mut Reader, has_operation: bool) -> Option<Edit> {
+    Some(Edit {
+        name: r.string()?,
+        operation: if has_operation { r.i8()? } else { 0 },
+        value: r.nullable_string()?,
+    })
 }
 
 fn size(r: &mut Reader) -> Option<usize> {

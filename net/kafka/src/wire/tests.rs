@@ -2,14 +2,27 @@ use std::io::Write;
 
 use ringwood_net::client::Message;
 
-use super::batch::{self, CHECKSUM_END, HEADER_SIZE};
+use super::batch::{self, CHECKSUM_END, HEADER_SIZE, Limit};
 use super::*;
+
+fn decode(bytes: Bytes) -> Result<Vec<Message>, Error> {
+    batch::check(bytes)?.messages()
+}
 
 /// Codec 5 stands for snappy with Java's framing.
 fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
     let mut out = Vec::new();
     assert_eq!(
-        batch::encode_from(0, messages.iter(), usize::MAX, true, &mut out),
+        batch::encode_one(
+            0,
+            messages.iter(),
+            Limit {
+                size: usize::MAX,
+                needs_one: true
+            },
+            0,
+            &mut out
+        ),
         messages.len()
     );
     let plain = out.split_off(HEADER_SIZE);
@@ -68,23 +81,23 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
             .collect();
         let bytes = packed(&messages, seed as u8 % 6);
         assert_eq!(
-            batch::decode(bytes.clone().into()).unwrap().messages,
+            decode(bytes.clone().into()).unwrap(),
             messages,
             "seed {seed}"
         );
         for _ in 0..20 {
             let (mut damaged, at) = (bytes.clone(), random.usize(CHECKSUM_END..bytes.len()));
-            assert!(batch::decode(bytes[..at].to_vec().into()).is_err());
+            assert!(decode(bytes[..at].to_vec().into()).is_err());
             damaged[at] ^= random.u8(1..);
             assert_eq!(
-                batch::decode(damaged.clone().into()).unwrap_err().0,
+                decode(damaged.clone().into()).unwrap_err().0,
                 Code::CorruptMessage
             );
             batch::seal(0, &mut damaged);
             assert!(
-                batch::decode(damaged.into())
+                decode(damaged.into())
                     .ok()
-                    .is_none_or(|it| it.messages.len() == messages.len())
+                    .is_none_or(|it| it.len() == messages.len())
             );
         }
     }
@@ -95,9 +108,7 @@ fn sizes_are_limited_after_decompression() {
     let messages = vec![Message::new(vec![0; 600_000]); 2];
     for codec in 0..6 {
         assert_eq!(
-            batch::decode(packed(&messages, codec).into())
-                .unwrap_err()
-                .0,
+            decode(packed(&messages, codec).into()).unwrap_err().0,
             Code::MessageTooLarge
         );
     }
@@ -110,13 +121,31 @@ fn sizes_are_limited_after_decompression() {
     let mut out = Vec::new();
     assert_eq!(
         (
-            batch::encode_from(0, messages.iter(), 100, false, &mut out),
+            batch::encode_one(
+                0,
+                messages.iter(),
+                Limit {
+                    size: 100,
+                    needs_one: false
+                },
+                0,
+                &mut out
+            ),
             out.len()
         ),
         (0, 0)
     );
     assert_eq!(
-        batch::encode_from(0, messages.iter(), 100, true, &mut out),
+        batch::encode_one(
+            0,
+            messages.iter(),
+            Limit {
+                size: 100,
+                needs_one: true
+            },
+            0,
+            &mut out
+        ),
         1
     );
 }
@@ -142,7 +171,7 @@ fn claimed_counts_allocate_nothing() {
         0
     );
     let mut random = fastrand::Rng::with_seed(1);
-    for &(key, min, max) in request::VERSIONS {
+    for (key, min, max) in request::versions() {
         let accepted = (0..2000).map(|_| {
             let body: Vec<u8> = (0..80)
                 .map(|_| random.choice([0, 0, 0, 0, 0, 0, 1, 2, 0x7f, 0xff]).unwrap())

@@ -1,0 +1,173 @@
+//! Passes each request to its handler, and encodes the response.
+
+use std::net::IpAddr;
+
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::create_acls_response::AclCreationResult;
+use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsResponse, CreateAclsResponse, DeleteAclsResponse, DescribeAclsResponse,
+    DescribeClientQuotasResponse,
+};
+
+use crate::access::User;
+use crate::wire::request::{Header, Query, versions};
+use crate::wire::{Code, Error, Frame, encode, legacy, text};
+use crate::{Broker, produce};
+
+/// Whether a request is abandoned once its client has disconnected. Clients do that when a request
+/// times out, and a node that was paused must not execute it after they have moved on.
+pub(crate) fn is_change(key: ApiKey) -> bool {
+    matches!(
+        key,
+        ApiKey::CreateTopics
+            | ApiKey::CreatePartitions
+            | ApiKey::DeleteTopics
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::DeleteRecords
+            | ApiKey::DeleteGroups
+            | ApiKey::OffsetDelete
+    )
+}
+
+/// A version that is too new gets an error in version 0, and the client picks another from the list.
+pub(crate) fn api_versions(header: &Header) -> Option<Frame> {
+    let (mut response, mut header) = (ApiVersionsResponse::default(), header.clone());
+    for (key, min, max) in versions() {
+        let api = ApiVersion::default().with_api_key(key as i16);
+        response
+            .api_keys
+            .push(api.with_min_version(min).with_max_version(max));
+        if key == ApiKey::ApiVersions && !(min..=max).contains(&header.version) {
+            (response.error_code, header.version) = (Code::UnsupportedVersion.code(), 0);
+        }
+    }
+    encode(&header, response)
+}
+
+impl Broker {
+    pub(crate) async fn answer(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        query: Query,
+        user: &User,
+    ) -> Option<Frame> {
+        let version = header.version;
+        if let Query::InitProducerId {
+            is_transactional: true,
+        }
+        | Query::FindCoordinator {
+            is_for_group: false,
+            ..
+        } = query
+        {
+            self.report(
+                peer,
+                &format!("refused a request: {}", Error::no_transactions().1),
+            );
+        }
+        match query {
+            Query::Metadata(request) => encode(header, self.metadata(user, version, request).await),
+            Query::FindCoordinator { is_for_group, keys } => encode(
+                header,
+                self.find_coordinator(version, is_for_group, keys).await,
+            ),
+            Query::InitProducerId { is_transactional } => {
+                encode(header, produce::init_producer(is_transactional))
+            }
+            Query::ListOffsets(topics) => encode(header, self.list_offsets(user, topics).await),
+            Query::DeleteRecords(topics) => encode(header, self.delete_records(user, topics).await),
+            Query::CreateTopics { topics, is_dry_run } => {
+                let response = self.create_topics(user, topics, is_dry_run).await;
+                legacy::encode_unthrottled(header, 2, response)
+            }
+            Query::CreatePartitions { topics, is_dry_run } => encode(
+                header,
+                self.create_partitions(user, topics, is_dry_run).await,
+            ),
+            Query::DeleteTopics(topics) => {
+                legacy::encode_unthrottled(header, 1, self.delete_topics(user, topics).await)
+            }
+            Query::DescribeConfigs {
+                resources,
+                wants_synonyms,
+            } => {
+                let response = self.describe_configs(user, resources, wants_synonyms).await;
+                legacy::encode_configs(header, response)
+            }
+            Query::AlterConfigs {
+                resources,
+                is_dry_run,
+            } => {
+                let replaces = header.key == ApiKey::AlterConfigs;
+                let response = self
+                    .alter_configs(user, resources, replaces, is_dry_run)
+                    .await;
+                // The incremental API has the same response, and is flexible one version earlier.
+                let version = if replaces { version } else { version + 1 };
+                legacy::encode_as(header, version, response)
+            }
+            Query::DescribeCluster {
+                wants_operations,
+                is_for_brokers,
+            } => encode(
+                header,
+                self.describe_cluster(user, wants_operations, is_for_brokers)
+                    .await,
+            ),
+            Query::DescribeLogDirs(partitions) => {
+                let response = self.describe_log_dirs(user, partitions).await;
+                legacy::encode_as(header, version.max(1), response)
+            }
+            Query::ElectLeaders {
+                is_unclean,
+                partitions,
+            } => {
+                let mut response = self.elect_leaders(user, is_unclean, partitions).await;
+                response.error_code = if version == 0 { 0 } else { response.error_code };
+                encode(header, response)
+            }
+            Query::ListReassignments(partitions) => {
+                encode(header, self.list_reassignments(user, partitions))
+            }
+            Query::Acls(count) => {
+                self.report(peer, &format!("refused a request: {NO_ACLS}"));
+                refuse_acls(header, count)
+            }
+            Query::DescribeQuotas => encode(header, DescribeClientQuotasResponse::default()),
+            Query::Group(request) => self.answer_group(header, peer, request, user).await,
+            Query::Fetch(_) => unreachable!("the connection answers it"),
+        }
+    }
+}
+
+const NO_ACLS: &str = "Ringwood has no ACLs; use `ringwood user`";
+
+/// Answers as a Kafka broker without an authorizer does.
+fn refuse_acls(header: &Header, count: usize) -> Option<Frame> {
+    let (code, message) = (Code::SecurityDisabled.code(), Some(text(NO_ACLS)));
+    let version = header.version.max(1);
+    match header.key {
+        ApiKey::CreateAcls => {
+            let result = AclCreationResult::default().with_error_code(code);
+            let results = vec![result.with_error_message(message); count];
+            legacy::encode_as(
+                header,
+                version,
+                CreateAclsResponse::default().with_results(results),
+            )
+        }
+        ApiKey::DeleteAcls => {
+            let result = DeleteAclsFilterResult::default().with_error_code(code);
+            let results = vec![result.with_error_message(message); count];
+            let response = DeleteAclsResponse::default().with_filter_results(results);
+            legacy::encode_as(header, version, response)
+        }
+        _ => {
+            let response = DescribeAclsResponse::default().with_error_code(code);
+            legacy::encode_as(header, version, response.with_error_message(message))
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The listener's memory budget. Each use has a fixed share, so slow consumers cannot delay
+//! producers, and nothing waits for a share while it holds a part of that share.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringwood_core::id::GroupId;
+use tokio::sync::{Notify, Semaphore};
+
+const MIB: usize = 1 << 20;
+/// What an array element of a request takes once it is decoded and answered.
+pub(crate) const ELEMENT_SIZE: usize = 256;
+
+/// The shares, apart from that of the groups.
+pub(crate) struct Budget {
+    /// Requests that are being received, or that wait for their turn.
+    pub(crate) requests: Rc<Pool>,
+    /// Records that wait for their commit. A log without a quorum can fill only its own part.
+    pub(crate) appends: Rc<Pool>,
+    /// Requests that are being answered, and their unsent replies.
+    pub(crate) replies: Rc<Pool>,
+    /// Records in unsent Fetch replies.
+    pub(crate) records: Rc<Pool>,
+    /// Reads from the cluster, of about 1 MiB each.
+    pub(crate) reads: Semaphore,
+    /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
+    pub(crate) searches: Semaphore,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self {
+            requests: Pool::new(80 * MIB, 40 * MIB),
+            appends: Pool::new(64 * MIB, 8 * MIB),
+            replies: Pool::new(48 * MIB, 24 * MIB),
+            records: Pool::new(64 * MIB, 32 * MIB),
+            reads: Semaphore::new(28),
+            searches: Semaphore::new(4),
+        }
+    }
+}
+
+impl Budget {
+    /// Whether a share that stalled connections can hold is nearly used up.
+    pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
+        [&self.requests, &self.replies, &self.records]
+            .iter()
+            .any(|pool| pool.free(owner) < pool.owner_limit / 4)
+    }
+}
+
+/// Who is charged.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Owner {
+    /// Plaintext clients cannot be told apart, so only the pool's total limits them.
+    Anonymous,
+    User(Rc<str>),
+    Log(GroupId),
+}
+
+/// A limited quantity. It admits a charge of any size while anything is free, so large requests do
+/// not starve, and it is overdrawn by at most the charges that grow after their admission.
+pub(crate) struct Pool {
+    limit: usize,
+    owner_limit: usize,
+    used: Cell<usize>,
+    used_by: RefCell<BTreeMap<Owner, usize>>,
+    released: Rc<Notify>,
+}
+
+/// A part of a pool, which is returned on drop.
+pub(crate) struct Charge {
+    pool: Rc<Pool>,
+    owner: Owner,
+    size: usize,
+}
+
+impl Pool {
+    pub(crate) fn new(limit: usize, owner_limit: usize) -> Rc<Self> {
+        Rc::new(Self {
+            limit,
+            owner_limit,
+            used: Cell::new(0),
+            used_by: RefCell::default(),
+            released: Rc::default(),
+        })
+    }
+
+    pub(crate) fn free(&self, owner: &Owner) -> usize {
+        let used = self.used_by.borrow().get(owner).copied();
+        let own = used.map_or(usize::MAX, |used| self.owner_limit.saturating_sub(used));
+        own.min(self.limit.saturating_sub(self.used.get()))
+    }
+
+    /// Waits until something is free.
+    pub(crate) async fn admit(&self, owner: &Owner) {
+        // Each waiter holds a clone. Those that a release has woken go first.
+        if Rc::strong_count(&self.released) > 1 {
+            tokio::task::yield_now().await;
+        }
+        while self.free(owner) == 0 {
+            Rc::clone(&self.released).notified().await;
+        }
+    }
+
+    /// Never waits.
+    pub(crate) fn charge(self: &Rc<Self>, owner: &Owner, size: usize) -> Charge {
+        let mut charge = Charge {
+            pool: Rc::clone(self),
+            owner: owner.clone(),
+            size: 0,
+        };
+        charge.set(size);
+        charge
+    }
+}
+
+impl Charge {
+    /// What the owner could use in all, with this charge.
+    pub(crate) fn available(&self) -> usize {
+        self.size + self.pool.free(&self.owner)
+    }
+
+    pub(crate) fn set(&mut self, size: usize) {
+        let (pool, old) = (&self.pool, std::mem::replace(&mut self.size, size));
+        pool.used.set(pool.used.get() + size - old);
+        if self.owner != Owner::Anonymous && size != old {
+            let mut used_by = pool.used_by.borrow_mut();
+            let used = used_by.entry(self.owner.clone()).or_default();
+            *used = *used + size - old;
+            if *used == 0 {
+                used_by.remove(&self.owner);
+            }
+        }
+        if size < old {
+            pool.released.notify_waiters();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn an_owner_waits_at_its_limit_while_others_are_admitted() {
+        let pool = Pool::new(100, 50);
+        let [alice, bob] = ["alice", "bob"].map(|name| Owner::User(name.into()));
+        let mut held = pool.charge(&alice, 70);
+        assert!(pool.admit(&bob).now_or_never().is_some());
+        let mut waiting = Box::pin(pool.admit(&alice));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        let rest = pool.charge(&Owner::Anonymous, 60);
+        held.set(40);
+        assert_eq!(pool.free(&bob), 0);
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(rest);
+        assert!(waiting.now_or_never().is_some());
+        assert_eq!((pool.free(&alice), pool.free(&bob)), (10, 60));
+        drop(held);
+        assert!(pool.used_by.borrow().is_empty());
+    }
+}

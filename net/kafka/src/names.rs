@@ -1,0 +1,137 @@
+//! Maps topics to logs. A topic's id contains the id of its first partition's log, so a topic that is
+//! deleted and created again gets a new one.
+
+use std::sync::Arc;
+
+use ringwood_core::id::GroupId;
+use ringwood_core::topology::Log;
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use crate::wire::request::TopicRef;
+use crate::wire::{Code, Error};
+use crate::{Broker, CATALOG_TIMEOUT};
+
+/// Kafka's limit.
+const TOPIC_SIZE_MAX: usize = 249;
+
+/// The log of a partition. An impossible one gets the empty name, which no log has.
+pub(crate) fn log_name(topic: &str, partition: i32) -> String {
+    if partition < 0 || topic.len() > TOPIC_SIZE_MAX {
+        String::new()
+    } else {
+        format!("{topic}-{partition}")
+    }
+}
+
+/// The inverse of [`log_name`].
+pub(crate) fn partition_of(log: &str) -> Option<(&str, i32)> {
+    let (topic, index) = log.rsplit_once('-')?;
+    let index = index.parse().ok()?;
+    (log_name(topic, index) == log).then_some((topic, index))
+}
+
+pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=TOPIC_SIZE_MAX).contains(&name.len())
+        && name.bytes().all(is_plain)
+        && !name.starts_with(['.', '-'])
+    {
+        return Ok(());
+    }
+    let rule = format!(
+        "a topic name has 1 to {TOPIC_SIZE_MAX} letters, digits, '.', '_' or '-', and does not start with '.' or '-'"
+    );
+    Err(Error::new(Code::InvalidTopicException, rule))
+}
+
+impl Broker {
+    /// The rest of the id comes from the cluster's. Its top bit is clear, so that its base64 form
+    /// does not start with a dash, which command lines would take for an option.
+    fn id_of_group(&self, group: GroupId) -> Uuid {
+        Uuid::from_u128(self.cluster.0 >> 33 << 32 | u128::from(group.0))
+    }
+
+    /// Nil if there is no such topic.
+    pub(crate) fn topic_id(&self, topic: &str) -> Uuid {
+        let group = self.client.log_id(&log_name(topic, 0));
+        group.map_or(Uuid::nil(), |group| self.id_of_group(group))
+    }
+
+    /// The name of a topic, which need not exist unless it is given by id.
+    pub(crate) async fn resolve(&self, topic: &TopicRef) -> Result<String, Code> {
+        let id = match topic {
+            TopicRef::Name(name) => return Ok(name.clone()),
+            TopicRef::Id(id) => *id,
+        };
+        let group = GroupId(id.as_u128() as u32);
+        let find = async {
+            (self.id_of_group(group) == id).then_some(())?;
+            let log = self.log_of_group(group).await?;
+            let name = log.name.strip_suffix("-0")?;
+            if self.topic_id(name) != id {
+                self.refresh().await;
+            }
+            (self.topic_id(name) == id).then(|| name.to_owned())
+        };
+        find.await.ok_or(Code::UnknownTopicId)
+    }
+
+    /// Waits briefly if the log is newer than this node's topology.
+    async fn log_of_group(&self, group: GroupId) -> Option<Arc<Log>> {
+        if self.topology().next_group <= group {
+            let mut updates = self.topology.clone();
+            let _ = timeout(
+                CATALOG_TIMEOUT,
+                updates.wait_for(|it| it.next_group > group),
+            )
+            .await;
+        }
+        self.topology().logs.get(&group).cloned()
+    }
+
+    /// A partition's replicas and settings. A topic has the settings of its first partition.
+    pub(crate) async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Log>, Code> {
+        let find = async {
+            self.log_of_group(self.client.log_id(&log_name(topic, index))?)
+                .await
+        };
+        find.await.ok_or(Code::UnknownTopicOrPartition)
+    }
+
+    /// The logs of a topic, as far as their numbers are consecutive from 0.
+    pub(crate) fn logs_of(&self, topic: &str) -> Result<Vec<String>, Code> {
+        let names = (0..).map(|partition| log_name(topic, partition));
+        let logs = Vec::from_iter(names.take_while(|log| self.client.log_id(log).is_some()));
+        Some(logs)
+            .filter(|it| !it.is_empty())
+            .ok_or(Code::UnknownTopicOrPartition)
+    }
+
+    /// Learns of the logs that other listeners have created, if one of these is unknown.
+    pub(crate) async fn expect_logs<T>(&self, topics: &[(String, Vec<(i32, T)>)]) {
+        let partitions = topics.iter().flat_map(|(topic, partitions)| {
+            partitions.iter().map(|(index, _)| log_name(topic, *index))
+        });
+        self.expect_named(partitions).await;
+    }
+
+    pub(crate) async fn expect_named(&self, mut logs: impl Iterator<Item: AsRef<str>>) {
+        if logs.any(|log| self.client.log_id(log.as_ref()).is_none()) {
+            self.refresh().await;
+        }
+    }
+
+    /// Learns of all logs. After a failure this pauses, so that requests are not delayed while the
+    /// catalog has no quorum.
+    pub(crate) async fn refresh(&self) {
+        let failed_at = &self.refresh_failed_at;
+        if failed_at
+            .get()
+            .is_none_or(|at| at.elapsed() > 5 * CATALOG_TIMEOUT)
+        {
+            let refreshed = timeout(CATALOG_TIMEOUT, self.client.refresh()).await;
+            failed_at.set((refreshed != Ok(Ok(()))).then(Instant::now));
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Finds offsets in partitions, and deletes the records before one.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_net::client::FetchError;
+use ringwood_net::security::Right;
+use tokio::time::timeout;
+
+use crate::Broker;
+use crate::access::User;
+use crate::fetch::{code_of, read};
+use crate::names::log_name;
+use crate::wire::request::ByPartition;
+use crate::wire::{Code, code, text};
+
+/// The special times of ListOffsets.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const HIGHEST_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+/// Partitions of one request that are handled at a time.
+const PARALLEL_COUNT_MAX: usize = 8;
+/// How long a start offset is reported to producers before it is read again.
+const START_CACHE_TIME: Duration = Duration::from_secs(1);
+/// How long that read may delay an acknowledgement.
+const START_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The start offsets of the logs that were written recently, and when each was read.
+pub(crate) type Starts = RefCell<BTreeMap<GroupId, (Option<u64>, Instant)>>;
+
+/// An offset, and its record's timestamp if it was found by time.
+type Found = Option<(u64, Option<i64>)>;
+
+impl Broker {
+    /// Checks a right, and then runs `operation` on each partition's log.
+    async fn on_partitions<T>(
+        &self,
+        allowed: Result<(), Code>,
+        topic: &str,
+        partitions: Vec<(i32, i64)>,
+        operation: impl AsyncFn(&str, i64) -> Result<T, Code>,
+    ) -> Vec<(i32, Result<T, Code>)> {
+        if allowed.is_ok() {
+            self.expect_named(partitions.iter().map(|it| log_name(topic, it.0)))
+                .await;
+        }
+        let run = async |index, value| {
+            allowed?;
+            let log = log_name(topic, index);
+            let result = self.unless_leaderless(&log, operation(&log, value)).await;
+            result.unwrap_or(Err(Code::NotLeaderOrFollower))
+        };
+        let all = futures_util::stream::iter(partitions).map(|(index, value)| {
+            let run = run(index, value);
+            async move { (index, run.await) }
+        });
+        all.buffered(PARALLEL_COUNT_MAX).collect().await
+    }
+
+    pub(crate) async fn list_offsets(
+        &self,
+        user: &User,
+        topics: ByPartition<i64>,
+    ) -> ListOffsetsResponse {
+        let mut response = ListOffsetsResponse::default();
+        for (name, partitions) in topics {
+            let find = async |log: &str, time| match time {
+                ..LATEST_TIERED => Err(Code::UnsupportedVersion),
+                _ => self.find_offset(log, time).await.map_err(code_of),
+            };
+            let allowed = user.check_topic(Right::Read, &name);
+            let results = self.on_partitions(allowed, &name, partitions, find).await;
+            let partitions = results.into_iter().map(|(index, found)| {
+                let mut it = ListOffsetsPartitionResponse::default().with_error_code(code(&found));
+                if let Ok(Some((offset, time))) = found {
+                    (it.offset, it.timestamp) = (offset.cast_signed(), time.unwrap_or(-1));
+                }
+                it.with_partition_index(index)
+            });
+            let topic = ListOffsetsTopicResponse::default().with_name(text(&name));
+            response
+                .topics
+                .push(topic.with_partitions(partitions.collect()));
+        }
+        response
+    }
+
+    async fn find_offset(&self, log: &str, time: i64) -> Result<Found, FetchError> {
+        let offset = match time {
+            0.. => return self.find_time(log, time).await,
+            HIGHEST_TIMESTAMP => return self.find_highest_time(log).await,
+            LATEST => Some(self.client.end_offset(log).await?),
+            EARLIEST | EARLIEST_LOCAL => Some(
+                self.read_start(log, self.client.end_offset(log).await?)
+                    .await?,
+            ),
+            // No record is in tiered storage.
+            _ => self.client.end_offset(log).await.map(|_| None)?,
+        };
+        Ok(offset.map(|offset| (offset, None)))
+    }
+
+    /// `end` is a recent end of the log, where a read finds few records or none.
+    async fn read_start(&self, log: &str, end: u64) -> Result<u64, FetchError> {
+        match read(&self.client, log, end, 1).await {
+            Err(FetchError::Trimmed { first_offset }) => Ok(first_offset),
+            read => Ok(read?.first_offset),
+        }
+    }
+
+    /// The first record with at least this timestamp.
+    async fn find_time(&self, log: &str, time: i64) -> Result<Found, FetchError> {
+        let _slot = self.memory.searches.acquire().await;
+        while let Some(offset) = self.client.offset_at_time(log, time).await? {
+            match read(&self.client, log, offset, 1).await {
+                Err(FetchError::Trimmed { .. }) => {}
+                read => {
+                    let time = read?.messages.first().and_then(|it| it.message.timestamp);
+                    return Ok(Some((offset, time)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first record with the highest timestamp. Starting from the last record's, it doubles its
+    /// step until no record is that much later, and then halves it.
+    async fn find_highest_time(&self, log: &str) -> Result<Found, FetchError> {
+        let end = self.client.end_offset(log).await?;
+        let last = read(&self.client, log, end.saturating_sub(1), 1).await.ok();
+        let start = last.and_then(|it| it.messages.first()?.message.timestamp);
+        let mut best = self.find_time(log, start.unwrap_or(0).max(0)).await?;
+        let (mut step, mut is_growing) = (1_i64, true);
+        while step > 0
+            && let Some((_, Some(time))) = best
+        {
+            let later = match time.checked_add(step) {
+                Some(time) => self.find_time(log, time).await?,
+                None => None,
+            };
+            is_growing &= later.is_some();
+            step = if is_growing {
+                step.saturating_mul(2)
+            } else {
+                step / 2
+            };
+            best = later.or(best);
+        }
+        Ok(best)
+    }
+
+    /// The start offset for a Produce response, from a cache. `end` is as for `read_start`.
+    pub(crate) async fn start_offset(&self, log: &str, end: u64) -> Option<u64> {
+        let group = self.client.log_id(log)?;
+        let cached = self.starts.borrow().get(&group).copied();
+        if let Some((start, _)) = cached.filter(|(_, at)| at.elapsed() < START_CACHE_TIME) {
+            return start;
+        }
+        let start = timeout(START_TIMEOUT, self.read_start(log, end))
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let (start, mut starts) = (
+            start.or(cached.and_then(|it| it.0)),
+            self.starts.borrow_mut(),
+        );
+        if starts.len() > GROUP_COUNT_MAX {
+            starts.clear();
+        }
+        starts.insert(group, (start, Instant::now()));
+        start
+    }
+
+    pub(crate) async fn delete_records(
+        &self,
+        user: &User,
+        topics: ByPartition<i64>,
+    ) -> DeleteRecordsResponse {
+        let trim = async |log: &str, offset: i64| {
+            // Any other negative offset becomes one past the end, and is refused.
+            let before = match offset {
+                LATEST => self.client.end_offset(log).await.map_err(code_of)?,
+                _ => offset.cast_unsigned(),
+            };
+            let start = self.client.trim(log, before).await.map_err(code_of);
+            self.client
+                .log_id(log)
+                .map(|group| self.starts.borrow_mut().remove(&group));
+            start
+        };
+        let mut response = DeleteRecordsResponse::default();
+        for (name, partitions) in topics {
+            let allowed = user.check_topic(Right::Admin, &name);
+            let results = self.on_partitions(allowed, &name, partitions, trim).await;
+            let partitions = results.into_iter().map(|(index, start)| {
+                DeleteRecordsPartitionResult::default()
+                    .with_partition_index(index)
+                    .with_error_code(code(&start))
+                    .with_low_watermark(start.map_or(-1, u64::cast_signed))
+            });
+            let topic = DeleteRecordsTopicResult::default().with_name(text(&name));
+            response
+                .topics
+                .push(topic.with_partitions(partitions.collect()));
+        }
+        response
+    }
+}

@@ -1,0 +1,364 @@
+//! Kafka's topic settings: their defaults, their valid values, and what Ringwood does for them.
+//!
+//! The catalog stores them as text with the topic's first partition. Retention is also a property of
+//! each log, which `log alter` can change, so it is read back from there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringwood_core::topology::Log;
+use ringwood_net::client::Message;
+use ringwood_net::client::admin::LogOptions;
+
+use self::Kind::{Boolean, Choice, Int, Long, Policy, Ratio, Replicas, Text};
+use crate::wire::request::Edit;
+use crate::wire::{Code, Error};
+
+/// The settings that differ from their defaults, or that were set to them.
+pub(crate) type Settings = BTreeMap<String, String>;
+
+const RETENTION_MS: &str = "retention.ms";
+const RETENTION_BYTES: &str = "retention.bytes";
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+/// Kafka's default limit for a batch, which is also the largest that a log takes.
+pub(crate) const BATCH_SIZE_MAX: usize = 1_048_588;
+const NEVER: &str = "9223372036854775807";
+const VALUE_SIZE_MAX: usize = 1024;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Boolean,
+    /// The lowest and highest value.
+    Int(i32, i32),
+    /// The lowest value.
+    Long(i64),
+    Ratio,
+    Choice(&'static [&'static str]),
+    Text,
+    /// The list `cleanup.policy`.
+    Policy,
+    /// A list of `PARTITION:BROKER`, or `*`.
+    Replicas,
+}
+
+/// The name, the default and the values of each setting. Those without a default were removed in
+/// Kafka 4, and are described only if they are set.
+pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
+    ("cleanup.policy", Some("delete"), Policy),
+    ("compression.gzip.level", Some("-1"), Int(-1, 9)),
+    ("compression.lz4.level", Some("9"), Int(1, 17)),
+    (
+        "compression.type",
+        Some("uncompressed"),
+        Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
+    ),
+    ("compression.zstd.level", Some("3"), Int(-131_072, 22)),
+    ("delete.retention.ms", Some("86400000"), Long(0)),
+    (
+        "errors.deadletterqueue.group.enable",
+        Some("false"),
+        Boolean,
+    ),
+    ("file.delete.delay.ms", Some("60000"), Long(0)),
+    ("flush.messages", Some(NEVER), Long(1)),
+    ("flush.ms", Some(NEVER), Long(0)),
+    (
+        "follower.replication.throttled.replicas",
+        Some(""),
+        Replicas,
+    ),
+    ("index.interval.bytes", Some("4096"), Int(0, i32::MAX)),
+    ("leader.replication.throttled.replicas", Some(""), Replicas),
+    ("local.retention.bytes", Some("-2"), Long(-2)),
+    ("local.retention.ms", Some("-2"), Long(-2)),
+    ("max.compaction.lag.ms", Some(NEVER), Long(1)),
+    (
+        "max.decompressed.message.bytes",
+        Some("2147483639"),
+        Int(1, 2_147_483_639),
+    ),
+    ("max.message.bytes", Some("1048588"), Int(0, i32::MAX)),
+    ("message.downconversion.enable", None, Boolean),
+    ("message.format.version", None, Text),
+    ("message.timestamp.after.max.ms", Some(NEVER), Long(0)),
+    ("message.timestamp.before.max.ms", Some(NEVER), Long(0)),
+    ("message.timestamp.difference.max.ms", None, Long(0)),
+    (
+        "message.timestamp.type",
+        Some("CreateTime"),
+        Choice(&["CreateTime", "LogAppendTime"]),
+    ),
+    ("min.cleanable.dirty.ratio", Some("0.5"), Ratio),
+    ("min.compaction.lag.ms", Some("0"), Long(0)),
+    (MIN_INSYNC_REPLICAS, Some("1"), Int(1, i32::MAX)),
+    ("preallocate", Some("false"), Boolean),
+    ("remote.copy.lag.bytes", Some("-1"), Long(-1)),
+    ("remote.copy.lag.ms", Some("0"), Long(-1)),
+    ("remote.log.copy.disable", Some("false"), Boolean),
+    ("remote.log.delete.on.disable", Some("false"), Boolean),
+    ("remote.storage.enable", Some("false"), Boolean),
+    (RETENTION_BYTES, Some("-1"), Long(i64::MIN)),
+    (RETENTION_MS, Some("-1"), Long(-1)),
+    // The lowest value is that of Kafka 3.
+    ("segment.bytes", Some("1073741824"), Int(14, i32::MAX)),
+    ("segment.index.bytes", Some("10485760"), Int(4, i32::MAX)),
+    ("segment.jitter.ms", Some("0"), Long(0)),
+    ("segment.ms", Some("604800000"), Long(1)),
+    ("unclean.leader.election.enable", Some("false"), Boolean),
+];
+
+impl Kind {
+    /// Its type in DescribeConfigs.
+    pub(crate) fn code(self) -> i8 {
+        match self {
+            Boolean => 1,
+            Choice(_) | Text => 2,
+            Int(..) => 3,
+            Long(_) => 5,
+            Ratio => 6,
+            Policy | Replicas => 7,
+        }
+    }
+
+    /// The value in its usual form, or what it must be.
+    fn normalise(self, value: &str) -> Result<String, String> {
+        let value = value.trim();
+        let number = |min: i64, max: i64| match value.parse::<i64>() {
+            Ok(number) if (min..=max).contains(&number) => Ok(number.to_string()),
+            _ => Err(format!("must be a whole number from {min} to {max}")),
+        };
+        let is_replica = |it: &str| {
+            let ids = it.split_once(':');
+            ids.is_some_and(|(partition, broker)| {
+                partition.parse::<u32>().and(broker.parse::<u32>()).is_ok()
+            })
+        };
+        match self {
+            _ if value.len() > VALUE_SIZE_MAX => {
+                Err(format!("must be at most {VALUE_SIZE_MAX} bytes"))
+            }
+            Int(min, max) => number(min.into(), max.into()),
+            Long(min) => number(min, i64::MAX),
+            Boolean => Kind::Choice(&["true", "false"]).normalise(&value.to_lowercase()),
+            Ratio => match value.parse::<f64>() {
+                Ok(ratio @ 0.0..=1.0) => Ok(format!("{ratio:?}")),
+                _ => Err("must be a number from 0 to 1".into()),
+            },
+            Choice(choices) if !choices.contains(&value) => {
+                Err(format!("must be one of {}", choices.join(", ")))
+            }
+            Choice(_) | Text => Ok(value.into()),
+            Policy if items(value).eq(["delete"]) => Ok("delete".into()),
+            Policy => Err("must be delete: Ringwood does not support compaction".into()),
+            Replicas if value == "*" || items(value).all(is_replica) => {
+                Ok(Vec::from_iter(items(value)).join(","))
+            }
+            Replicas => Err("must be *, or a list of PARTITION:BROKER".into()),
+        }
+    }
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+/// The value of a numeric setting, unless it is unset or negative.
+fn number(settings: &Settings, name: &str) -> Option<u64> {
+    settings.get(name)?.parse().ok()
+}
+
+/// The settings of the topic whose first partition this is.
+pub(crate) fn of(log: &Log) -> Settings {
+    let (mut settings, limits) = (
+        Settings::clone(&log.settings),
+        log.retention.unwrap_or_default(),
+    );
+    for (name, limit, unit) in [
+        (RETENTION_MS, limits.seconds, 1000),
+        (RETENTION_BYTES, limits.bytes, 1),
+    ] {
+        if number(&settings, name).map(|it| it.div_ceil(unit)) != limit {
+            match limit.map(|it| it.saturating_mul(unit).min(i64::MAX as u64)) {
+                Some(limit) => settings.insert(name.into(), limit.to_string()),
+                None => settings.remove(name),
+            };
+        }
+    }
+    settings
+}
+
+/// Validates and applies edits.
+pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, Error> {
+    for Edit {
+        name,
+        operation,
+        value,
+    } in edits
+    {
+        let invalid = |why: &str| Error::new(Code::InvalidConfig, format!("{name:.100} {why}"));
+        let known = ALL.iter().find(|(known, ..)| known == name);
+        let &(_, default, kind) = known.ok_or_else(|| invalid("is not a topic setting"))?;
+        let value = match (operation, value, kind) {
+            (0, None, _) | (1, ..) => {
+                settings.remove(name);
+                continue;
+            }
+            (0, Some(value), _) => value.clone(),
+            (2 | 3, Some(value), Policy | Replicas) => {
+                let old = settings
+                    .get(name)
+                    .map(String::as_str)
+                    .or(default)
+                    .unwrap_or_default();
+                let kept = items(old).filter(|old| !items(value).any(|it| it == *old));
+                Vec::from_iter(kept.chain(items(value).filter(|_| *operation == 2))).join(",")
+            }
+            _ => return Err(invalid("can only be set or reset")),
+        };
+        let value = kind.normalise(&value).map_err(|why| invalid(&why))?;
+        match (name.as_str(), value.as_str()) {
+            ("compression.gzip.level", "0") => return Err(invalid("must be -1, or 1 to 9")),
+            ("remote.storage.enable", "true") => {
+                return Err(invalid("must be false: Ringwood has no tiered storage"));
+            }
+            _ => settings.insert(name.clone(), value),
+        };
+    }
+    if number(&settings, "max.compaction.lag.ms")
+        .is_some_and(|max| number(&settings, "min.compaction.lag.ms") > Some(max))
+    {
+        return Err(Error::new(
+            Code::InvalidConfig,
+            "min.compaction.lag.ms exceeds max.compaction.lag.ms",
+        ));
+    }
+    Ok(settings)
+}
+
+/// What a change of settings does to each of the topic's logs. A limit that does not change is left
+/// alone, so that a log without one keeps following its nodes' `--retain` flags.
+pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
+    let changed = |name| (old.get(name) != new.get(name)).then(|| number(new, name));
+    let mut options = LogOptions::default();
+    if let Some(millis) = changed(RETENTION_MS) {
+        options = options.retain_for(millis.map(Duration::from_millis));
+    }
+    if let Some(bytes) = changed(RETENTION_BYTES) {
+        options = options.retain_size(bytes);
+    }
+    if let Some(millis) = changed("segment.ms") {
+        options = options.segment_time(millis.map(Duration::from_millis));
+    }
+    if let Some(bytes) = changed("segment.bytes") {
+        options = options.segment_size(bytes);
+    }
+    options
+}
+
+/// Below feature level 2, the catalog stores only retention. This removes the other settings that
+/// release 0.1.1 accepted. The catalog refuses those that remain.
+pub(crate) fn drop_unstorable(settings: &mut Settings) {
+    let ignored = [
+        "compression.type",
+        MIN_INSYNC_REPLICAS,
+        "segment.bytes",
+        "segment.ms",
+    ];
+    settings.retain(|name, value| {
+        let is_default = ALL.iter().any(|it| it.0 == name && it.1 == Some(value));
+        is_retention(name) || !is_default && !ignored.contains(&name.as_str())
+    });
+}
+
+pub(crate) fn is_retention(name: &str) -> bool {
+    name == RETENTION_MS || name == RETENTION_BYTES
+}
+
+/// The settings that apply to each batch.
+#[derive(Default)]
+pub(crate) struct Rules {
+    size_max: Option<u64>,
+    pub(crate) has_append_times: bool,
+    /// How far a timestamp may be before and after the present, in milliseconds.
+    before_max: Option<u64>,
+    after_max: Option<u64>,
+}
+
+impl Rules {
+    pub(crate) fn of(settings: &Settings) -> Self {
+        let difference = number(settings, "message.timestamp.difference.max.ms");
+        Self {
+            size_max: number(settings, "max.message.bytes"),
+            has_append_times: settings
+                .get("message.timestamp.type")
+                .is_some_and(|it| it == "LogAppendTime"),
+            before_max: number(settings, "message.timestamp.before.max.ms").or(difference),
+            after_max: number(settings, "message.timestamp.after.max.ms").or(difference),
+        }
+    }
+
+    /// Checks the size of a batch as it was sent.
+    pub(crate) fn check_size(&self, size: usize) -> Result<(), Error> {
+        match self.size_max {
+            Some(max) if size as u64 > max => Err(Error::new(
+                Code::MessageTooLarge,
+                format!("the batch has {size} bytes, and the topic's max.message.bytes is {max}"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the producer's timestamps, or replaces them with `now` and returns it.
+    pub(crate) fn apply_times(
+        &self,
+        messages: &mut [Message],
+        now: i64,
+    ) -> Result<Option<i64>, Error> {
+        if self.has_append_times {
+            messages.iter_mut().for_each(|it| it.timestamp = Some(now));
+            return Ok(Some(now));
+        }
+        let limit = |time| {
+            if time < now {
+                self.before_max
+            } else {
+                self.after_max
+            }
+        };
+        let mut times = messages.iter().filter_map(|it| it.timestamp);
+        match times.find(|time| limit(*time).is_some_and(|limit| time.abs_diff(now) > limit)) {
+            Some(time) => Err(Error::new(
+                Code::InvalidTimestamp,
+                format!("the timestamp {time} is too far from the broker's time, {now}"),
+            )),
+            None => Ok(None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_are_valid_and_accepted_values_are_stable() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let pieces = [
+            "", " ", "-", "0", "1", "14", ".", ",", ":", "*", "e9", "TRUE", "delete", NEVER, "é",
+        ];
+        for &(name, default, kind) in ALL {
+            assert!(
+                default.is_none_or(|it| kind.normalise(it).as_deref() == Ok(it)),
+                "{name}"
+            );
+            for _ in 0..500 {
+                let value: String = (0..random.u8(..5))
+                    .map(|_| random.choice(pieces).unwrap())
+                    .collect();
+                if let Ok(normal) = kind.normalise(&value) {
+                    assert_eq!(kind.normalise(&normal), Ok(normal), "{name}={value}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! What the listener knows of the cluster: its topology, its leaders, and the other listeners.
+//!
+//! Each listener publishes its address as the holder of a lease. Leaders and leases are read in the
+//! background, on demand, so that a node that does not answer delays no request for long.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::BrokerId;
+use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
+use ringwood_core::id::NodeId;
+use ringwood_core::topology::{Log, Topology};
+use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
+use ringwood_net::client::{Client, ClusterStatus, ReplicaState};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::group::COORDINATOR_LEASE;
+use crate::{Broker, CATALOG_TIMEOUT, RETRY_PAUSE};
+
+const BROKER_LEASE_PREFIX: &str = "kafka/broker/";
+/// A node that is down is left out at once. This only matters for one that restarts without a listener.
+const BROKER_TTL: Duration = Duration::from_secs(15);
+/// The cluster is surveyed at most this often, however many clients ask.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(20);
+/// A result of this age is used if a newer one is slow to come.
+const AGE_MAX: Duration = Duration::from_secs(2);
+/// How long a request waits for the nodes' status, and for the leases, if it has a recent result.
+const STATUS_WAIT: Duration = Duration::from_millis(100);
+const LEASES_WAIT: Duration = Duration::from_millis(50);
+/// A request for a partition that takes longer makes the listener check the partition's quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The latest result of a query that all requests share.
+struct Shared<T> {
+    latest: watch::Sender<Option<Sample<T>>>,
+    wanted: Notify,
+}
+
+struct Sample<T> {
+    started_at: Instant,
+    ended_at: Instant,
+    value: Rc<T>,
+}
+
+impl<T> Default for Shared<T> {
+    fn default() -> Self {
+        Self {
+            latest: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
+    }
+}
+
+impl<T> Shared<T> {
+    async fn run(&self, query: impl AsyncFn(Option<Rc<T>>) -> Rc<T>) {
+        let mut previous = None;
+        loop {
+            self.wanted.notified().await;
+            let started_at = Instant::now();
+            let value = query(previous).await;
+            previous = Some(Rc::clone(&value));
+            self.latest.send_replace(Some(Sample {
+                started_at,
+                ended_at: Instant::now(),
+                value,
+            }));
+            sleep(SURVEY_INTERVAL.saturating_sub(started_at.elapsed())).await;
+        }
+    }
+
+    fn recent(&self) -> Option<Rc<T>> {
+        let latest = self.latest.borrow();
+        let sample = latest.as_ref().filter(|it| it.ended_at.elapsed() < AGE_MAX);
+        sample.map(|it| Rc::clone(&it.value))
+    }
+
+    /// A result of a query that began after this call did, or after `wait` any recent one.
+    async fn get(&self, wait: Duration) -> Rc<T> {
+        let (asked_at, mut updates) = (Instant::now(), self.latest.subscribe());
+        self.wanted.notify_one();
+        let is_new =
+            |it: &Option<Sample<T>>| it.as_ref().is_some_and(|it| it.started_at >= asked_at);
+        let _ = timeout(wait, updates.wait_for(is_new)).await;
+        loop {
+            if let Some(value) = self.recent() {
+                return value;
+            }
+            self.wanted.notify_one();
+            let _ = updates.changed().await;
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    status: Shared<ClusterStatus>,
+    leases: Shared<Vec<LeaseInfo>>,
+}
+
+/// The cluster at one moment.
+pub(crate) struct View {
+    pub(crate) status: Rc<ClusterStatus>,
+    /// The host and port of each listener whose node answers. It has at least this one.
+    pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
+    pub(crate) coordinator: Option<NodeId>,
+}
+
+/// The advertised address of each node's listener.
+pub async fn brokers(client: &Client) -> Result<BTreeMap<NodeId, String>, LeaseError> {
+    let leases = client.leases_with_prefix(BROKER_LEASE_PREFIX).await?;
+    Ok(registered(&leases)
+        .map(|(node, address)| (node, address.to_owned()))
+        .collect())
+}
+
+fn registered(leases: &[LeaseInfo]) -> impl Iterator<Item = (NodeId, &str)> {
+    leases.iter().filter_map(|it| {
+        let node = it.name.strip_prefix(BROKER_LEASE_PREFIX)?.parse().ok()?;
+        Some((NodeId(node), it.holder.as_str()))
+    })
+}
+
+/// `None` unless a client could connect to it.
+pub(crate) fn split_address(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let (host, port) = (host.trim_matches(['[', ']']), port.parse().ok()?);
+    let is_wildcard = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    (!host.is_empty() && !is_wildcard && port != 0).then(|| (host.to_owned(), port))
+}
+
+pub(crate) fn broker_id(node: NodeId) -> BrokerId {
+    BrokerId((node.0 % 1_000_000_000) as i32)
+}
+
+pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {
+    let mut nodes = status.nodes.iter();
+    nodes.any(|node| node.id == id && node.fault.is_none())
+}
+
+/// Whether the log has no leader, and too few usable voters to elect one.
+pub(crate) fn lacks_quorum(status: &ClusterStatus, log: &Log) -> bool {
+    let Some(state) = status.logs.get(&log.name).filter(|it| it.leader.is_none()) else {
+        return false;
+    };
+    let can_vote = |node: &&NodeId| {
+        is_up(status, **node) && state.replicas.get(node) != Some(&ReplicaState::Unsure)
+    };
+    2 * log.voters.iter().filter(can_vote).count() <= log.voters.len()
+}
+
+impl Broker {
+    /// The node's own copy, which lags the catalog a little.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.topology.borrow())
+    }
+
+    /// Keeps this listener's address published.
+    pub(crate) async fn register(&self) {
+        let (client, name) = (&self.client, format!("{BROKER_LEASE_PREFIX}{}", self.node));
+        loop {
+            let address = &self.settings.advertised;
+            match client
+                .acquire_unmanaged_lease(&name, address, BROKER_TTL)
+                .await
+            {
+                Ok(_) => sleep(BROKER_TTL / 3).await,
+                // This node had another address before its restart.
+                Err(LeaseError::Refused(LeaseRefusal::Held(old))) => {
+                    drop(client.release_lease(&name, Owner::Token(old.token)).await);
+                }
+                Err(_) => {}
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Runs the queries that [`view`](Self::view) asks for.
+    pub(crate) async fn run_surveys(&self) {
+        let status = async |_| Rc::new(self.client.cluster_status().await);
+        // Without a catalog quorum, the last known leases stay in use.
+        let leases = async |previous: Option<_>| {
+            let leases = self.client.leases_with_prefix(KAFKA_LEASE_PREFIX);
+            match timeout(CATALOG_TIMEOUT, leases).await {
+                Ok(Ok(leases)) => Rc::new(leases),
+                _ => previous.unwrap_or_default(),
+            }
+        };
+        tokio::join!(
+            self.survey.status.run(status),
+            self.survey.leases.run(leases)
+        );
+    }
+
+    pub(crate) async fn view(&self) -> View {
+        let Survey { status, leases } = &self.survey;
+        let (status, leases) = tokio::join!(status.get(STATUS_WAIT), leases.get(LEASES_WAIT));
+        let brokers = registered(&leases)
+            .filter(|(node, _)| is_up(&status, *node))
+            .chain([(self.node, &*self.settings.advertised)])
+            .filter_map(|(node, address)| Some((node, split_address(address)?)))
+            .collect();
+        let coordinator = leases.iter().find(|lease| lease.name == COORDINATOR_LEASE);
+        View {
+            coordinator: coordinator
+                .and_then(|it| it.holder.parse().ok())
+                .map(NodeId),
+            status,
+            brokers,
+        }
+    }
+
+    /// Whether a recent survey found the log without a quorum. If so, another one is started.
+    pub(crate) fn is_leaderless(&self, log: &str) -> bool {
+        // A survey that this node did not answer itself says nothing about the others.
+        let status = self
+            .survey
+            .status
+            .recent()
+            .filter(|it| is_up(it, self.node));
+        let is_leaderless = status.is_some_and(|status| {
+            let (group, topology) = (self.client.log_id(log), self.topology());
+            let log = group.and_then(|group| topology.logs.get(&group));
+            log.is_some_and(|log| lacks_quorum(&status, log))
+        });
+        if is_leaderless {
+            self.survey.status.wanted.notify_one();
+        }
+        is_leaderless
+    }
+
+    /// Waits for a request to a log, but gives up once the log is found without a quorum.
+    pub(crate) async fn unless_leaderless<T>(
+        &self,
+        log: &str,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let leaderless = async {
+            while !self.is_leaderless(log) {
+                sleep(QUORUM_CHECK_INTERVAL).await;
+                self.survey.status.get(STATUS_WAIT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = request => Some(result),
+            () = leaderless => None,
+        }
+    }
+}
