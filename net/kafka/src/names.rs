@@ -2,10 +2,11 @@
 //! deleted and created again gets a new one.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Log;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::wire::request::TopicRef;

@@ -138,7 +138,8 @@ impl Producer {
                 let result = match &target {
                     Ok((rules, name)) => {
                         let (log, window) = (log_name(name, index), &mut submitted.window);
-                        self.submit_batch(broker, log, rules, records, window).await
+                        self.submit_batch(broker, &log, rules, records, window)
+                            .await
                     }
                     Err(code) => Err((*code).into()),
                 };
@@ -153,14 +154,14 @@ impl Producer {
     async fn submit_batch(
         &mut self,
         broker: &Broker,
-        log: String,
+        log: &str,
         rules: &Rules,
         records: Bytes,
         window: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<InFlight, Error> {
         let group = broker
             .client
-            .log_id(&log)
+            .log_id(log)
             .ok_or(Code::UnknownTopicOrPartition)?;
         rules.check_size(records.len())?;
         let header = batch::check(records)?;
@@ -172,7 +173,7 @@ impl Producer {
         let prepare = async {
             let mut sequenced = None;
             if let Some((stream, producer)) = stream {
-                let sequence = stream.full_sequence(broker, &log, producer).await?;
+                let sequence = stream.full_sequence(broker, log, producer).await?;
                 sequenced = Some((stream, sequence));
             }
             let is_oldest = sequenced
@@ -185,11 +186,11 @@ impl Producer {
             pool.admit(&owner).await;
             Ok((sequenced, is_oldest, permits))
         };
-        let prepared = match broker.is_leaderless(&log) {
+        let prepared = match broker.is_leaderless(log) {
             true => None,
             false => {
                 broker
-                    .unless_leaderless(&log, timeout(APPEND_TIMEOUT, prepare))
+                    .unless_leaderless(log, timeout(APPEND_TIMEOUT, prepare))
                     .await
             }
         };
@@ -221,7 +222,7 @@ impl Producer {
                     batch = batch.start_anywhere();
                 }
             }
-            appends.push((broker.client.enqueue_batch(&log, batch).await, count));
+            appends.push((broker.client.enqueue_batch(log, batch).await, count));
             count += size;
         }
         window.extend(permits.and_then(|mut it| it.split(appends.len().min(2))));
@@ -231,7 +232,7 @@ impl Producer {
             first_offset(appends, append_time.is_some()).await
         });
         Ok(InFlight {
-            log,
+            log: log.into(),
             sequenced,
             count,
             append_time,

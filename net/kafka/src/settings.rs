@@ -139,7 +139,7 @@ impl Kind {
             }
             Int(min, max) => number(min.into(), max.into()),
             Long(min) => number(min, i64::MAX),
-            Boolean => Kind::Choice(&["true", "false"]).normalise(&value.to_lowercase()),
+            Boolean => Choice(&["true", "false"]).normalise(&value.to_lowercase()),
             Ratio => match value.parse::<f64>() {
                 Ok(ratio @ 0.0..=1.0) => Ok(format!("{ratio:?}")),
                 _ => Err("must be a number from 0 to 1".into()),

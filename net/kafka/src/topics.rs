@@ -22,6 +22,7 @@ use crate::access::User;
 use crate::configs::topic_entries;
 use crate::names::{check_topic, log_name};
 use crate::settings::{self, Settings};
+use crate::survey::broker_id;
 use crate::wire::request::{NewTopic, TopicRef};
 use crate::wire::{Code, Error, status, text};
 use crate::{Broker, CATALOG_TIMEOUT};
@@ -50,12 +51,6 @@ impl From<CatalogError> for Error {
 
 /// The logs of these new partitions of a topic.
 fn new_logs(topic: &NewTopic, partitions: Range<i32>) -> Result<Vec<String>, Error> {
-    if topic.has_assignments {
-        return Err(Error::new(
-            Code::InvalidReplicaAssignment,
-            "Ringwood places replicas itself",
-        ));
-    }
     if partitions.is_empty() || partitions.end as usize > GROUP_COUNT_MAX {
         let rule = format!(
             "the partition count must be {} to {GROUP_COUNT_MAX}",
@@ -142,9 +137,16 @@ impl Broker {
     ) -> Result<CreatableTopicResult, Error> {
         user.check_topic(Right::Admin, &topic.name)?;
         check_topic(&topic.name)?;
-        let count = match topic.partitions == i32::from(DEFAULT) {
-            true => self.settings.partitions.into(),
-            false => topic.partitions,
+        let (count, factor) = match self.assigned_factor(topic)? {
+            Some(_) if (topic.partitions, topic.replicas) != (DEFAULT.into(), DEFAULT) => {
+                let cause = "an assignment excludes a partition count and a replication factor";
+                return Err(Error::new(Code::InvalidRequest, cause));
+            }
+            Some(factor) => (topic.assignments.len() as i32, factor as i16),
+            None if topic.partitions == DEFAULT.into() => {
+                (self.settings.partitions.into(), topic.replicas)
+            }
+            None => (topic.partitions, topic.replicas),
         };
         let logs = new_logs(topic, 0..count)?;
         if self.topology().level < Level::V2 && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
@@ -157,7 +159,7 @@ impl Broker {
         );
         let (options, replicas) = (
             settings::log_options(&none, &settings),
-            self.replicas(topic.replicas)?,
+            self.replicas(factor)?,
         );
         let change = Change::CreateLogs(
             logs,
@@ -186,6 +188,19 @@ impl Broker {
             .with_num_partitions(count)
             .with_replication_factor(replicas as i16)
             .with_configs(Some(configs.collect())))
+    }
+
+    /// The replication factor of a manual assignment. Ringwood places replicas itself, so it can honour
+    /// only one that puts every partition on every node.
+    fn assigned_factor(&self, topic: &NewTopic) -> Result<Option<usize>, Error> {
+        let all = Vec::from_iter(self.topology().nodes.keys().map(|node| broker_id(*node).0));
+        let names_all =
+            |it: &Vec<i32>| it.len() == all.len() && all.iter().all(|id| it.contains(id));
+        if !topic.assignments.iter().all(names_all) {
+            let cause = "Ringwood places replicas itself; an assignment must name all brokers";
+            return Err(Error::new(Code::InvalidReplicaAssignment, cause));
+        }
+        Ok(topic.assignments.first().map(Vec::len))
     }
 
     /// The replicas for a replication factor; `None` for the default. In Raft, two replicas need both
@@ -219,6 +234,12 @@ impl Broker {
                     &topic,
                     self.logs_of(&topic.name)?.len() as i32..topic.partitions,
                 )?;
+                if let Some(factor) = self.assigned_factor(&topic)?
+                    && (factor, topic.assignments.len()) != (first.voters.len(), logs.len())
+                {
+                    let cause = "the assignment does not match the new partitions, or the topic's replication factor";
+                    return Err(Error::new(Code::InvalidReplicaAssignment, cause));
+                }
                 let mut options = settings::log_options(&Settings::new(), &settings::of(&first));
                 // Otherwise the new partitions would not grow with the cluster, as the first will.
                 if first.wanted.map(usize::from) <= Some(first.voters.len()) {

@@ -1,8 +1,12 @@
 //! The Kafka listeners of real nodes.
 
+mod fetch;
 mod groups;
+mod memory;
+mod produce;
 pub(crate) mod python;
 pub(crate) mod raw;
+mod topics;
 
 use std::collections::BTreeMap;
 

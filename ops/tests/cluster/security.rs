@@ -3,6 +3,7 @@
 mod certificates;
 mod grants;
 mod kafka;
+mod kafka_grants;
 mod nodes;
 
 use std::fs::{self, File};
@@ -47,7 +48,7 @@ fn issue_node(fleet: &Fleet, name: &str) {
 }
 
 /// Starts or restarts a node, with its stderr in `NAME.log`.
-fn serve(fleet: &mut Fleet, name: &str, args: &str) {
+pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
     fleet
         .running
         .remove(name)
@@ -68,7 +69,7 @@ fn log_of(fleet: &Fleet, name: &str) -> String {
 }
 
 #[track_caller]
-fn await_log(fleet: &Fleet, name: &str, text: &str) {
+pub(crate) fn await_log(fleet: &Fleet, name: &str, text: &str) {
     eventually(&format!("{name} logs {text:?}"), || {
         log_of(fleet, name).contains(text)
     });

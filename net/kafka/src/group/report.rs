@@ -6,7 +6,7 @@ use ringwood_net::client::{Client, FetchError};
 
 use super::store::Groups;
 use super::wire::assigned_partitions;
-use crate::metadata::log_name;
+use crate::names::log_name;
 
 /// A consumer group, as of its last completed rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use super::store::Committed;
 use super::wire::{Caller, Join, Request};
 use crate::Broker;
 use crate::access::User;
-use crate::metadata::log_name;
+use crate::names::log_name;
 use crate::wire::request::{ByPartition, Header};
 use crate::wire::{Code, Frame, code, encode, text};
 use ringwood_net::security::Right;

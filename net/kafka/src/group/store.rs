@@ -12,7 +12,7 @@ use ringwood_net::client::{Client, FetchError, ReadMode};
 use serde::{Deserialize, Serialize};
 
 use super::rebalance::Membership;
-use crate::metadata::log_name;
+use crate::names::log_name;
 use crate::wire::Code;
 
 pub(super) const LOG: &str = ringwood_core::catalog::access::KAFKA_GROUPS_LOG;

@@ -56,5 +56,5 @@ pub(crate) fn encode_configs(header: &Header, response: DescribeConfigsResponse)
 
 fn put_string(out: &mut Frame, text: Option<&StrBytes>) {
     out.put_i16(text.map_or(-1, |text| text.len() as i16));
-    out.extend(text.map_or(&[][..], StrBytes::as_bytes));
+    out.extend(text.map_or(&[][..], |text| text.as_bytes()));
 }

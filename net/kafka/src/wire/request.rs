@@ -165,7 +165,8 @@ pub(crate) struct NewTopic {
     pub(crate) name: String,
     pub(crate) partitions: i32,
     pub(crate) replicas: i16,
-    pub(crate) has_assignments: bool,
+    /// The brokers of each new partition, if the client places them.
+    pub(crate) assignments: Vec<Vec<i32>>,
     pub(crate) settings: Vec<Edit>,
 }
 
@@ -257,7 +258,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
                     name: r.string()?,
                     partitions: r.i32()?,
                     replicas: r.i16()?,
-                    has_assignments: !r.structs(|r| r.i32().and(r.array(Reader::i32)))?.is_empty(),
+                    assignments: r.structs(|r| r.i32().and(r.array(Reader::i32)))?,
                     settings: r.structs(|r| edit(r, false))?,
                 })
             })?,
@@ -268,7 +269,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
                 Some(NewTopic {
                     name: r.string()?,
                     partitions: r.i32()?,
-                    has_assignments: !r.structs(|r| r.array(Reader::i32))?.is_empty(),
+                    assignments: r.structs(|r| r.array(Reader::i32))?,
                     ..NewTopic::default()
                 })
             })?,

@@ -7,14 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{
     CreateTopicsRequest, FetchRequest, ProduceRequest, RequestHeader, ResponseHeader,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use kafka_protocol::records::{
-    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -68,6 +71,40 @@ impl Raw {
         let mut body = Vec::new();
         request.encode(&mut body, version).unwrap();
         self.send_body::<R>(version, &body);
+    }
+
+    #[track_caller]
+    pub(crate) fn create(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        replicas: i16,
+        settings: &[(&str, &str)],
+    ) -> CreatableTopicResult {
+        let result = self
+            .call(7, &create_topic(name, partitions, replicas, settings))
+            .topics
+            .remove(0);
+        assert_eq!(result.error_code, 0, "{result:?}");
+        result
+    }
+
+    #[track_caller]
+    pub(crate) fn produce(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        record: Record,
+    ) -> PartitionProduceResponse {
+        self.send(9, &produce(topic, partition, record));
+        self.produced()
+    }
+
+    /// The reply to a [`produce`] request of version 9.
+    #[track_caller]
+    pub(crate) fn produced(&mut self) -> PartitionProduceResponse {
+        let mut response = self.receive::<ProduceRequest>(9).expect("a reply");
+        response.responses[0].partition_responses.remove(0)
     }
 
     /// For versions that the protocol crate cannot encode.
@@ -179,4 +216,14 @@ pub(crate) fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> Fe
         .with_max_wait_ms(30_000)
         .with_min_bytes(1)
         .with_topics(vec![topic])
+}
+
+pub(crate) fn records(partition: &PartitionData) -> Vec<Record> {
+    let batches =
+        RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap_or_default());
+    batches
+        .unwrap()
+        .into_iter()
+        .flat_map(|it| it.records)
+        .collect()
 }

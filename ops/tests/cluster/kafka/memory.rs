@@ -1,0 +1,90 @@
+//! The listener's memory budget.
+
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::{FetchRequest, JoinGroupRequest};
+use rustix::process::{Resource, Rlimit, prlimit};
+
+use super::Brokers;
+use super::raw::{Raw, fetch, produce, record, records, text};
+use crate::nodes::eventually;
+use crate::pid_of;
+
+/// The budget in docs/KAFKA.md.
+const BUDGET: u64 = 384 << 20;
+
+/// Makes the node abort if its data grows by more than the budget.
+fn cap_memory(brokers: &Brokers) {
+    let node = &brokers.fleet.running["n1"].0;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.id())).unwrap();
+    let mut words = status.split_whitespace().skip_while(|it| *it != "VmData:");
+    let limit = Some((words.nth(1).unwrap().parse::<u64>().unwrap() << 10) + BUDGET);
+    let limit = Rlimit {
+        current: limit,
+        maximum: limit,
+    };
+    prlimit(Some(pid_of(node)), Resource::Data, limit).unwrap();
+}
+
+fn join(raw: &mut Raw, group: &str) -> i16 {
+    let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
+    let request = JoinGroupRequest::default()
+        .with_group_id(text(group))
+        .with_session_timeout_ms(600_000)
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![protocol.with_metadata(vec![0; 2000].into())]);
+    raw.call(3, &request).error_code
+}
+
+#[test]
+fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_served() {
+    ringwood_net::node::raise_descriptor_limit();
+    let brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 12, 1, &[]);
+    raw.create("idle", 1000, 1, &[]);
+    for index in 0..12 {
+        raw.produce("t", index, record(vec![0; 900_000]));
+    }
+    eventually("there is a coordinator", || join(&mut raw, "first") == 0);
+    cap_memory(&brokers);
+
+    let open = |count, request: FetchRequest| {
+        let mut all = Vec::from_iter((0..count).map(|_| brokers.connect("n1")));
+        all.iter_mut().for_each(|it| it.send(12, &request));
+        all
+    };
+    let waiting = open(
+        20,
+        fetch("idle", &[0; 1000], 1 << 20).with_max_wait_ms(600_000),
+    );
+    let slow = open(100, fetch("t", &[0; 12], 1 << 20));
+    std::thread::scope(|scope| {
+        // Together, these requests exceed the budget.
+        let request = produce("unknown", 0, record(vec![0; 16 << 20]));
+        for mut producer in (0..30).map(|_| brokers.connect("n1")) {
+            let request = request.clone();
+            scope.spawn(move || producer.call(9, &request));
+        }
+        (0..1000).for_each(|number| assert_eq!(join(&mut raw, &format!("g{number}")), 0));
+    });
+    assert_eq!(raw.produce("idle", 999, record("x")).error_code, 0);
+    std::thread::scope(|scope| {
+        for mut consumer in slow.into_iter().chain(waiting) {
+            scope.spawn(move || {
+                let response = consumer.receive::<FetchRequest>(12).unwrap();
+                let partitions = &response.responses[0].partitions;
+                assert!(partitions.iter().all(|it| it.error_code == 0));
+            });
+        }
+    });
+    let response = raw.call(12, &fetch("t", &[0; 12], 1 << 20));
+    let count: usize = response.responses[0]
+        .partitions
+        .iter()
+        .map(|it| records(it).len())
+        .sum();
+    assert!(
+        count > 4,
+        "the memory is free again, but the response has {count} records"
+    );
+}

@@ -1,0 +1,184 @@
+//! Producers lose and duplicate nothing.
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
+use kafka_protocol::records::{Record, TimestampType};
+use rustix::process::Signal;
+
+use super::Brokers;
+use super::raw::{Raw, fetch, produce, record, records, text};
+use crate::nodes::eventually;
+
+/// A record of an idempotent producer. Its value is its sequence.
+fn sequenced(sequence: i32) -> Record {
+    Record {
+        producer_id: 7,
+        producer_epoch: 0,
+        sequence,
+        ..record(sequence.to_string())
+    }
+}
+
+#[test]
+fn a_producer_that_the_log_does_not_know_starts_at_any_sequence() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    for start in [0, 3] {
+        raw.call(
+            5,
+            &DeleteTopicsRequest::default().with_topic_names(vec![text("t")]),
+        );
+        raw.create("t", 1, 1, &[]);
+        (start..start + 3).for_each(|sequence| raw.send(9, &produce("t", 0, sequenced(sequence))));
+        for offset in 0..3 {
+            let result = raw.produced();
+            assert_eq!(
+                (
+                    result.error_code,
+                    result.base_offset,
+                    result.log_start_offset
+                ),
+                (0, offset, 0)
+            );
+        }
+    }
+    assert_eq!(raw.produce("t", 0, sequenced(4)).base_offset, 1);
+    // Neither of these is stored, so neither may be called a duplicate.
+    for sequence in [2, 9] {
+        let result = raw.produce("t", 0, sequenced(sequence));
+        assert_eq!(result.error_code, Code::OutOfOrderSequenceNumber.code());
+    }
+    assert_eq!(brokers.fleet.run("read t-0"), "3\n4\n5\n");
+    brokers.fleet.run("log trim t-0 --before 2");
+    eventually("the start offset is reported", || {
+        raw.produce("t", 0, record("x")).log_start_offset == 2
+    });
+}
+
+#[test]
+fn topic_settings_limit_and_stamp_batches() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create(
+        "small",
+        2,
+        1,
+        &[
+            ("max.message.bytes", "200"),
+            ("message.timestamp.after.max.ms", "0"),
+        ],
+    );
+    let future = Record {
+        timestamp: i64::MAX,
+        ..record("x")
+    };
+    let codes = [record("x"), record(vec![0; 200]), future]
+        .map(|it| raw.produce("small", 1, it).error_code);
+    assert_eq!(
+        codes,
+        [
+            0,
+            Code::MessageTooLarge.code(),
+            Code::InvalidTimestamp.code()
+        ]
+    );
+
+    raw.create(
+        "stamped",
+        1,
+        1,
+        &[("message.timestamp.type", "LogAppendTime")],
+    );
+    let first = raw.produce("stamped", 0, sequenced(0)).log_append_time_ms;
+    let mut times = vec![first];
+    eventually("the broker's clock advances", || {
+        times.push(
+            raw.produce("stamped", 0, sequenced(times.len() as i32))
+                .log_append_time_ms,
+        );
+        times[times.len() - 1] > times[times.len() - 2]
+    });
+    // A retry gets a later time than its first copy, and is still recognised.
+    assert_eq!(
+        raw.produce("stamped", 0, sequenced(times.len() as i32 - 2))
+            .error_code,
+        0
+    );
+    let stored =
+        records(&raw.call(12, &fetch("stamped", &[0], 1 << 20)).responses[0].partitions[0]);
+    assert!(
+        first > 1_700_000_000_000
+            && stored
+                .iter()
+                .all(|it| it.timestamp_type == TimestampType::LogAppend)
+    );
+    assert_eq!(Vec::from_iter(stored.iter().map(|it| it.timestamp)), times);
+}
+
+/// The partitions of `scratch` that are reported without a leader.
+fn leaderless(raw: &mut Raw) -> Vec<i32> {
+    let topics = raw
+        .call(12, &MetadataRequest::default().with_topics(None))
+        .topics;
+    let topic = topics
+        .iter()
+        .find(|it| it.name == Some(text("scratch")))
+        .unwrap();
+    let partitions = topic.partitions.iter().filter(|it| it.leader_id == -1);
+    partitions
+        .inspect(|it| assert_eq!(it.error_code, Code::LeaderNotAvailable.code()))
+        .map(|it| it.partition_index)
+        .collect()
+}
+
+#[test]
+fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
+    let mut brokers = Brokers::start(3, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("scratch", 3, 1, &[]);
+    assert_eq!(raw.create("orders", 3, 2, &[]).replication_factor, 3);
+    let on_n3 = |index: &i32| {
+        brokers.fleet.json(&format!("log describe scratch-{index}"))["leader"] == "n3"
+    };
+    let mut lost = None;
+    eventually("n3 leads a partition", || {
+        lost = (0..3).find(on_n3);
+        lost.is_some()
+    });
+    let lost = lost.unwrap();
+
+    for (round, signal) in [Signal::STOP, Signal::KILL].into_iter().enumerate() {
+        brokers.fleet.signal("n3", signal);
+        for index in 0..3 {
+            raw.send(9, &produce("scratch", lost, record("x")));
+            raw.send(9, &produce("orders", index, record("once")));
+        }
+        for _ in 0..3 {
+            let refusal = Code::try_from_code(raw.produced().error_code).unwrap();
+            assert!(
+                matches!(
+                    refusal,
+                    Code::NotLeaderOrFollower | Code::NotEnoughReplicasAfterAppend
+                ),
+                "{refusal}"
+            );
+            assert_eq!(raw.produced().base_offset, round as i64);
+        }
+        assert_eq!(leaderless(&mut raw), [lost]);
+        let refused = raw.produce("scratch", lost, record("refused"));
+        assert_eq!(refused.error_code, Code::NotLeaderOrFollower.code());
+        brokers.fleet.kill("n3");
+        brokers.serve("n3");
+        eventually("the partition takes records again", || {
+            leaderless(&mut raw).is_empty()
+                && raw.produce("scratch", lost, record("x")).error_code == 0
+        });
+    }
+    assert_eq!(brokers.fleet.run("read orders-2"), "once\nonce\n");
+    assert!(
+        !brokers
+            .fleet
+            .run(&format!("read scratch-{lost}"))
+            .contains("refused")
+    );
+}

@@ -1,0 +1,280 @@
+//! The rights that each Kafka request needs, and what a user without any can hold.
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::*;
+use kafka_protocol::protocol::Request;
+
+use super::{await_log, secure_fleet, serve};
+use crate::kafka::raw::{Raw, create_topic, fetch, produce, record, text};
+use crate::nodes::{eventually, unused_address};
+
+const EVERYONE: &str = "other reader appender owner admin";
+const MEMBERS: &str = "reader appender owner admin";
+const READERS: &str = "reader owner admin";
+const OWNERS: &str = "owner admin";
+
+/// A message with these fields, and defaults for the others.
+macro_rules! new {
+    ($type:ty $(, $field:ident: $value:expr)*) => {{
+        #[allow(unused_mut, reason = "some messages keep all defaults")]
+        let mut it = <$type>::default();
+        $(it.$field = $value;)*
+        it
+    }};
+}
+
+struct Roles {
+    connections: Vec<(&'static str, Raw)>,
+    checked: Vec<i16>,
+}
+
+impl Roles {
+    /// Sends a request as each role, and compares the roles whose reply `is_allowed`.
+    #[track_caller]
+    fn check_with<R: Request>(
+        &mut self,
+        expected: &str,
+        version: i16,
+        request: R,
+        is_allowed: impl Fn(&str) -> bool,
+    ) where
+        R::Response: std::fmt::Debug,
+    {
+        let allowed = self.connections.iter_mut().filter_map(|(role, raw)| {
+            is_allowed(&format!("{:?}", raw.call(version, &request))).then_some(*role)
+        });
+        assert_eq!(Vec::from_iter(allowed).join(" "), expected);
+        self.checked.push(R::KEY);
+    }
+
+    #[track_caller]
+    fn check<R: Request<Response: std::fmt::Debug>>(
+        &mut self,
+        expected: &str,
+        version: i16,
+        request: R,
+    ) {
+        let denials = [
+            Code::TopicAuthorizationFailed,
+            Code::GroupAuthorizationFailed,
+            Code::ClusterAuthorizationFailed,
+        ];
+        let denials = denials.map(|it| format!("error_code: {},", it.code()));
+        self.check_with(expected, version, request, |reply| {
+            !denials.iter().any(|it| reply.contains(it))
+        });
+    }
+
+    /// For lists, which leave out what the user may not see.
+    #[track_caller]
+    fn check_list<R: Request<Response: std::fmt::Debug>>(
+        &mut self,
+        expected: &str,
+        version: i16,
+        request: R,
+    ) {
+        self.check_with(expected, version, request, |reply| {
+            reply.contains("\"app\"")
+        });
+    }
+}
+
+fn check_topic_requests(roles: &mut Roles) {
+    let topic = || text::<TopicName>("app");
+    let named = new!(metadata_request::MetadataRequestTopic, name: Some(topic()));
+    roles.check(
+        MEMBERS,
+        12,
+        new!(MetadataRequest, topics: Some(vec![named])),
+    );
+    roles.check_list(MEMBERS, 12, new!(MetadataRequest, topics: None));
+    roles.check_list(MEMBERS, 4, new!(DescribeLogDirsRequest, topics: None));
+    roles.check("appender owner admin", 9, produce("app", 0, record("x")));
+    roles.check(READERS, 12, fetch("app", &[0], 100));
+    let offsets = new!(list_offsets_request::ListOffsetsTopic, name: topic(), partitions: vec![<_>::default()]);
+    roles.check(READERS, 7, new!(ListOffsetsRequest, topics: vec![offsets]));
+    let trim = new!(delete_records_request::DeleteRecordsTopic, name: topic(), partitions: vec![<_>::default()]);
+    roles.check(OWNERS, 2, new!(DeleteRecordsRequest, topics: vec![trim]));
+    roles.check(
+        OWNERS,
+        7,
+        create_topic("app-new", 1, 1, &[]).with_validate_only(true),
+    );
+    let grown = new!(create_partitions_request::CreatePartitionsTopic, name: topic());
+    roles.check(
+        OWNERS,
+        3,
+        new!(CreatePartitionsRequest, topics: vec![grown]),
+    );
+    roles.check(
+        OWNERS,
+        5,
+        new!(DeleteTopicsRequest, topic_names: vec![text("app-new")]),
+    );
+    let it = new!(describe_configs_request::DescribeConfigsResource, resource_type: 2, resource_name: text("app"));
+    roles.check(
+        MEMBERS,
+        4,
+        new!(DescribeConfigsRequest, resources: vec![it]),
+    );
+    let it = new!(alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: text("app"));
+    roles.check(OWNERS, 2, new!(AlterConfigsRequest, resources: vec![it]));
+    let it = new!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: text("app"));
+    roles.check(
+        OWNERS,
+        1,
+        new!(IncrementalAlterConfigsRequest, resources: vec![it]),
+    );
+    roles.check("admin", 2, new!(ElectLeadersRequest));
+}
+
+fn check_group_requests(roles: &mut Roles) {
+    let (group, topic) = (|| text::<GroupId>("app"), || text::<TopicName>("app"));
+    let offsets = new!(offset_commit_request::OffsetCommitRequestTopic, name: topic(), partitions: vec![<_>::default()]);
+    let commit = new!(OffsetCommitRequest, group_id: group(), topics: vec![offsets]);
+    eventually("there is a coordinator", || {
+        roles.connections[4].1.call(8, &commit).topics[0].partitions[0].error_code == 0
+    });
+    roles.check(READERS, 8, commit);
+    let offsets = new!(offset_fetch_request::OffsetFetchRequestTopic, name: topic(), partition_indexes: vec![0]);
+    roles.check(
+        READERS,
+        7,
+        new!(OffsetFetchRequest, group_id: group(), topics: Some(vec![offsets])),
+    );
+    roles.check_list(
+        READERS,
+        7,
+        new!(OffsetFetchRequest, group_id: group(), topics: None),
+    );
+    roles.check_list(MEMBERS, 4, new!(ListGroupsRequest));
+    roles.check(MEMBERS, 5, new!(JoinGroupRequest, group_id: group()));
+    roles.check(MEMBERS, 3, new!(SyncGroupRequest, group_id: group()));
+    roles.check(MEMBERS, 3, new!(HeartbeatRequest, group_id: group()));
+    roles.check(MEMBERS, 2, new!(LeaveGroupRequest, group_id: group()));
+    roles.check(
+        MEMBERS,
+        5,
+        new!(DescribeGroupsRequest, groups: vec![group()]),
+    );
+    let offsets = new!(offset_delete_request::OffsetDeleteRequestTopic, name: topic(), partitions: vec![<_>::default()]);
+    roles.check(
+        OWNERS,
+        0,
+        new!(OffsetDeleteRequest, group_id: group(), topics: vec![offsets]),
+    );
+    roles.check(
+        OWNERS,
+        2,
+        new!(DeleteGroupsRequest, groups_names: vec![group()]),
+    );
+}
+
+#[test]
+fn every_request_checks_the_grants_of_the_moment() {
+    let address = unused_address();
+    let fleet = secure_fleet(1, "--logs app-0", &format!("--kafka {address}"));
+    for (user, right, prefix) in [
+        ("other", "admin", "apple"),
+        ("reader", "read", "app"),
+        ("appender", "append", "app"),
+        ("owner", "admin", "app"),
+    ] {
+        fleet.run(&format!("cert issue --user {user}"));
+        fleet.run(&format!(
+            "user grant {user} {right} --topics {prefix} --groups {prefix}"
+        ));
+    }
+    let connect = |user| Raw::connect_as(&address, &fleet.dir("certs"), user);
+    let mut roles = Roles {
+        connections: EVERYONE
+            .split(' ')
+            .map(|user| (user, connect(user)))
+            .collect(),
+        checked: Vec::new(),
+    };
+    check_topic_requests(&mut roles);
+    check_group_requests(&mut roles);
+    // These reveal nothing about a topic or group that the user cannot see.
+    let open = [
+        ApiKey::ApiVersions,
+        ApiKey::SaslHandshake,
+        ApiKey::SaslAuthenticate,
+        ApiKey::FindCoordinator,
+        ApiKey::InitProducerId,
+        ApiKey::DescribeCluster,
+        ApiKey::ListPartitionReassignments,
+        ApiKey::DescribeAcls,
+        ApiKey::CreateAcls,
+        ApiKey::DeleteAcls,
+        ApiKey::DescribeClientQuotas,
+    ];
+    roles.checked.extend(open.map(|key| key as i16));
+    let mut admin = connect("admin");
+    for api in admin.call(3, &ApiVersionsRequest::default()).api_keys {
+        assert!(
+            roles.checked.contains(&api.api_key),
+            "API {} has no rule here",
+            api.api_key
+        );
+    }
+
+    // A fetch that waits gets no record that is written after its user's deletion.
+    let (mut waiting, mut idle) = (connect("reader"), roles.connections.remove(1).1);
+    waiting.call(12, &MetadataRequest::default());
+    waiting.send(12, &fetch("app", &[3], 100));
+    fleet.run("user delete reader --yes");
+    admin.produce("app", 0, record("secret"));
+    let response = waiting.receive::<FetchRequest>(12).unwrap();
+    assert_eq!(
+        response.responses[0].partitions[0].error_code,
+        Code::TopicAuthorizationFailed.code()
+    );
+    idle.send(12, &MetadataRequest::default());
+    assert!(idle.receive::<MetadataRequest>(12).is_err());
+    await_log(&fleet, "n1", "its user has no grants");
+
+    // Half-sent requests hold nothing for a deleted user, and only that user's share for any other.
+    let half_sent = ["reader", "other"].map(|user| {
+        let mut held = Vec::from_iter((0..17).map(|_| connect(user)));
+        held.iter_mut()
+            .for_each(|it| it.write(&(16_u32 << 20).to_be_bytes()));
+        held
+    });
+    assert_eq!(
+        admin.produce("app", 0, record(vec![0; 100_000])).error_code,
+        0
+    );
+    let [mut deleted, _granted] = half_sent;
+    assert!(
+        deleted
+            .iter_mut()
+            .all(|it| it.receive::<ProduceRequest>(9).is_err())
+    );
+}
+
+#[test]
+fn an_unknown_user_has_the_same_salt_on_every_node() {
+    let mut fleet = secure_fleet(2, "--logs a", "");
+    let challenges = ["n1", "n2"].map(|node| {
+        let address = unused_address();
+        serve(
+            &mut fleet,
+            node,
+            &format!("--tls-cert certs/{node}.crt --kafka {address}"),
+        );
+        fleet.await_health();
+        let mut raw = Raw::connect_as(&address, &fleet.dir("certs"), "admin");
+        raw.call(
+            1,
+            &new!(SaslHandshakeRequest, mechanism: text("SCRAM-SHA-256")),
+        );
+        let reply = raw.call(
+            1,
+            &new!(SaslAuthenticateRequest, auth_bytes: "n,,n=nobody,r=abc".into()),
+        );
+        let reply = String::from_utf8(reply.auth_bytes.into()).unwrap();
+        reply.split_once(",s=").unwrap().1.to_owned()
+    });
+    assert_eq!(challenges[0], challenges[1]);
+}
