@@ -53,8 +53,8 @@ impl Broker {
     ) -> DescribeLogDirsResponse {
         let mut dir = DescribeLogDirsResult::default().with_log_dir(text(&self.directory));
         match self.client.node_storage(self.node).await {
-            Err(_) => dir.error_code = Code::KafkaStorageError.code(),
-            Ok((replicas, disk)) => {
+            None => dir.error_code = Code::KafkaStorageError.code(),
+            Some((replicas, disk)) => {
                 let sizes = BTreeMap::from_iter(replicas.iter().map(|it| (it.group, it.size)));
                 let describe = |index, group, _: &Log| {
                     let partition = DescribeLogDirsPartition::default().with_partition_index(index);

@@ -138,12 +138,12 @@ impl Broker {
         user.check_topic(Right::Admin, &topic.name)?;
         check_topic(&topic.name)?;
         let (count, factor) = match self.assigned_factor(topic)? {
-            Some(_) if (topic.partitions, topic.replicas) != (DEFAULT.into(), DEFAULT) => {
+            Some(_) if (topic.partitions, topic.replicas) != (i32::from(DEFAULT), DEFAULT) => {
                 let cause = "an assignment excludes a partition count and a replication factor";
                 return Err(Error::new(Code::InvalidRequest, cause));
             }
             Some(factor) => (topic.assignments.len() as i32, factor as i16),
-            None if topic.partitions == DEFAULT.into() => {
+            None if topic.partitions == i32::from(DEFAULT) => {
                 (self.settings.partitions.into(), topic.replicas)
             }
             None => (topic.partitions, topic.replicas),

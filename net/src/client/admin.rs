@@ -21,13 +21,14 @@ use std::time::Duration;
 pub use ringwood_core::catalog::access::UserView;
 #[doc(inline)]
 pub use ringwood_core::catalog::call::Accepted;
-use ringwood_core::catalog::call::Request;
+use ringwood_core::catalog::call::{Local, Request};
 #[doc(inline)]
 pub use ringwood_core::catalog::{
     Change, Check, Disk, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
     Overview, Plan, Refusal, Tolerance, Wait,
 };
-use ringwood_core::id::GroupId;
+use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::topology::ReplicaSummary;
 use serde::de::DeserializeOwned;
 
 use super::queue::Command;
@@ -186,6 +187,15 @@ impl Client {
             .calls
             .call(Request::SafeToStop(node.to_owned()), CHANGE_TIME)
             .await
+    }
+
+    /// The replicas and the disk of a node, if it answers. This needs a node's rights.
+    #[doc(hidden)]
+    pub async fn node_storage(&self, node: NodeId) -> Option<(Vec<ReplicaSummary>, Option<Disk>)> {
+        let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
+        let address = &cluster.nodes.iter().find(|it| it.id == node)?.address;
+        let replicas = calls.call_local(address, Local::Replicas).await?;
+        Some((replicas, calls.call_local(address, Local::Disk).await?))
     }
 
     /// Tells all nodes to even out the logs that they lead, including those transferred by hand.

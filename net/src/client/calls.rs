@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringwood_core::catalog::call::{CallError, Request};
+use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Change, Check, Refusal};
 use ringwood_core::id::ClusterId;
@@ -160,6 +160,21 @@ impl Calls {
                 },
             }
         }
+    }
+
+    /// Sends a request about one node to that node, once.
+    pub(super) async fn call_local<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        request: Local,
+    ) -> Option<T> {
+        let ask = async {
+            self.channel(address, false)
+                .await?
+                .call(&Request::Local(request))
+                .await
+        };
+        timeout(self.timeout, ask).await.ok()?.ok()?.ok()
     }
 
     /// Returns whether a write got as far as being sent, and the result.

@@ -84,6 +84,7 @@ pub struct NodeBuilder {
 pub struct Node {
     id: NodeId,
     address: SocketAddr,
+    dir: PathBuf,
     name: String,
     storage: String,
     memory: Option<MemoryLock>,
@@ -436,6 +437,7 @@ impl NodeBuilder {
         }
         let retention = retention_of(&identity, &founding.identity, self.retention)?;
         let restored = config::restore(&self.dir)?;
+        let absolute_dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
         if catalog.is_enabled() {
             // Repairs a damaged copy, and completes a write or an upgrade that a crash interrupted.
             catalog_file::write(&self.dir, &catalog)?;
@@ -557,6 +559,7 @@ impl NodeBuilder {
             gossip,
             board,
             address,
+            dir: absolute_dir,
             name: identity.node_name,
             storage: calibration.to_string(),
             memory,

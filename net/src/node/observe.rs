@@ -58,6 +58,13 @@ impl Node {
         }
     }
 
+    /// Its data directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dir(&self) -> &std::path::Path {
+        &self.dir
+    }
+
     /// The topology that the shards use. Once the node learns of its removal, it is missing from `nodes`.
     #[doc(hidden)]
     #[must_use]
