@@ -1,7 +1,7 @@
 //! A blocking Kafka client that sends requests exactly as a test builds them.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,7 +19,6 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -54,13 +53,16 @@ impl Raw {
         let key = PrivateKeyDer::from_pem_file(certs.join(format!("{user}.key"))).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca").unwrap()).unwrap();
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        #[allow(deprecated, reason = "the nodes use this provider too")]
+        let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+        let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate(user).unwrap()], key)
             .unwrap();
-        let tls = ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
+        let host = address.parse::<SocketAddr>().unwrap().ip();
+        let tls = ClientConnection::new(Arc::new(config), host.into());
         Self(Box::new(StreamOwned::new(tls.unwrap(), open(address))))
     }
 
