@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ringwood_net::client::{Client, FetchError};
+use ringwood_net::client::{Client, ClusterStatus, FetchError};
 
-use super::store::Groups;
+use super::store;
+use super::table::Group;
 use super::wire::assigned_partitions;
 use crate::names::log_name;
 
@@ -40,50 +41,45 @@ pub struct PartitionOffset {
 
 /// All consumer groups, by name.
 pub async fn consumer_groups(client: &Client) -> Result<Vec<ConsumerGroup>, FetchError> {
-    let groups = match Groups::load(client).await {
+    let (groups, _) = match store::load(client).await {
         Err(FetchError::UnknownLog) => return Ok(Vec::new()),
-        groups => groups?,
+        loaded => loaded?,
     };
-    let logs = client.cluster_status().await.logs;
-    let groups = groups.by_name.into_iter().map(|(name, group)| {
-        let mut readers: BTreeMap<_, _> =
-            group.offsets.keys().map(|it| (it.clone(), None)).collect();
-        for (id, member) in &group.membership.members {
-            for (topic, indexes) in assigned_partitions(&member.assignment)
-                .into_iter()
-                .flatten()
-            {
-                let known = indexes
-                    .into_iter()
-                    .filter(|index| logs.contains_key(&log_name(&topic, *index)));
-                readers.extend(known.map(|index| ((topic.clone(), index), Some(id.clone()))));
-            }
-        }
-        let partitions = readers.into_iter().filter_map(|(key, member)| {
-            let name = log_name(&key.0, key.1);
-            let committed = group
-                .offsets
-                .get(&key)
-                .filter(|it| client.log_id(&name) == Some(it.log));
-            let committed = committed.and_then(|it| u64::try_from(it.offset).ok());
-            let log = logs.get(&name).filter(|log| !log.replicas.is_empty());
-            (member.is_some() || committed.is_some()).then(|| PartitionOffset {
-                topic: key.0,
-                partition: key.1,
-                member,
-                committed,
-                end_offset: log.map(|it| it.end_offset),
-                lag: log.map(|it| {
-                    it.end_offset
-                        .saturating_sub(it.first_offset.max(committed.unwrap_or(0)))
-                }),
-            })
-        });
-        ConsumerGroup {
-            name,
-            partitions: partitions.collect(),
-            members: group.membership.members.into_keys().collect(),
-        }
+    let status = client.cluster_status().await;
+    let groups = groups.by_name.into_iter();
+    let groups = groups.map(|(name, group)| ConsumerGroup {
+        name,
+        partitions: partitions(client, &status, &group),
+        members: group.membership.members.into_keys().collect(),
     });
     Ok(groups.collect())
+}
+
+fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
+    let offsets = group.offsets.all();
+    let mut readers: BTreeMap<_, _> = offsets.keys().map(|it| (it.clone(), None)).collect();
+    for (id, member) in &group.membership.members {
+        let assigned = assigned_partitions(&member.assignment)
+            .into_iter()
+            .flatten();
+        let known = assigned.filter(|it| status.logs.contains_key(&log_name(&it.topic, it.index)));
+        readers.extend(known.map(|partition| (partition, Some(id.clone()))));
+    }
+    let partitions = readers.into_iter().filter_map(|(partition, member)| {
+        let name = log_name(&partition.topic, partition.index);
+        let committed = (offsets.get(&partition))
+            .filter(|it| client.log_id(&name) == Some(it.log))
+            .and_then(|it| u64::try_from(it.offset).ok());
+        let log = status.logs.get(&name).filter(|it| !it.replicas.is_empty());
+        let unread_from = |first_offset: u64| first_offset.max(committed.unwrap_or(0));
+        (member.is_some() || committed.is_some()).then(|| PartitionOffset {
+            topic: partition.topic,
+            partition: partition.index,
+            member,
+            committed,
+            end_offset: log.map(|it| it.end_offset),
+            lag: log.map(|it| it.end_offset.saturating_sub(unread_from(it.first_offset))),
+        })
+    });
+    partitions.collect()
 }

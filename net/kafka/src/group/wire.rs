@@ -1,120 +1,147 @@
-//! Decodes the requests about groups.
+//! Decodes the requests about groups. Bytes that a group may keep are copied, so that they do not
+//! hold on to the whole request.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
 
+use super::member::Protocol;
+use super::offsets::Partition;
 use crate::wire::reader::Reader;
 use crate::wire::request::{ByPartition, by_partition, millis};
 
-/// Each API with its lowest and highest version.
+/// Each API with its lowest and highest version. Later versions name topics by id.
 pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
-    (ApiKey::OffsetCommit, 2, 8),
-    (ApiKey::OffsetFetch, 1, 7),
-    (ApiKey::JoinGroup, 0, 7),
+    (ApiKey::OffsetCommit, 0, 9),
+    (ApiKey::OffsetFetch, 0, 9),
+    (ApiKey::JoinGroup, 0, 9),
     (ApiKey::Heartbeat, 0, 4),
-    (ApiKey::LeaveGroup, 0, 4),
+    (ApiKey::LeaveGroup, 0, 5),
     (ApiKey::SyncGroup, 0, 5),
-    (ApiKey::DescribeGroups, 0, 5),
-    (ApiKey::ListGroups, 0, 4),
+    (ApiKey::DescribeGroups, 0, 6),
+    (ApiKey::ListGroups, 0, 5),
     (ApiKey::DeleteGroups, 0, 2),
+    (ApiKey::OffsetDelete, 0, 0),
 ];
+
+/// The generation of a client that is not a member.
+const NO_GENERATION: i32 = -1;
 
 #[derive(Debug)]
 pub(crate) enum Request {
-    JoinGroup(Caller, Join),
-    SyncGroup(Caller, Vec<(String, Bytes)>),
+    JoinGroup(JoinRequest),
+    SyncGroup(SyncRequest),
     Heartbeat(Caller),
-    /// The group, and each member's id and instance id.
-    LeaveGroup(String, Vec<(String, Option<String>)>),
-    OffsetCommit(Caller, ByPartition<(i64, String)>),
-    OffsetFetch(String, Option<Vec<(String, Vec<i32>)>>),
+    LeaveGroup {
+        group: String,
+        members: Vec<Identity>,
+    },
+    OffsetCommit(Caller, ByPartition<Commit>),
+    /// The partitions for each group. Repeated names are merged, so they cannot multiply the response.
+    OffsetFetch(BTreeMap<String, Selection>),
+    OffsetDelete {
+        group: String,
+        topics: ByPartition<()>,
+    },
     ListGroups {
         states: Vec<String>,
+        types: Vec<String>,
     },
-    DescribeGroups(Vec<String>),
+    DescribeGroups {
+        names: Vec<String>,
+        wants_operations: bool,
+    },
     DeleteGroups(Vec<String>),
 }
 
+/// `None` asks for all partitions with an offset.
+pub(crate) type Selection = Option<BTreeMap<String, BTreeSet<i32>>>;
+
 /// The member of a group that sends a request.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    pub(crate) group: String,
-    pub(crate) generation: i32,
-    pub(crate) member: String,
-    pub(crate) instance: Option<String>,
+    pub(super) group: String,
+    pub(super) generation: i32,
+    pub(super) member: String,
+    pub(super) instance: Option<String>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Join {
-    pub(crate) session_timeout: Duration,
-    pub(crate) rebalance_timeout: Duration,
-    pub(crate) protocol_type: String,
-    pub(crate) protocols: Vec<(String, Vec<u8>)>,
+pub(crate) struct Identity {
+    pub(super) member: String,
+    pub(super) instance: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct JoinRequest {
+    pub(super) group: String,
+    pub(super) session_timeout: Duration,
+    pub(super) rebalance_timeout: Duration,
+    pub(super) identity: Identity,
+    pub(super) protocol_type: String,
+    pub(super) protocols: Vec<Protocol>,
+}
+
+#[derive(Debug)]
+pub(crate) struct SyncRequest {
+    pub(super) caller: Caller,
+    pub(super) protocol_type: Option<String>,
+    pub(super) protocol: Option<String>,
+    /// By member id. Only the leader sends them.
+    pub(super) assignments: BTreeMap<String, Bytes>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Commit {
+    pub(super) offset: i64,
+    pub(super) leader_epoch: Option<i32>,
+    pub(super) metadata: String,
 }
 
 /// `None` if the request is malformed.
 pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
     Some(match key {
-        ApiKey::JoinGroup => {
-            let (group, session_timeout) = (r.string()?, millis(r)?);
-            let rebalance_timeout = if r.version == 0 {
-                session_timeout
-            } else {
-                millis(r)?
-            };
-            let caller = Caller {
-                group,
-                generation: -1,
-                member: r.string()?,
-                instance: r.since(5, Reader::nullable_string)?,
-            };
-            let (protocol_type, protocols) = (
-                r.string()?,
-                r.structs(|r| Some((r.string()?, r.bytes()?.to_vec())))?,
-            );
-            Request::JoinGroup(
-                caller,
-                Join {
-                    session_timeout,
-                    rebalance_timeout,
-                    protocol_type,
-                    protocols,
-                },
-            )
-        }
-        ApiKey::SyncGroup => {
-            let (caller, _protocol) = (caller(r, 3)?, r.since(5, |r| r.string().zip(r.string()))?);
-            Request::SyncGroup(caller, r.structs(|r| r.string().zip(r.bytes()))?)
-        }
+        ApiKey::JoinGroup => Request::JoinGroup(join(r)?),
+        ApiKey::SyncGroup => Request::SyncGroup(SyncRequest {
+            caller: caller(r, 3)?,
+            protocol_type: r.since(5, Reader::nullable_string)?,
+            protocol: r.since(5, Reader::nullable_string)?,
+            assignments: BTreeMap::from_iter(r.structs(|r| r.string().zip(copied(r)))?),
+        }),
         ApiKey::Heartbeat => Request::Heartbeat(caller(r, 3)?),
-        ApiKey::LeaveGroup if r.version < 3 => {
-            Request::LeaveGroup(r.string()?, vec![(r.string()?, None)])
-        }
-        ApiKey::LeaveGroup => Request::LeaveGroup(
-            r.string()?,
-            r.structs(|r| r.string().zip(r.nullable_string()))?,
-        ),
-        ApiKey::OffsetCommit => {
-            let (caller, _retention) = (caller(r, 7)?, if r.version <= 4 { r.i64()? } else { 0 });
-            Request::OffsetCommit(
-                caller,
-                by_partition(r, |r| {
-                    Some((r.i64()?, r.since(6, Reader::i32).and(r.string())?))
-                })?,
-            )
-        }
-        ApiKey::OffsetFetch => Request::OffsetFetch(
-            r.string()?,
-            r.nullable_structs(|r| r.string().zip(r.array(Reader::i32)))?,
-        ),
+        ApiKey::LeaveGroup => Request::LeaveGroup {
+            group: r.string()?,
+            members: leaving(r)?,
+        },
+        ApiKey::OffsetCommit => offset_commit(r)?,
+        ApiKey::OffsetFetch => Request::OffsetFetch(offset_fetch(r)?),
+        ApiKey::OffsetDelete => Request::OffsetDelete {
+            group: r.string()?,
+            topics: by_partition(r, |_| Some(()))?,
+        },
         ApiKey::ListGroups => Request::ListGroups {
             states: r.since(4, |r| r.array(Reader::string))?,
+            types: r.since(5, |r| r.array(Reader::string))?,
         },
-        ApiKey::DescribeGroups => Request::DescribeGroups(r.array(Reader::string)?),
+        ApiKey::DescribeGroups => Request::DescribeGroups {
+            names: r.array(Reader::string)?,
+            wants_operations: r.since(3, Reader::bool)?,
+        },
         ApiKey::DeleteGroups => Request::DeleteGroups(r.array(Reader::string)?),
         _ => return None,
+    })
+}
+
+fn copied(r: &mut Reader) -> Option<Bytes> {
+    Some(Bytes::copy_from_slice(&r.bytes()?))
+}
+
+fn identity(r: &mut Reader, instance_since: i16) -> Option<Identity> {
+    Some(Identity {
+        member: r.string()?,
+        instance: r.since(instance_since, Reader::nullable_string)?,
     })
 }
 
@@ -127,9 +154,100 @@ fn caller(r: &mut Reader, instance_since: i16) -> Option<Caller> {
     })
 }
 
-/// The topics and partitions in an assignment of the `consumer` protocol.
-pub(crate) fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<i32>)>> {
-    let mut r = Reader::new(Bytes::copy_from_slice(assignment));
+fn join(r: &mut Reader) -> Option<JoinRequest> {
+    let (group, session_timeout) = (r.string()?, millis(r)?);
+    Some(JoinRequest {
+        group,
+        session_timeout,
+        rebalance_timeout: (r.since(1, |r| millis(r).map(Some))?).unwrap_or(session_timeout),
+        identity: identity(r, 5)?,
+        protocol_type: r.string()?,
+        protocols: r.structs(|r| {
+            let (name, metadata) = (r.string()?, copied(r)?);
+            Some(Protocol { name, metadata })
+        })?,
+    })
+}
+
+fn leaving(r: &mut Reader) -> Option<Vec<Identity>> {
+    let member = |r: &mut Reader| {
+        let (identity, _reason) = (identity(r, 3)?, r.since(5, Reader::string)?);
+        Some(identity)
+    };
+    match r.version {
+        ..3 => Some(vec![member(r)?]),
+        _ => r.structs(member),
+    }
+}
+
+/// The times that old versions carry are ignored, because retention is a setting of the broker.
+fn offset_commit(r: &mut Reader) -> Option<Request> {
+    let caller = match r.version {
+        0 => Caller {
+            group: r.string()?,
+            generation: NO_GENERATION,
+            member: String::new(),
+            instance: None,
+        },
+        _ => caller(r, 7)?,
+    };
+    if (2..=4).contains(&r.version) {
+        let _retention = r.i64()?;
+    }
+    let topics = by_partition(r, |r| {
+        let (offset, leader_epoch) = (r.i64()?, r.since(6, |r| r.i32().map(Some))?);
+        if r.version == 1 {
+            let _timestamp = r.i64()?;
+        }
+        Some(Commit {
+            offset,
+            leader_epoch: leader_epoch.filter(|epoch| *epoch >= 0),
+            metadata: r.string()?,
+        })
+    })?;
+    Some(Request::OffsetCommit(caller, topics))
+}
+
+fn offset_fetch(r: &mut Reader) -> Option<BTreeMap<String, Selection>> {
+    let group = |r: &mut Reader| {
+        let (name, _member) = (r.string()?, r.since(9, |r| r.string().zip(r.i32()))?);
+        Some((name, r.nullable_structs(topic_partitions)?))
+    };
+    let groups = match r.version {
+        ..8 => vec![group(r)?],
+        _ => r.structs(group)?,
+    };
+    let mut merged: BTreeMap<String, Selection> = BTreeMap::new();
+    for (name, topics) in groups {
+        match (merged.entry(name).or_insert(Some(BTreeMap::new())), topics) {
+            (Some(selected), Some(topics)) => {
+                for (topic, indexes) in topics {
+                    selected.entry(topic).or_default().extend(indexes);
+                }
+            }
+            (selection, _) => *selection = None,
+        }
+    }
+    Some(merged)
+}
+
+fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {
+    r.string().zip(r.array(Reader::i32))
+}
+
+/// The topics in a subscription of the `consumer` protocol.
+pub(super) fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
+    let mut r = Reader::new(subscription.clone());
     let _version = r.i16()?;
-    r.structs(|r| r.string().zip(r.array(Reader::i32)))
+    r.array(Reader::string)
+}
+
+/// The partitions in an assignment of the `consumer` protocol.
+pub(super) fn assigned_partitions(assignment: &Bytes) -> Option<impl Iterator<Item = Partition>> {
+    let mut r = Reader::new(assignment.clone());
+    let _version = r.i16()?;
+    let topics = r.structs(topic_partitions)?.into_iter();
+    Some(topics.flat_map(|(topic, indexes)| {
+        (indexes.into_iter()).map(move |index| Partition::new(&topic, index))
+    }))
 }

@@ -1,0 +1,141 @@
+//! The changes that are not in the log yet.
+//!
+//! It lists which parts of which groups have changed, and not their values. Repeated changes
+//! therefore take no more memory, and each record has the latest value.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::offsets::Partition;
+use super::record;
+use super::table::Group;
+
+/// A batch of records ends once it has this many bytes.
+pub(super) const BATCH_SIZE: usize = 1 << 20;
+/// Offsets in one record, which must fit even with the longest metadata.
+const CHUNK_COUNT: usize = 32;
+/// The memory of a group's entry and of each partition in it, without their names.
+const ENTRY_OVERHEAD: usize = 640;
+const PARTITION_OVERHEAD: usize = 96;
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    waiting: BTreeMap<String, Changes>,
+    /// The keys of `waiting`, oldest first.
+    order: VecDeque<String>,
+    /// The entry that the last batch has cut short. It takes no further changes, so it will end.
+    started: Option<(String, Changes)>,
+    /// The entries that have been taken completely.
+    taken_count: u64,
+    size: usize,
+}
+
+/// They are written in the order of the fields.
+#[derive(Debug, Default)]
+struct Changes {
+    is_deleted: bool,
+    partitions: BTreeSet<Partition>,
+    has_members: bool,
+}
+
+fn entry_size(name: &str) -> usize {
+    ENTRY_OVERHEAD + 2 * name.len()
+}
+
+fn partition_size(partition: &Partition) -> usize {
+    PARTITION_OVERHEAD + partition.topic.len()
+}
+
+impl Backlog {
+    /// Its memory.
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.taken_count == self.added_count()
+    }
+
+    /// All changes so far are in batches once [`Self::taken_count`] has reached this.
+    pub(super) fn added_count(&self) -> u64 {
+        self.taken_count + (self.order.len() + usize::from(self.started.is_some())) as u64
+    }
+
+    pub(super) fn taken_count(&self) -> u64 {
+        self.taken_count
+    }
+
+    fn entry(&mut self, name: &str) -> &mut Changes {
+        self.waiting.entry(name.into()).or_insert_with(|| {
+            self.order.push_back(name.into());
+            self.size += entry_size(name);
+            Changes::default()
+        })
+    }
+
+    pub(super) fn add_deletion(&mut self, name: &str) {
+        let changes = self.entry(name);
+        let dropped = std::mem::take(changes).partitions;
+        changes.is_deleted = true;
+        self.size -= dropped.iter().map(partition_size).sum::<usize>();
+    }
+
+    pub(super) fn add_members(&mut self, name: &str) {
+        self.entry(name).has_members = true;
+    }
+
+    pub(super) fn add_offsets<'a>(
+        &mut self,
+        name: &str,
+        partitions: impl IntoIterator<Item = &'a Partition>,
+    ) {
+        for partition in partitions {
+            if self.entry(name).partitions.insert(partition.clone()) {
+                self.size += partition_size(partition);
+            }
+        }
+    }
+
+    /// The records for the oldest changes.
+    pub(super) fn take_batch(&mut self, groups: &BTreeMap<String, Group>) -> Vec<Vec<u8>> {
+        let (mut batch, mut size) = (Vec::new(), 0);
+        while size < BATCH_SIZE
+            && let Some((name, mut changes)) = self.started.take().or_else(|| {
+                let name = self.order.pop_front()?;
+                self.waiting.remove_entry(&name)
+            })
+        {
+            let records = self.take_records(&name, &mut changes, groups.get(&name));
+            size += records.iter().map(Vec::len).sum::<usize>();
+            batch.extend(records);
+            if changes.has_members || !changes.partitions.is_empty() {
+                self.started = Some((name, changes));
+            } else {
+                self.taken_count += 1;
+                self.size -= entry_size(&name);
+            }
+        }
+        batch
+    }
+
+    /// Removes the next part of `changes`. If the group is missing, its deletion is in a later entry.
+    fn take_records(
+        &mut self,
+        name: &str,
+        changes: &mut Changes,
+        group: Option<&Group>,
+    ) -> Vec<Vec<u8>> {
+        if std::mem::take(&mut changes.is_deleted) {
+            return vec![record::deletion(name)];
+        }
+        let chunk = std::iter::from_fn(|| changes.partitions.pop_first());
+        let chunk: Vec<Partition> = chunk.take(CHUNK_COUNT).collect();
+        self.size -= chunk.iter().map(partition_size).sum::<usize>();
+        let records = if chunk.is_empty() {
+            changes.has_members = false;
+            group.map(|it| record::members(name, it))
+        } else {
+            group.map(|it| vec![record::offsets(name, chunk, &it.offsets)])
+        };
+        records.unwrap_or_default()
+    }
+}

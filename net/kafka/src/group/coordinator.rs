@@ -1,0 +1,219 @@
+//! The coordinator's loop, which applies timeouts and writes changes to the log.
+
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use ringwood_net::client::admin::LogOptions;
+use ringwood_net::clock;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+use tokio::time::timeout;
+
+use super::election::COORDINATOR_TTL;
+use super::quota::GROUP_STATE_MAX;
+use super::store::{self, LOG, Writer};
+use super::table::{Groups, Sweep};
+use crate::Broker;
+use crate::wire::Code;
+
+/// How often the timeouts of members are checked.
+const TICK: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A lack of memory is logged at most this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Bytes of offsets that have been read, and wait until they are durable.
+const READ_SIZE_MAX: usize = 8 << 20;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Standby,
+    Loading,
+    Active {
+        token: u64,
+        /// The entries of the backlog that are committed.
+        durable_count: u64,
+    },
+}
+
+pub(crate) struct Coordinator {
+    role: watch::Sender<Role>,
+    groups: RefCell<Groups>,
+    /// Signalled when a request waits for the loop.
+    work: Notify,
+    read_memory: Semaphore,
+}
+
+/// Something that is done at most once in an interval.
+struct Periodic {
+    interval: Duration,
+    done_at: Option<Instant>,
+}
+
+impl Periodic {
+    fn every(interval: Duration) -> Self {
+        let done_at = None;
+        Self { interval, done_at }
+    }
+
+    fn is_due(&mut self, now: Instant) -> bool {
+        self.done_at.take_if(|at| now - *at >= self.interval);
+        let is_due = self.done_at.is_none();
+        self.done_at.get_or_insert(now);
+        is_due
+    }
+}
+
+impl Broker {
+    /// Ends at the first failure, after which the state in memory may differ from the log.
+    pub(super) async fn run_coordinator(&self, token: u64) -> Option<()> {
+        let Coordinator {
+            role, groups, work, ..
+        } = &self.coordinator;
+        role.send_replace(Role::Loading);
+        let mut writer = self.load_groups(token).await?;
+        let client = self.client.with_token(token);
+        let [mut tick, mut sweep, mut warning] =
+            [TICK, SWEEP_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
+        let mut durable_count = 0;
+        loop {
+            role.send_replace(Role::Active {
+                token,
+                durable_count,
+            });
+            if writer.is_idle(&groups.borrow()) {
+                let _ = timeout(TICK, work.notified()).await;
+            }
+            let now = Instant::now();
+            if tick.is_due(now) {
+                groups.borrow_mut().expire_members(now);
+            }
+            if sweep.is_due(now) {
+                self.sweep_groups(now);
+            }
+            if groups.borrow().refusal.is_some() {
+                self.report_refusal(warning.is_due(now));
+            }
+            let batch = writer.next_batch(&mut groups.borrow_mut());
+            durable_count = groups.borrow().backlog.taken_count();
+            store::append(&client, batch).await?;
+            let trim_offset = writer.take_trim_offset(&groups.borrow());
+            if let Some(offset) = trim_offset {
+                client.trim(LOG, offset).await.ok()?;
+            }
+        }
+    }
+
+    async fn load_groups(&self, token: u64) -> Option<Writer> {
+        let client = &self.client;
+        if client.log_id(LOG).is_none() {
+            // A cluster without groups does not get the log.
+            self.coordinator.work.notified().await;
+            let _ = client.create_logs([LOG], LogOptions::default()).await;
+            client.refresh().await.ok()?;
+        }
+        client.fence(LOG, token).await.ok()?;
+        let (groups, writer) = store::load(client).await.ok()?;
+        self.coordinator.groups.replace(groups);
+        // Otherwise the offsets of a new topic would look like those of a deleted one.
+        client.refresh().await.ok()?;
+        Some(writer)
+    }
+
+    fn sweep_groups(&self, now: Instant) {
+        let topology = self.topology();
+        self.coordinator.groups.borrow_mut().sweep(&Sweep {
+            now,
+            date: clock::date(),
+            retention: self.settings.offset_retention,
+            is_deleted: &|log| topology.is_deleted(log),
+        });
+    }
+
+    fn report_refusal(&self, is_due: bool) {
+        let mut groups = self.coordinator.groups.borrow_mut();
+        let Some(refusal) = groups.refusal.take().filter(|_| is_due) else {
+            return;
+        };
+        let user = refusal.owner.map(|name| format!(" for user {name}"));
+        self.log(format_args!(
+            "consumer group {:?} cannot grow{}: groups use {} of {} MiB of memory; \
+             delete unused groups, or set --kafka-offset-retention",
+            refusal.group,
+            user.unwrap_or_default(),
+            groups.size() >> 20,
+            GROUP_STATE_MAX >> 20,
+        ));
+    }
+}
+
+impl Default for Coordinator {
+    fn default() -> Self {
+        Self {
+            role: watch::Sender::default(),
+            groups: RefCell::default(),
+            work: Notify::new(),
+            read_memory: Semaphore::new(READ_SIZE_MAX),
+        }
+    }
+}
+
+impl Coordinator {
+    /// Drops the groups, which fails the requests that wait.
+    pub(super) fn stop(&self) {
+        self.role.send_replace(Role::Standby);
+        self.groups.take();
+    }
+
+    /// Waits while the groups are loading. Returns the token under which this listener coordinates.
+    async fn await_groups(&self) -> Result<u64, Code> {
+        let mut roles = self.role.subscribe();
+        if *roles.borrow() == Role::Loading {
+            self.work.notify_one();
+            let loaded = roles.wait_for(|role| *role != Role::Loading);
+            let _ = timeout(COORDINATOR_TTL, loaded).await;
+        }
+        match *roles.borrow() {
+            Role::Standby => Err(Code::NotCoordinator),
+            Role::Loading => Err(Code::CoordinatorLoadInProgress),
+            Role::Active { token, .. } => Ok(token),
+        }
+    }
+
+    /// Reads the groups, including changes that may not be durable yet.
+    pub(super) async fn peek<T>(&self, read: impl FnOnce(&Groups) -> T) -> Result<T, Code> {
+        self.await_groups().await?;
+        Ok(read(&self.groups.borrow()))
+    }
+
+    /// Waits until a request may hold a copy of this many bytes during [`Self::with`].
+    pub(super) async fn reserve(&self, size: usize) -> SemaphorePermit<'_> {
+        let permit = (self.read_memory).acquire_many(size.min(READ_SIZE_MAX) as u32);
+        permit.await.expect("it is never closed")
+    }
+
+    /// Reads or changes the groups, and waits until the state that it saw is durable.
+    pub(super) async fn with<T>(
+        &self,
+        access: impl FnOnce(&mut Groups) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let own_token = self.await_groups().await?;
+        let result = access(&mut self.groups.borrow_mut());
+        let needed = self.groups.borrow().backlog.added_count();
+        let mut roles = self.role.subscribe();
+        loop {
+            match *roles.borrow_and_update() {
+                Role::Active {
+                    token,
+                    durable_count,
+                } if token == own_token => {
+                    if durable_count >= needed {
+                        return result;
+                    }
+                }
+                _ => return Err(Code::NotCoordinator),
+            }
+            self.work.notify_one();
+            let _ = roles.changed().await;
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! A member of a group, and its requests that wait for the other members.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::wire::Code;
+
+/// The memory of a member and of each of its protocols, without their strings and bytes.
+const MEMBER_OVERHEAD: usize = 512;
+const PROTOCOL_OVERHEAD: usize = 128;
+
+/// Fails if the coordinator stops first.
+pub(super) type Reply<T> = oneshot::Receiver<Result<T, Code>>;
+
+/// A request that has not been answered yet, if any.
+#[derive(Debug)]
+pub(super) struct Waiter<T>(Option<oneshot::Sender<Result<T, Code>>>);
+
+/// An assignment strategy, and the member's subscription in its format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Protocol {
+    pub(super) name: String,
+    pub(super) metadata: Bytes,
+}
+
+/// What a member says about itself when it joins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Profile {
+    /// The `group.instance.id` of a static member.
+    pub(super) instance: Option<String>,
+    pub(super) client: String,
+    pub(super) host: String,
+    /// In order of preference.
+    pub(super) protocols: Vec<Protocol>,
+    pub(super) session_timeout: Duration,
+    pub(super) rebalance_timeout: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) profile: Profile,
+    /// From the last rebalance that completed.
+    pub(super) assignment: Bytes,
+    /// Set by the first check after it was last heard from, so a stalled coordinator expires nobody.
+    expires_at: Option<Instant>,
+    /// It has not asked for its assignment in this generation.
+    pub(super) owes_sync: bool,
+    pub(super) joining: Waiter<Joined>,
+    pub(super) syncing: Waiter<Synced>,
+}
+
+/// The answer to JoinGroup.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Joined {
+    pub(super) generation: i32,
+    pub(super) protocol: String,
+    pub(super) leader: String,
+    /// Empty except for the leader.
+    pub(super) members: Vec<Subscription>,
+    /// The leader must not compute assignments, because the group keeps its present ones.
+    pub(super) skips_assignment: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Subscription {
+    pub(super) member: String,
+    pub(super) instance: Option<String>,
+    pub(super) metadata: Bytes,
+}
+
+/// The answer to SyncGroup.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Synced {
+    pub(super) protocol_type: String,
+    pub(super) protocol: String,
+    pub(super) assignment: Bytes,
+}
+
+impl<T> Waiter<T> {
+    /// A repeated request replaces the earlier one.
+    pub(super) fn wait(&mut self) -> Reply<T> {
+        self.answer(Err(Code::RebalanceInProgress));
+        let (sender, reply) = oneshot::channel();
+        self.0 = Some(sender);
+        reply
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(super) fn answer(&mut self, result: Result<T, Code>) {
+        if let Some(sender) = self.0.take() {
+            let _ = sender.send(result);
+        }
+    }
+}
+
+impl Profile {
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        let found = self.protocols.iter().find(|it| it.name == protocol);
+        found.map(|it| &it.metadata)
+    }
+
+    /// The memory of a member with this profile, without its id and assignment.
+    pub(super) fn size(&self) -> usize {
+        let protocol = |it: &Protocol| PROTOCOL_OVERHEAD + it.name.len() + it.metadata.len();
+        MEMBER_OVERHEAD
+            + self.instance.as_ref().map_or(0, String::len)
+            + self.client.len()
+            + self.protocols.iter().map(protocol).sum::<usize>()
+    }
+}
+
+impl Member {
+    pub(super) fn new(profile: Profile) -> Self {
+        Self {
+            profile,
+            assignment: Bytes::new(),
+            expires_at: None,
+            owes_sync: false,
+            joining: Waiter(None),
+            syncing: Waiter(None),
+        }
+    }
+
+    pub(super) fn is_static(&self) -> bool {
+        self.profile.instance.is_some()
+    }
+
+    pub(super) fn renew_session(&mut self) {
+        self.expires_at = None;
+    }
+
+    /// A member that waits for an answer cannot send heartbeats.
+    pub(super) fn has_expired(&mut self, now: Instant) -> bool {
+        !self.joining.is_waiting()
+            && !self.syncing.is_waiting()
+            && now >= *(self.expires_at).get_or_insert(now + self.profile.session_timeout)
+    }
+
+    /// Fails the requests that wait.
+    pub(super) fn interrupt(&mut self, reason: Code) {
+        self.joining.answer(Err(reason));
+        self.syncing.answer(Err(reason));
+    }
+}

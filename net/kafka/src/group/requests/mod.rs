@@ -1,0 +1,80 @@
+//! Answers the requests about groups, within the user's grants.
+
+mod admin;
+mod members;
+mod offsets;
+
+use std::net::IpAddr;
+
+use ringwood_core::catalog::access::{Principal, Right};
+
+use super::quota::Owner;
+use super::wire::Request;
+use crate::Broker;
+use crate::access::User;
+use crate::wire::request::Header;
+use crate::wire::{Code, Frame, encode};
+
+impl Broker {
+    pub(crate) async fn answer_group(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        request: Request,
+        user: &User,
+    ) -> Option<Frame> {
+        let version = header.version;
+        // The protocol crate lacks the versions that Kafka 4 removed. They have the same responses.
+        let at_least = |lowest: i16| Header {
+            version: version.max(lowest),
+            ..header.clone()
+        };
+        match request {
+            Request::JoinGroup(join) => {
+                encode(header, self.join_group(user, header, peer, join).await)
+            }
+            Request::SyncGroup(sync) => encode(header, self.sync_group(user, sync).await),
+            Request::Heartbeat(caller) => encode(header, self.heartbeat(user, &caller).await),
+            Request::LeaveGroup { group, members } => encode(
+                header,
+                self.leave_group(user, version, &group, &members).await,
+            ),
+            Request::OffsetCommit(caller, topics) => {
+                let response = self.commit_offsets(user, version, &caller, topics).await;
+                encode(&at_least(2), response)
+            }
+            Request::OffsetFetch(groups) => encode(
+                &at_least(1),
+                self.fetch_offsets(user, version, groups).await,
+            ),
+            Request::OffsetDelete { group, topics } => {
+                encode(header, self.delete_offsets(user, &group, topics).await)
+            }
+            Request::ListGroups { states, types } => {
+                encode(header, self.list_groups(user, &states, &types).await)
+            }
+            Request::DescribeGroups {
+                names,
+                wants_operations,
+            } => {
+                let response = self.describe_groups(user, version, &names, wants_operations);
+                encode(header, response.await)
+            }
+            Request::DeleteGroups(names) => encode(header, self.delete_groups(user, &names).await),
+        }
+    }
+}
+
+fn authorize(user: &User, right: Right, group: &str) -> Result<(), Code> {
+    let is_allowed = user.on_group(right, group);
+    is_allowed
+        .then_some(())
+        .ok_or(Code::GroupAuthorizationFailed)
+}
+
+fn owner(user: &User) -> Owner {
+    match &*user.principal {
+        Principal::User(name) => Some(name.clone()),
+        _ => None,
+    }
+}

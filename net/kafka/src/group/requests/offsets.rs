@@ -1,0 +1,275 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use kafka_protocol::messages::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use kafka_protocol::messages::offset_fetch_response::{
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
+use ringwood_core::catalog::access::Right;
+use ringwood_core::id::GroupId;
+
+use super::{authorize, owner};
+use crate::Broker;
+use crate::access::User;
+use crate::group::offsets::{Committed, Offsets, Partition};
+use crate::group::table::Groups;
+use crate::group::wire::{Caller, Commit, Selection};
+use crate::names::log_name;
+use crate::wire::request::ByPartition;
+use crate::wire::{Code, code, text};
+
+/// Kafka's default limit for the text that is committed with an offset.
+const METADATA_SIZE_MAX: usize = 4096;
+
+impl Broker {
+    /// The log of a partition whose offsets the user may use.
+    fn readable_log(&self, user: &User, topic: &str, index: i32) -> Result<GroupId, Code> {
+        user.check_topic(Right::Read, topic)?;
+        let log = self.client.log_id(&log_name(topic, index));
+        log.ok_or(Code::UnknownTopicOrPartition)
+    }
+
+    fn check_commit(
+        &self,
+        user: &User,
+        topic: &str,
+        index: i32,
+        commit: Commit,
+    ) -> Result<Committed, Code> {
+        let log = self.readable_log(user, topic, index)?;
+        if commit.metadata.len() > METADATA_SIZE_MAX {
+            return Err(Code::OffsetMetadataTooLarge);
+        }
+        Ok(Committed {
+            log,
+            offset: commit.offset,
+            metadata: commit.metadata,
+            leader_epoch: commit.leader_epoch,
+        })
+    }
+
+    pub(super) async fn commit_offsets(
+        &self,
+        user: &User,
+        version: i16,
+        caller: &Caller,
+        topics: ByPartition<Commit>,
+    ) -> OffsetCommitResponse {
+        if user.on_group(Right::Read, &caller.group) {
+            self.expect_logs(&topics).await;
+        }
+        let authorized = authorize(user, Right::Read, &caller.group);
+        let (mut response, mut commits) = (OffsetCommitResponse::default(), BTreeMap::new());
+        for (name, partitions) in topics {
+            let mut topic = OffsetCommitResponseTopic::default().with_name(text(&name));
+            for (index, commit) in partitions {
+                let checked =
+                    authorized.and_then(|()| self.check_commit(user, &name, index, commit));
+                let result = OffsetCommitResponsePartition::default().with_partition_index(index);
+                topic
+                    .partitions
+                    .push(result.with_error_code(code(&checked)));
+                commits.extend(checked.map(|it| (Partition::new(&name, index), it)));
+            }
+            response.topics.push(topic);
+        }
+        if commits.is_empty() {
+            return response;
+        }
+        let commit = |it: &mut Groups| it.commit(&owner(user), caller, commits, Instant::now());
+        let error_code = match self.coordinator.with(commit).await {
+            Err(Code::GroupIdNotFound) if version < 9 => Code::IllegalGeneration.code(),
+            result => code(&result),
+        };
+        let results = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
+        for partition in results.filter(|it| it.error_code == 0) {
+            partition.error_code = error_code;
+        }
+        response
+    }
+
+    pub(super) async fn fetch_offsets(
+        &self,
+        user: &User,
+        version: i16,
+        selections: BTreeMap<String, Selection>,
+    ) -> OffsetFetchResponse {
+        let fetched = self.read_selections(user, &selections).await;
+        let mut groups = fetched.unwrap_or_else(|code| {
+            let failed = |name: &String| {
+                failed_group(
+                    name,
+                    authorize(user, Right::Read, name).err().unwrap_or(code),
+                )
+            };
+            selections.keys().map(failed).collect()
+        });
+        if version >= 8 {
+            return OffsetFetchResponse::default().with_groups(groups);
+        }
+        let mut group = groups.pop().expect("these versions name one group");
+        if version < 2 && group.error_code != 0 {
+            // These versions have only an error code for each partition.
+            let topics = selections.values().flatten().flatten();
+            let error_code = std::mem::take(&mut group.error_code);
+            let failed = |index| no_offset(index).with_error_code(error_code);
+            group.topics = (topics.map(|(name, all)| fetched_topic(name, all, failed))).collect();
+        }
+        OffsetFetchResponse::default()
+            .with_error_code(group.error_code)
+            .with_topics(group.topics.into_iter().map(before_version_8).collect())
+    }
+
+    async fn read_selections(
+        &self,
+        user: &User,
+        selections: &BTreeMap<String, Selection>,
+    ) -> Result<Vec<OffsetFetchResponseGroup>, Code> {
+        let measure = |groups: &Groups| {
+            let readable = (selections.iter()).filter(|(name, _)| user.on_group(Right::Read, name));
+            let size = |(name, selection)| Some(selected_size(groups.offsets(name)?, selection));
+            readable
+                .map(|(name, it)| (name.as_str(), it))
+                .filter_map(size)
+                .sum()
+        };
+        let size = self.coordinator.peek(measure).await?;
+        let _memory = self.coordinator.reserve(size).await;
+        let read = |groups: &mut Groups| {
+            let all = selections.iter().map(|(name, selection)| {
+                if let Err(code) = authorize(user, Right::Read, name) {
+                    return failed_group(name, code);
+                }
+                let none = Offsets::default();
+                let offsets = groups.offsets(name).unwrap_or(&none);
+                OffsetFetchResponseGroup::default()
+                    .with_group_id(text(name))
+                    .with_topics(self.read_offsets(user, offsets, selection))
+            });
+            Ok(all.collect())
+        };
+        self.coordinator.with(read).await
+    }
+
+    fn read_offsets(
+        &self,
+        user: &User,
+        offsets: &Offsets,
+        selection: &Selection,
+    ) -> Vec<OffsetFetchResponseTopics> {
+        let read = |topic: &str, index| {
+            let stored = offsets.all().get(&Partition::new(topic, index));
+            match (self.readable_log(user, topic, index), stored) {
+                (Ok(log), Some(it)) if it.log == log => no_offset(index)
+                    .with_committed_offset(it.offset)
+                    .with_committed_leader_epoch(it.leader_epoch.unwrap_or(-1))
+                    .with_metadata(Some(text(&it.metadata))),
+                (Err(code @ Code::TopicAuthorizationFailed), _) => {
+                    no_offset(index).with_error_code(code.code())
+                }
+                _ => no_offset(index),
+            }
+        };
+        let mut readable: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+        for (Partition { topic, index }, it) in
+            offsets.all().iter().take_while(|_| selection.is_none())
+        {
+            if self.readable_log(user, topic, *index) == Ok(it.log) {
+                readable.entry(topic.clone()).or_default().insert(*index);
+            }
+        }
+        let topics = selection.as_ref().unwrap_or(&readable).iter();
+        (topics.map(|(name, all)| fetched_topic(name, all, |index| read(name, index)))).collect()
+    }
+
+    pub(super) async fn delete_offsets(
+        &self,
+        user: &User,
+        group: &str,
+        topics: ByPartition<()>,
+    ) -> OffsetDeleteResponse {
+        let failed = |code: Code| OffsetDeleteResponse::default().with_error_code(code.code());
+        if let Err(code) = authorize(user, Right::Admin, group) {
+            return failed(code);
+        }
+        self.expect_logs(&topics).await;
+        let (mut response, mut partitions) = (OffsetDeleteResponse::default(), Vec::new());
+        for (name, indexes) in topics {
+            let mut topic = OffsetDeleteResponseTopic::default().with_name(text(&name));
+            for (index, ()) in indexes {
+                let log = self.readable_log(user, &name, index);
+                let result = OffsetDeleteResponsePartition::default().with_partition_index(index);
+                topic.partitions.push(result.with_error_code(code(&log)));
+                partitions.extend(log.map(|_| Partition::new(&name, index)));
+            }
+            response.topics.push(topic);
+        }
+        let delete =
+            |groups: &mut Groups| groups.delete_offsets(group, &partitions, Instant::now());
+        let results = match self.coordinator.with(delete).await {
+            Ok(results) => results,
+            Err(code) => return failed(code),
+        };
+        let all = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
+        for (partition, result) in all.filter(|it| it.error_code == 0).zip(results) {
+            partition.error_code = code(&result);
+        }
+        response
+    }
+}
+
+fn selected_size(offsets: &Offsets, selection: &Selection) -> usize {
+    let Some(topics) = selection else {
+        return offsets.size();
+    };
+    let sizes = topics.iter().flat_map(|(topic, indexes)| {
+        (indexes.iter()).map(|index| offsets.size_of(&Partition::new(topic, *index)))
+    });
+    sizes.sum()
+}
+
+fn failed_group(name: &str, code: Code) -> OffsetFetchResponseGroup {
+    OffsetFetchResponseGroup::default()
+        .with_group_id(text(name))
+        .with_error_code(code.code())
+}
+
+fn fetched_topic(
+    name: &str,
+    indexes: &BTreeSet<i32>,
+    fetch: impl Fn(i32) -> OffsetFetchResponsePartitions,
+) -> OffsetFetchResponseTopics {
+    OffsetFetchResponseTopics::default()
+        .with_name(text(name))
+        .with_partitions(indexes.iter().copied().map(fetch).collect())
+}
+
+fn no_offset(index: i32) -> OffsetFetchResponsePartitions {
+    OffsetFetchResponsePartitions::default()
+        .with_partition_index(index)
+        .with_committed_offset(-1)
+}
+
+/// The protocol crate has other types for the same fields.
+fn before_version_8(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
+    let partitions = topic.partitions.into_iter().map(|it| {
+        OffsetFetchResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_committed_offset(it.committed_offset)
+            .with_committed_leader_epoch(it.committed_leader_epoch)
+            .with_metadata(it.metadata)
+            .with_error_code(it.error_code)
+    });
+    OffsetFetchResponseTopic::default()
+        .with_name(topic.name)
+        .with_partitions(partitions.collect())
+}

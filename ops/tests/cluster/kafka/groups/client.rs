@@ -1,0 +1,167 @@
+//! A member of a group, or a tool, that sends each request by hand.
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_delete_request::{
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, OffsetCommitRequest,
+    OffsetDeleteRequest, OffsetFetchRequest, SyncGroupRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use crate::kafka::raw::{Raw, text};
+use crate::nodes::eventually;
+
+/// In the format of the `consumer` protocol: the topic `t`.
+pub(super) const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff";
+pub(super) const LEADER_EPOCH: i32 = 5;
+
+pub(super) struct Member {
+    pub(super) raw: Raw,
+    pub(super) group: &'static str,
+    pub(super) id: StrBytes,
+    pub(super) instance: Option<StrBytes>,
+    pub(super) generation: i32,
+    pub(super) subscription: Bytes,
+    pub(super) session_ms: i32,
+    pub(super) join_version: i16,
+}
+
+pub(super) fn result(code: i16) -> Result<(), Code> {
+    Code::try_from_code(code).map_or(Ok(()), Err)
+}
+
+/// Whether the listener coordinates the groups, and has loaded them.
+pub(super) fn coordinates(raw: &mut Raw, group: &str) -> bool {
+    let request = HeartbeatRequest::default().with_group_id(text(group));
+    result(raw.call(4, &request).error_code) == Err(Code::UnknownMemberId)
+}
+
+impl Member {
+    /// Waits until the listener coordinates the groups.
+    pub(super) fn new(mut raw: Raw, group: &'static str, instance: Option<&str>) -> Self {
+        eventually("the listener coordinates", || coordinates(&mut raw, group));
+        Self {
+            raw,
+            group,
+            id: text(""),
+            instance: instance.map(text),
+            generation: -1,
+            subscription: SUBSCRIPTION.into(),
+            session_ms: 120_000,
+            join_version: 9,
+        }
+    }
+
+    pub(super) fn send_join(&mut self) {
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(text("range"))
+            .with_metadata(self.subscription.clone());
+        let request = JoinGroupRequest::default()
+            .with_group_id(text(self.group))
+            .with_session_timeout_ms(self.session_ms)
+            .with_rebalance_timeout_ms(120_000)
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance.clone())
+            .with_protocol_type(text("consumer"))
+            .with_protocols(vec![protocol]);
+        self.raw.send(self.join_version, &request);
+    }
+
+    pub(super) fn receive_join(&mut self) -> Result<JoinGroupResponse, Code> {
+        let response = self
+            .raw
+            .receive::<JoinGroupRequest>(self.join_version)
+            .unwrap();
+        (self.id, self.generation) = (response.member_id.clone(), response.generation_id);
+        result(response.error_code).map(|()| response)
+    }
+
+    /// Repeats the request if the coordinator asks for the id.
+    pub(super) fn join(&mut self) -> Result<JoinGroupResponse, Code> {
+        self.send_join();
+        match self.receive_join() {
+            Err(Code::MemberIdRequired) => self.join(),
+            joined => joined,
+        }
+    }
+
+    /// Assigns `assignment` to the members in `joined`, and returns the member's own.
+    pub(super) fn sync(&mut self, joined: &JoinGroupResponse, assignment: &'static str) -> Bytes {
+        let assignments = joined.members.iter().map(|it| {
+            SyncGroupRequestAssignment::default()
+                .with_member_id(it.member_id.clone())
+                .with_assignment(assignment.into())
+        });
+        let request = SyncGroupRequest::default()
+            .with_group_id(text(self.group))
+            .with_generation_id(self.generation)
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance.clone())
+            .with_assignments(assignments.collect());
+        let response = self.raw.call(5, &request);
+        result(response.error_code).unwrap();
+        response.assignment
+    }
+
+    pub(super) fn join_and_sync(&mut self, assignment: &'static str) -> Bytes {
+        let joined = self.join().unwrap();
+        self.sync(&joined, assignment)
+    }
+
+    pub(super) fn heartbeat(&mut self) -> Result<(), Code> {
+        let request = HeartbeatRequest::default()
+            .with_group_id(text(self.group))
+            .with_generation_id(self.generation)
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance.clone());
+        result(self.raw.call(4, &request).error_code)
+    }
+
+    /// Commits to partition 0.
+    pub(super) fn commit(&mut self, version: i16, topic: &str, offset: i64) -> Result<(), Code> {
+        let partition = OffsetCommitRequestPartition::default()
+            .with_committed_offset(offset)
+            .with_committed_leader_epoch(LEADER_EPOCH);
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(text(topic))
+            .with_partitions(vec![partition]);
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text(self.group))
+            .with_generation_id_or_member_epoch(self.generation)
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance.clone())
+            .with_topics(vec![topic]);
+        result(self.raw.call(version, &request).topics[0].partitions[0].error_code)
+    }
+
+    /// All of the group's offsets, as `TOPIC=OFFSET`.
+    pub(super) fn offsets(&mut self) -> Vec<String> {
+        let request = OffsetFetchRequest::default()
+            .with_group_id(text(self.group))
+            .with_topics(None);
+        let response = self.raw.call(7, &request);
+        result(response.error_code).unwrap();
+        let topics = response.topics.iter();
+        (topics.map(|it| format!("{}={}", it.name.0, it.partitions[0].committed_offset))).collect()
+    }
+
+    pub(super) fn delete_offset(&mut self, topic: &str) -> Result<(), Code> {
+        let topic = OffsetDeleteRequestTopic::default()
+            .with_name(text(topic))
+            .with_partitions(vec![OffsetDeleteRequestPartition::default()]);
+        let request = OffsetDeleteRequest::default()
+            .with_group_id(text(self.group))
+            .with_topics(vec![topic]);
+        let response = self.raw.call(0, &request);
+        result(response.error_code)?;
+        result(response.topics[0].partitions[0].error_code)
+    }
+}
