@@ -13,6 +13,7 @@ use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
+use crate::group::SESSION_TIMEOUTS;
 use crate::settings::{self, BATCH_SIZE_MAX, Kind, MIN_INSYNC_REPLICAS, Rules, Settings};
 use crate::survey::broker_id;
 use crate::wire::request::{Edit, Resource};
@@ -45,10 +46,12 @@ pub(crate) fn topic_entries(set: &Settings, replicas: usize) -> Vec<Entry> {
 }
 
 impl Broker {
-    /// The default rules if the topic does not exist.
-    pub(crate) async fn rules(&self, topic: &str) -> Rules {
-        let first = self.partition(topic, 0).await;
-        first.map_or_else(|_| Rules::default(), |log| Rules::of(&log.settings))
+    /// A log whose topic has no first partition gets the default rules.
+    pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
+        match self.partition(topic, 0).await {
+            Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
+            first => Ok(Rules::of(&first?.settings)),
+        }
     }
 
     /// Applies edits to `base`, and keeps what this cluster can store.
@@ -161,7 +164,22 @@ impl Broker {
                 it.initial_rebalance_delay.as_millis().to_string(),
                 int,
             ),
+            (
+                "group.max.session.timeout.ms",
+                SESSION_TIMEOUTS.end().as_millis().to_string(),
+                int,
+            ),
+            (
+                "group.min.session.timeout.ms",
+                SESSION_TIMEOUTS.start().as_millis().to_string(),
+                int,
+            ),
             ("log.cleanup.policy", "delete".into(), Kind::Policy),
+            (
+                "log.message.timestamp.type",
+                "CreateTime".into(),
+                Kind::Text,
+            ),
             ("message.max.bytes", BATCH_SIZE_MAX.to_string(), int),
             ("node.id", id, int),
             ("num.partitions", it.partitions.to_string(), int),
@@ -197,6 +215,14 @@ impl Broker {
                     ));
                 }
                 user.check_topic(Right::Admin, &name)?;
+                let names = BTreeSet::from_iter(edits.iter().map(|it| &it.name));
+                let lacks_value = |it: &Edit| !replaces && it.operation != 1 && it.value.is_none();
+                if names.len() < edits.len() || edits.iter().any(lacks_value) {
+                    return Err(Error::new(
+                        Code::InvalidRequest,
+                        "a setting is given twice, or without a value",
+                    ));
+                }
                 let old = settings::of(&*self.partition(&name, 0).await?);
                 let base = if replaces {
                     Settings::new()

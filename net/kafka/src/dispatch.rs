@@ -7,7 +7,7 @@ use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, CreateAclsResponse, DeleteAclsResponse, DescribeAclsResponse,
-    DescribeClientQuotasResponse,
+    DescribeClientQuotasResponse, ListTransactionsResponse,
 };
 
 use crate::access::User;
@@ -137,6 +137,10 @@ impl Broker {
                 refuse_acls(header, count)
             }
             Query::DescribeQuotas => encode(header, DescribeClientQuotasResponse::default()),
+            Query::DescribePasswords(names) => {
+                encode(header, self.describe_passwords(user, names).await)
+            }
+            Query::ListTransactions => encode(header, ListTransactionsResponse::default()),
             Query::Group(request) => self.answer_group(header, peer, request, user).await,
             Query::Fetch(_) => unreachable!("the connection answers it"),
         }

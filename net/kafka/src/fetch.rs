@@ -26,8 +26,8 @@ const MEMORY_DIVISOR: usize = 8;
 /// Partitions that one request reads at a time.
 const PARALLEL_COUNT_MAX: usize = 16;
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a partition without a leader may delay the others.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a partition that has a quorum, but does not answer, may delay the others.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of one connection.
 #[derive(Default)]
@@ -192,7 +192,7 @@ impl Response<'_> {
             broker
                 .expect_named(wanted.iter().map(|it| log_name(name, it.0)))
                 .await;
-            has_append_times = broker.rules(name).await.has_append_times;
+            has_append_times = broker.rules(name).await.is_ok_and(|it| it.has_append_times);
         }
         for &(index, (offset, size_max)) in wanted {
             let partition = name.as_ref().map_err(|code| *code).and_then(|name| {

@@ -6,7 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use kafka_protocol::messages::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
+use kafka_protocol::messages::{
+    DescribeUserScramCredentialsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
+};
 use ringwood_net::security::{Principal, handshake_failure};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
@@ -235,5 +240,54 @@ impl Login {
             }
             Step::Start | Step::Done => Err("no SASL exchange is in progress"),
         }
+    }
+}
+
+impl Broker {
+    /// Says with which mechanisms these users, or all who have a password, can log in.
+    pub(crate) async fn describe_passwords(
+        &self,
+        user: &User,
+        mut names: Vec<String>,
+    ) -> DescribeUserScramCredentialsResponse {
+        let mut response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
+        if let Err(code) = user.check_admin() {
+            return response.with_error_code(code.code());
+        }
+        if names.is_empty() {
+            let Ok(users) = self.client.users().await else {
+                return response.with_error_code(Code::RequestTimedOut.code());
+            };
+            names.extend(
+                users
+                    .into_iter()
+                    .filter(|it| it.has_password)
+                    .map(|it| it.name),
+            );
+        }
+        let policy = self.security.policy();
+        for name in names {
+            // Kafka numbers the mechanisms from 1, in this order.
+            let infos = (1..).zip(MECHANISMS).filter_map(|(number, mechanism)| {
+                let iterations = policy
+                    .verifier(&name, mechanism.name)?
+                    .iterations
+                    .cast_signed();
+                Some(
+                    CredentialInfo::default()
+                        .with_mechanism(number)
+                        .with_iterations(iterations),
+                )
+            });
+            let mut result = DescribeUserScramCredentialsResult::default()
+                .with_user(text(&name))
+                .with_error_message(None)
+                .with_credential_infos(infos.collect());
+            if result.credential_infos.is_empty() {
+                result.error_code = Code::ResourceNotFound.code();
+            }
+            response.results.push(result);
+        }
+        response
     }
 }

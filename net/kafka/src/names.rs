@@ -93,11 +93,15 @@ impl Broker {
 
     /// A partition's replicas and settings. A topic has the settings of its first partition.
     pub(crate) async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Log>, Code> {
-        let find = async {
-            self.log_of_group(self.client.log_id(&log_name(topic, index))?)
-                .await
-        };
-        find.await.ok_or(Code::UnknownTopicOrPartition)
+        let group = self
+            .client
+            .log_id(&log_name(topic, index))
+            .ok_or(Code::UnknownTopicOrPartition)?;
+        match self.log_of_group(group).await {
+            Some(log) => Ok(log),
+            None if self.topology().is_deleted(group) => Err(Code::UnknownTopicOrPartition),
+            None => Err(Code::LeaderNotAvailable),
+        }
     }
 
     /// The logs of a topic, as far as their numbers are consecutive from 0.

@@ -32,6 +32,8 @@ use crate::{APPEND_TIMEOUT, Broker};
 const SEQUENCE_PERIOD: u64 = 1 << 31;
 /// No producer advances half a period within this time.
 const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
+/// After this time, a client has sent a failed batch again, perhaps to another listener.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The length that precedes each record in an append.
 const RECORD_PREFIX_SIZE: usize = 4;
 
@@ -48,8 +50,16 @@ struct Stream {
     near: Cell<Option<(u64, Instant)>>,
     /// One permit per append whose reply is unsent. The log recognises a retry of only so many.
     window: Arc<Semaphore>,
-    /// The lowest sequence that has failed and that the client will send again.
-    failed: Cell<Option<u64>>,
+    /// The lowest sequence that has failed and that the client will send again, and when it failed.
+    failed: Cell<Option<(u64, Instant)>>,
+}
+
+/// A batch's place in its stream.
+#[derive(Clone, Copy)]
+struct Position {
+    sequence: u64,
+    /// All earlier batches that this connection has seen are committed.
+    is_oldest: bool,
 }
 
 /// A batch that is on its way.
@@ -105,10 +115,6 @@ fn split(mut messages: Vec<Message>) -> Vec<Vec<Message>> {
     parts
 }
 
-fn no_quorum() -> Error {
-    Error::new(Code::NotLeaderOrFollower, "the partition has no quorum")
-}
-
 impl Producer {
     pub(crate) async fn submit(
         &mut self,
@@ -131,7 +137,7 @@ impl Producer {
                 broker
                     .expect_named(partitions.iter().map(|it| log_name(&name, it.0)))
                     .await;
-                Ok((broker.rules(&name).await, name))
+                Ok((broker.rules(&name).await?, name))
             };
             let (target, mut results) = (target.await, Vec::new());
             for (index, records) in partitions {
@@ -163,48 +169,40 @@ impl Producer {
             .client
             .log_id(log)
             .ok_or(Code::UnknownTopicOrPartition)?;
-        rules.check_size(records.len())?;
-        let header = batch::check(records)?;
-        let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
-        let stream = header
+        let (size, batch) = (records.len(), batch::check(records)?);
+        let stream = batch
             .producer
             .map(|it| (self.stream(group, it.id, it.epoch), it));
+        let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
-        let prepare = async {
-            let mut sequenced = None;
-            if let Some((stream, producer)) = stream {
-                let sequence = stream.full_sequence(broker, log, producer).await?;
-                sequenced = Some((stream, sequence));
-            }
-            let is_oldest = sequenced
-                .as_ref()
-                .is_some_and(|(stream, sequence)| stream.is_oldest(*sequence));
-            let permits = match &sequenced {
-                Some((stream, _)) => Arc::clone(&stream.window).acquire_many_owned(2).await.ok(),
+        let admit = timeout(APPEND_TIMEOUT, async {
+            let position = match &stream {
+                Some((stream, producer)) => {
+                    Some(stream.admit(broker, log, *producer, window).await?)
+                }
                 None => None,
             };
             pool.admit(&owner).await;
-            Ok((sequenced, is_oldest, permits))
+            Ok(position)
+        });
+        let admitted = match broker.unless_leaderless(log, admit).await {
+            Some(Ok(admitted)) if !broker.is_leaderless(log) => admitted,
+            Some(Err(_)) => Err(Code::RequestTimedOut.into()),
+            _ => Err(Error::new(
+                Code::NotLeaderOrFollower,
+                "the partition has no quorum",
+            )),
         };
-        let prepared = match broker.is_leaderless(log) {
-            true => None,
-            false => {
-                broker
-                    .unless_leaderless(log, timeout(APPEND_TIMEOUT, prepare))
-                    .await
-            }
-        };
-        let prepared = prepared
-            .ok_or_else(no_quorum)
-            .and_then(|it| it.unwrap_or(Err(Code::RequestTimedOut.into())));
-        let (sequenced, is_oldest, permits) = prepared.inspect_err(|_| {
-            if let Some(producer) = header.producer {
-                self.stream(group, producer.id, producer.epoch)
-                    .on_refused(producer.sequence);
-            }
-        })?;
+        if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {
+            stream.on_failure(widen(
+                producer.sequence,
+                stream.near.get().map_or(0, |it| it.0),
+            ));
+        }
+        let position = admitted?;
 
-        let mut messages = header.messages()?;
+        rules.check_size(size)?;
+        let mut messages = batch.messages()?;
         let now = SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |it| it.as_millis() as i64);
@@ -212,20 +210,21 @@ impl Producer {
         let charge = pool.charge(&owner, messages.iter().map(Message::size).sum());
         let (mut appends, mut count) = (Vec::new(), 0);
         for part in split(messages) {
-            let size = part.len() as u64;
-            let mut batch = Batch::new(part);
-            if let Some((producer, (_, sequence))) = header.producer.zip(sequenced.as_ref()) {
-                batch = batch.sequenced(producer.id, producer.epoch, sequence + count);
+            let (size, mut append) = (part.len() as u64, Batch::new(part));
+            if let Some((producer, position)) = batch.producer.zip(position) {
+                append = append.sequenced(producer.id, producer.epoch, position.sequence + count);
                 // A producer that the log does not know may start at any sequence, as in Kafka. Only
                 // its oldest batch may, or a later one could overtake it.
-                if is_oldest && count == 0 && *sequence > 0 {
-                    batch = batch.start_anywhere();
+                if position.is_oldest && position.sequence > 0 && count == 0 {
+                    append = append.start_anywhere();
                 }
             }
-            appends.push((broker.client.enqueue_batch(log, batch).await, count));
+            appends.push((broker.client.enqueue_batch(log, append).await, count));
             count += size;
         }
-        window.extend(permits.and_then(|mut it| it.split(appends.len().min(2))));
+        if position.is_some() && appends.len() == 1 {
+            window.pop();
+        }
         // A task of its own frees the memory at the commit, also if the client reads no replies.
         let offset = spawn_local(async move {
             let _charge = charge;
@@ -233,7 +232,9 @@ impl Producer {
         });
         Ok(InFlight {
             log: log.into(),
-            sequenced,
+            sequenced: stream
+                .zip(position)
+                .map(|((stream, _), it)| (stream, it.sequence)),
             count,
             append_time,
             offset,
@@ -256,6 +257,26 @@ impl Producer {
 }
 
 impl Stream {
+    /// Waits until the window has room for two appends, and adds a permit for each to `permits`.
+    async fn admit(
+        &self,
+        broker: &Broker,
+        log: &str,
+        producer: batch::Producer,
+        permits: &mut Vec<OwnedSemaphorePermit>,
+    ) -> Result<Position, Error> {
+        let sequence = self.full_sequence(broker, log, producer).await?;
+        let is_oldest =
+            self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence);
+        for _ in 0..2 {
+            permits.extend(Arc::clone(&self.window).acquire_owned().await);
+        }
+        Ok(Position {
+            sequence,
+            is_oldest,
+        })
+    }
+
     async fn full_sequence(
         &self,
         broker: &Broker,
@@ -280,21 +301,13 @@ impl Stream {
     }
 
     fn follows_failure(&self, sequence: u64) -> bool {
-        self.failed.get().is_some_and(|failed| failed < sequence)
-    }
-
-    /// Whether all earlier batches that this connection has seen are committed.
-    fn is_oldest(&self, sequence: u64) -> bool {
-        self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence)
-    }
-
-    fn on_refused(&self, sequence: u32) {
-        self.on_failure(widen(sequence, self.near.get().map_or(0, |it| it.0)));
+        let failed = self.failed.get();
+        failed.is_some_and(|(failed, at)| failed < sequence && at.elapsed() < RETRY_TIME_MAX)
     }
 
     fn on_failure(&self, sequence: u64) {
         if !self.follows_failure(sequence) {
-            self.failed.set(Some(sequence));
+            self.failed.set(Some((sequence, Instant::now())));
         }
     }
 
@@ -303,7 +316,7 @@ impl Stream {
     fn settle<T>(&self, sequence: u64, result: Result<T, Error>) -> Result<T, Error> {
         let Err(error) = result else {
             self.failed
-                .set(self.failed.get().filter(|failed| *failed > sequence));
+                .set(self.failed.get().filter(|(failed, _)| *failed > sequence));
             return result;
         };
         let error = match error.0 {

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 /// What a poll reads. A consumer reads any more itself.
 const POLL_SIZE: u32 = 64 << 10;
-const POLL_WAIT: Duration = Duration::from_secs(2);
+const POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A partition's position in its request, and the new records. `None` if the poll has failed.
 pub(crate) type Arrival = (usize, Option<Rc<Messages>>);

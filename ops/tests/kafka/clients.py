@@ -105,7 +105,7 @@ def administration():
 
     create("t", **{"retention.ms": "3600000"})
     refused(KafkaError.TOPIC_ALREADY_EXISTS, lambda: create("t"))
-    refused(KafkaError.TOPIC_EXCEPTION, lambda: create("x" * 100))
+    refused(KafkaError.TOPIC_EXCEPTION, lambda: create("x" * 250))
     refused(KafkaError.INVALID_REPLICATION_FACTOR, lambda: create("u", replicas=5))
     refused(KafkaError.INVALID_PARTITIONS, lambda: create("u", partitions=100_000))
     refused(KafkaError.INVALID_CONFIG, lambda: create("u", **{"cleanup.policy": "compact"}))

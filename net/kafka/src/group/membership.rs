@@ -13,7 +13,7 @@ use super::rebalance::Timer;
 use super::wire::{self, Caller, Identity, SyncRequest};
 use crate::wire::Code;
 
-const SESSION_TIMEOUTS: RangeInclusive<Duration> =
+pub(crate) const SESSION_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(1800);
 /// Includes the pending ids.
 pub(super) const MEMBER_COUNT_MAX: usize = 4096;

@@ -32,3 +32,4 @@ pub(crate) mod wire;
 
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::election::COORDINATOR_LEASE;
+pub(crate) use self::membership::SESSION_TIMEOUTS;

@@ -35,6 +35,8 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::CreateAcls, 0, 3),
     (ApiKey::DeleteAcls, 0, 3),
     (ApiKey::DescribeClientQuotas, 0, 1),
+    (ApiKey::DescribeUserScramCredentials, 0, 0),
+    (ApiKey::ListTransactions, 0, 2),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
     (ApiKey::SaslHandshake, 0, 1),
     (ApiKey::SaslAuthenticate, 0, 2),
@@ -138,6 +140,9 @@ pub(crate) enum Query {
     /// Any request about ACLs, with the number of its entries.
     Acls(usize),
     DescribeQuotas,
+    /// No names stand for all users.
+    DescribePasswords(Vec<String>),
+    ListTransactions,
     Group(group::wire::Request),
 }
 
@@ -302,6 +307,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::DescribeAcls => Query::Acls(0),
         ApiKey::CreateAcls | ApiKey::DeleteAcls => Query::Acls(r.count()?.unwrap_or(0)),
         ApiKey::DescribeClientQuotas => Query::DescribeQuotas,
+        ApiKey::DescribeUserScramCredentials => {
+            Query::DescribePasswords(r.structs(Reader::string)?)
+        }
+        ApiKey::ListTransactions => Query::ListTransactions,
         _ => Query::Group(group::wire::decode(key, r)?),
     })
 }

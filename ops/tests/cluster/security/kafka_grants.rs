@@ -126,6 +126,7 @@ fn check_topic_requests(roles: &mut Roles) {
         new!(IncrementalAlterConfigsRequest, resources: vec![it]),
     );
     roles.check("admin", 2, new!(ElectLeadersRequest));
+    roles.check("admin", 0, new!(DescribeUserScramCredentialsRequest));
 }
 
 fn check_group_requests(roles: &mut Roles) {
@@ -208,6 +209,7 @@ fn every_request_checks_the_grants_of_the_moment() {
         ApiKey::CreateAcls,
         ApiKey::DeleteAcls,
         ApiKey::DescribeClientQuotas,
+        ApiKey::ListTransactions,
     ];
     roles.checked.extend(open.map(|key| key as i16));
     let mut admin = connect("admin");
