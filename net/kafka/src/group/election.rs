@@ -12,6 +12,8 @@ pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
 pub(super) const COORDINATOR_TTL: Duration = Duration::from_secs(5);
 /// How often a listener checks whether its node is drained or removed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often it also asks its client, which copies the names of all logs.
+const LIST_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Standing {
@@ -25,6 +27,25 @@ enum Standing {
 
 impl Broker {
     pub(crate) async fn coordinate(&self) {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.await_unlisted() => {}
+                () = self.compete() => {}
+            }
+            self.coordinator.stop();
+            sleep(LIST_INTERVAL).await;
+        }
+    }
+
+    /// A node that was down during its removal learns of it only as a client of the others.
+    async fn await_unlisted(&self) {
+        while (self.client.cluster().nodes.iter()).any(|it| it.id == self.node) {
+            sleep(LIST_INTERVAL).await;
+        }
+    }
+
+    async fn compete(&self) {
         loop {
             if let Some(lease) = self.win_lease().await {
                 tokio::select! {
@@ -40,9 +61,7 @@ impl Broker {
     }
 
     fn standing(&self) -> Standing {
-        // A node that was down during its removal learns of it only as a client of the others.
-        let is_listed = (self.client.cluster().nodes.iter()).any(|it| it.id == self.node);
-        match self.topology().nodes.get(&self.node).filter(|_| is_listed) {
+        match self.topology().nodes.get(&self.node) {
             None => Standing::Removed,
             Some(node) if node.avoids_leading => Standing::Fallback,
             Some(_) => Standing::Candidate,

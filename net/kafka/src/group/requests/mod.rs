@@ -12,6 +12,7 @@ use super::quota::Owner;
 use super::wire::Request;
 use crate::Broker;
 use crate::access::User;
+use crate::wire::legacy::encode_as;
 use crate::wire::request::Header;
 use crate::wire::{Code, Frame, encode};
 
@@ -24,11 +25,6 @@ impl Broker {
         user: &User,
     ) -> Option<Frame> {
         let version = header.version;
-        // The protocol crate lacks the versions that Kafka 4 removed. They have the same responses.
-        let at_least = |lowest: i16| Header {
-            version: version.max(lowest),
-            ..header.clone()
-        };
         match request {
             Request::JoinGroup(join) => {
                 encode(header, self.join_group(user, header, peer, join).await)
@@ -41,10 +37,11 @@ impl Broker {
             ),
             Request::OffsetCommit(caller, topics) => {
                 let response = self.commit_offsets(user, version, &caller, topics).await;
-                encode(&at_least(2), response)
+                encode_as(header, version.max(2), response)
             }
-            Request::OffsetFetch(groups) => encode(
-                &at_least(1),
+            Request::OffsetFetch(groups) => encode_as(
+                header,
+                version.max(1),
                 self.fetch_offsets(user, version, groups).await,
             ),
             Request::OffsetDelete { group, topics } => {
