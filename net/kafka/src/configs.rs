@@ -54,10 +54,16 @@ impl Broker {
         }
     }
 
+    /// Whether the cluster stores only what release 0.1.1 does. A new cluster is at level 0 until its
+    /// catalog starts, so that level says nothing.
+    pub(crate) fn is_at_level_1(&self) -> bool {
+        self.topology().level == Level::V1
+    }
+
     /// Applies edits to `base`, and keeps what this cluster can store.
     pub(crate) fn edit_settings(&self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
         let mut new = settings::edit(base, edits)?;
-        if self.topology().level < Level::V2 {
+        if self.is_at_level_1() {
             settings::drop_unstorable(&mut new);
         }
         Ok(new)
@@ -65,7 +71,7 @@ impl Broker {
 
     /// Adds the difference between two sets of settings to a change.
     pub(crate) fn with_settings(&self, change: Change, old: &Settings, new: &Settings) -> Change {
-        let stores_all = self.topology().level >= Level::V2;
+        let stores_all = !self.is_at_level_1();
         let changed = old.keys().chain(new.keys()).filter(|name| {
             old.get(*name) != new.get(*name) && (stores_all || !settings::is_retention(name))
         });

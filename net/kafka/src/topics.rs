@@ -12,7 +12,6 @@ use kafka_protocol::messages::{
     CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
 use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
-use ringwood_core::topology::Level;
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::security::Right;
@@ -29,6 +28,10 @@ use crate::{Broker, CATALOG_TIMEOUT};
 
 /// In requests: use the broker's default.
 const DEFAULT: i16 = -1;
+/// The names of all partitions of a topic must fit in one catalog request, with an index and
+/// punctuation each.
+const NAMES_SIZE_MAX: usize = 1_000_000;
+const NAME_OVERHEAD: usize = 36;
 /// The fewest replicas that survive the loss of one.
 const FAULT_TOLERANT_COUNT: usize = 3;
 
@@ -51,9 +54,10 @@ impl From<CatalogError> for Error {
 
 /// The logs of these new partitions of a topic.
 fn new_logs(topic: &NewTopic, partitions: Range<i32>) -> Result<Vec<String>, Error> {
-    if partitions.is_empty() || partitions.end as usize > GROUP_COUNT_MAX {
+    let count_max = GROUP_COUNT_MAX.min(NAMES_SIZE_MAX / (topic.name.len() + NAME_OVERHEAD));
+    if partitions.is_empty() || partitions.end as usize > count_max {
         let rule = format!(
-            "the partition count must be {} to {GROUP_COUNT_MAX}",
+            "the partition count must be {} to {count_max}",
             partitions.start + 1
         );
         return Err(Error::new(Code::InvalidPartitions, rule));
@@ -149,7 +153,7 @@ impl Broker {
             None => (topic.partitions, topic.replicas),
         };
         let logs = new_logs(topic, 0..count)?;
-        if self.topology().level < Level::V2 && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
+        if self.is_at_level_1() && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
             let cause = "a name of this length needs `ringwood cluster upgrade`";
             return Err(Error::new(Code::InvalidTopicException, cause));
         }
