@@ -1,7 +1,7 @@
 //! Deterministic simulation of whole clusters on one virtual clock.
 //!
-//! Each node runs the real shard, journal, recovery and Raft code. Disks, networks, clocks, clients and the
-//! event loop are models; `docs/TESTING.md` lists what is not simulated. A run has bursts of faults, and
+//! Each node runs the real shard, journal, recovery and Raft code. Disks, networks, clocks and the event
+//! loop are models; `docs/TESTING.md` lists what is not simulated. A run has bursts of faults, and
 //! after each the cluster must recover within a bounded time. The oracle checks invariants after every step
 //! of any node, and a violation ends the run with a [`Failure`]. All randomness comes from one seed, so
 //! failures replay exactly.
@@ -12,7 +12,8 @@
 //! | `plan` | a seed's options and fault schedule, and their minimisation |
 //! | `world` | the event queue, and models of the machines and the network |
 //! | `faults` | process, network and disk faults; an operator who changes logs and members |
-//! | `clients` | producers and readers |
+//! | `clients` | model producers and readers, and a host for the real client |
+//! | `second_pass` | repeats the first burst with real clients beside the model ones |
 //! | `check` | the invariants |
 //! | `report` | failures, coverage counters and the trace |
 //! | `requests` | the catalog's request path, in a cluster of its own |
@@ -27,6 +28,7 @@ mod report;
 mod requests;
 mod rng;
 pub mod scenario;
+mod second_pass;
 mod world;
 
 pub use plan::shrink::{Shrunk, shrink};
@@ -39,9 +41,11 @@ pub use {plan::shrink::shrink_sharded, world::sharded::run_sharded};
 
 use check::liveness::RecoveryTimer;
 use check::quiet_period::QuietPeriod;
+use clients::AnyClient;
 use clients::model::Role;
 use clients::producer::Producer;
 use clients::reader::Reader;
+use clients::real::RealClient;
 use faults::full_disk;
 use faults::process::STOP_TIMEOUT;
 use plan::schedule;
@@ -107,7 +111,17 @@ pub struct Report {
 /// Returns the first invariant violation.
 pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>> {
     let mut world = World::new(swarm.clone(), Trace::new(sink));
-    caught(|| play(&mut world)).map_err(|violation| {
+    let result = caught(|| {
+        let heal_span = play(&mut world);
+        second_pass::run(&mut world, swarm);
+        Report {
+            trace_sum: world.trace.sum(),
+            marks: world.marks.clone(),
+            event_count: world.trace.event(),
+            heal_span,
+        }
+    });
+    result.map_err(|violation| {
         let Violation { invariant, detail } = violation;
         world
             .trace
@@ -125,7 +139,8 @@ pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>
 }
 
 /// Runs each burst of faults, followed by recovery and a fault-free period. Ends with an audit of all logs.
-fn play(world: &mut World<'_>) -> Report {
+/// Returns the longest recovery time.
+fn play(world: &mut World<'_>) -> Nanos {
     let bursts = schedule::bursts(&world.swarm);
     let fault_span = world.swarm.fault_span;
     let mut heal_max = Nanos(0);
@@ -156,12 +171,7 @@ fn play(world: &mut World<'_>) -> Report {
     if world.burst_swarm.ruin {
         corrupt_all_disks(world);
     }
-    Report {
-        trace_sum: world.trace.sum(),
-        marks: world.marks.clone(),
-        event_count: world.trace.event(),
-        heal_span: heal_max,
-    }
+    heal_max
 }
 
 /// The event limit for this run.
@@ -195,6 +205,8 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     let begun = RecoveryTimer::new(world);
     let mut span = wait_for(world, ack_span, Phase::Acks);
     begun.check(ACK_TIMEOUT_COUNT, world);
+    // A real client waits seconds for a silent connection, so only the absolute limit applies to it.
+    wait_for(world, ack_span, Phase::RealClients);
     // In every other burst, the minority stays cut off until the quota is reached.
     let is_long = world.burst_epoch.is_multiple_of(4);
     if !is_long {
@@ -239,20 +251,28 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
 
 /// Requires a new acknowledgement for every producer.
 fn expect_acks(world: &mut World<'_>) {
-    for host in &mut world.clients {
-        if let Role::Producer(producer) = &mut host.client.role {
-            producer.expect();
+    for client in &mut world.clients {
+        match client {
+            AnyClient::Model(client) => {
+                if let Role::Producer(producer) = &mut client.role {
+                    producer.expect();
+                }
+            }
+            AnyClient::Real(client) => client.expect(),
         }
     }
 }
 
 /// Stops producers and readers from starting new requests.
 fn stop_clients(world: &mut World<'_>) {
-    for host in &mut world.clients {
-        match &mut host.client.role {
-            Role::Producer(producer) => producer.stop(),
-            Role::Reader(reader) => reader.stop(),
-            Role::Caller(_) => {}
+    for client in &mut world.clients {
+        match client {
+            AnyClient::Model(client) => match &mut client.role {
+                Role::Producer(producer) => producer.stop(),
+                Role::Reader(reader) => reader.stop(),
+                Role::Caller(_) => {}
+            },
+            AnyClient::Real(client) => client.stop(),
         }
     }
 }
@@ -360,10 +380,11 @@ fn begin_audit(world: &mut World<'_>) {
 fn finish_audit(world: &World<'_>) {
     world.oracle.check_faults(shards(world));
     let group_of = |id: u64| {
-        producers(world)
-            .find(|it| it.id == id)
+        let models = producers(world).map(|it| (it.id, it.position));
+        let mut all = models.chain(world.real_clients().map(|it| (it.producer, it.position)));
+        all.find(|(producer, _)| *producer == id)
             .expect("a producer of this run")
-            .position
+            .1
     };
     for audit in readers(world).filter_map(Reader::finished) {
         audit.finish(&world.history, group_of);
@@ -392,6 +413,8 @@ enum Phase {
     Changes,
     /// Every producer has an acknowledgement for an append made after the faults ended.
     Acks,
+    /// Every real client has committed an append and completed a read since the faults ended.
+    RealClients,
     /// The total number of acknowledged appends has reached this count.
     Quota(u64),
     /// No producer has an outstanding append.
@@ -409,8 +432,12 @@ impl Phase {
         match self {
             Self::Changes => world.are_changes_done(),
             Self::Acks => producers(world).all(Producer::has_fresh_ack),
+            Self::RealClients => world.real_clients().all(RealClient::has_recovered),
             Self::Quota(count) => world.marks.acked >= count,
-            Self::Answers => producers(world).all(Producer::is_idle),
+            Self::Answers => {
+                producers(world).all(Producer::is_idle)
+                    && world.real_clients().all(RealClient::is_idle)
+            }
             Self::Convergence => {
                 let expected = world
                     .nodes
@@ -432,23 +459,17 @@ impl Phase {
 }
 
 fn producers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Producer> {
-    world
-        .clients
-        .iter()
-        .filter_map(|host| match &host.client.role {
-            Role::Producer(producer) => Some(producer),
-            Role::Reader(_) | Role::Caller(_) => None,
-        })
+    world.roles().filter_map(|role| match role {
+        Role::Producer(producer) => Some(producer),
+        Role::Reader(_) | Role::Caller(_) => None,
+    })
 }
 
 fn readers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Reader> {
-    world
-        .clients
-        .iter()
-        .filter_map(|host| match &host.client.role {
-            Role::Producer(_) | Role::Caller(_) => None,
-            Role::Reader(reader) => Some(reader),
-        })
+    world.roles().filter_map(|role| match role {
+        Role::Producer(_) | Role::Caller(_) => None,
+        Role::Reader(reader) => Some(reader),
+    })
 }
 
 fn shards<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Shard> {

@@ -43,10 +43,7 @@ impl Instrument {
     /// The simulator that catches a bug; `None` for bugs with a unit test of their own.
     pub(crate) fn of(switch: Bug) -> Option<Self> {
         match switch {
-            Bug::UnknownTakenForNotStored
-            | Bug::LostAppendRenumbered
-            | Bug::UncheckedAddressee
-            | Bug::LeasePromiseBroken => None,
+            Bug::UncheckedAddressee | Bug::LeasePromiseBroken => None,
             // Caught by the model checker, in `core/tests/exhaustive/changes.rs`.
             Bug::UnsureSkipsLearners | Bug::UnsureTrustsOwnConfiguration => None,
             // Caught by the seeded runs in `core/tests/it/shard/full.rs`.

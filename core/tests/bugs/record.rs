@@ -1,4 +1,4 @@
-//! The recorded seeds: a line for each switch, what catches it and what it breaks.
+//! Reads and writes `seeds.txt`: for each injected bug, a simulator and seed that catch it, and the invariant.
 
 use std::sync::Mutex;
 
@@ -13,7 +13,7 @@ const HEAD: &str = "\
 # BUGS_UPDATE=1 refreshes it. See core/tests/bugs/main.rs.
 ";
 
-/// One seed.
+/// One line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) switch: Bug,
@@ -22,13 +22,12 @@ pub(crate) struct Record {
     pub(crate) broken: String,
 }
 
-/// The switch of that name.
 pub(crate) fn switch(name: &str) -> Bug {
     Bug::named(name).unwrap_or_else(|| panic!("no switch is named {name}"))
 }
 
 pub(crate) fn read() -> Vec<Record> {
-    let text = std::fs::read_to_string(PATH).expect("seeds.txt is there");
+    let text = std::fs::read_to_string(PATH).expect("seeds.txt is readable");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(parse).collect()
 }
@@ -36,7 +35,7 @@ pub(crate) fn read() -> Vec<Record> {
 fn parse(line: &str) -> Record {
     let words: Vec<&str> = line.splitn(4, ' ').collect();
     let [name, instrument, seed, broken] = words[..] else {
-        panic!("four columns: {line}");
+        panic!("expected four columns: {line}");
     };
     Record {
         switch: switch(name),
@@ -49,7 +48,7 @@ fn parse(line: &str) -> Record {
 /// Writes a record, and keeps those of other switches.
 pub(crate) fn write(found: Option<&Record>) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().expect("nobody panics here");
+    let _guard = ONE_AT_A_TIME.lock().expect("the lock is not poisoned");
     let is_new = |old: &Record| found.is_none_or(|new| new.switch != old.switch);
     let mut records: Vec<Record> = match std::fs::exists(PATH) {
         Ok(true) => read().into_iter().filter(is_new).collect(),

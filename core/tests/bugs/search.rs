@@ -1,4 +1,4 @@
-//! The blind search: seed after seed until a switch is caught, or the time is over.
+//! Tries consecutive seeds for each injected bug, until one catches it or the time limit is reached.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use ringwood_core::bugs::Bug;
 use crate::instrument::{self, Instrument, cpu_time};
 use crate::record::{self, Record};
 
-/// A bug that takes longer is a hole in the instrument.
-const BLIND_SECONDS_MAX: u64 = 120;
+/// CPU time per bug. A bug that takes longer to catch shows a gap in the simulator's coverage.
+const SECONDS_MAX: u64 = 120;
 
 struct Search {
     switch: Bug,
@@ -35,16 +35,16 @@ pub(crate) fn switches() -> Vec<Bug> {
     }
 }
 
-/// Searches for every switch, prints the table, and records if that is wanted.
+/// Searches for every bug and prints a table. With `BUGS_RECORD`, also updates `seeds.txt`.
 pub(crate) fn search() {
     let first = variable("BUGS_RECORD").or(variable("BUGS_SEARCH"));
     let first: u64 = first.and_then(|first| first.parse().ok()).unwrap_or(1);
-    let patience = variable("BUGS_SECONDS").map(|text| text.parse().expect("seconds"));
-    let patience = Duration::from_secs(patience.unwrap_or(BLIND_SECONDS_MAX));
-    println!("| switch | instrument | seeds | CPU s | what is broken |");
+    let limit = variable("BUGS_SECONDS").map(|text| text.parse().expect("seconds"));
+    let limit = Duration::from_secs(limit.unwrap_or(SECONDS_MAX));
+    println!("| switch | instrument | seeds | CPU s | violated invariant |");
     println!("| --- | --- | ---: | ---: | --- |");
     let searches = in_parallel(&switches(), |switch| {
-        let search = Search::run(*switch, first, patience);
+        let search = Search::run(*switch, first, limit);
         search.print();
         if variable("BUGS_RECORD").is_some() {
             record::write(search.found.as_ref());
@@ -60,10 +60,10 @@ pub(crate) fn search() {
 }
 
 impl Search {
-    fn run(switch: Bug, first: u64, patience: Duration) -> Self {
+    fn run(switch: Bug, first: u64, limit: Duration) -> Self {
         let instrument = variable("BUGS_WITH").map(|name| Instrument::named(&name));
         let instrument = instrument.or(Instrument::of(switch));
-        let instrument = instrument.expect("not one of the client's");
+        let instrument = instrument.expect("this bug has a test of its own");
         let began = cpu_time();
         let mut search = Self {
             switch,
@@ -72,12 +72,12 @@ impl Search {
             spent: Duration::ZERO,
             found: None,
         };
-        while search.found.is_none() && search.spent < patience {
+        while search.found.is_none() && search.spent < limit {
             let seed = first + search.seed_count;
             search.seed_count += 1;
             if let Err(broken) = instrument.play(seed, Some(switch)) {
-                let sound = instrument.play(seed, None);
-                assert_eq!(sound, Ok(()), "seed {seed} fails without any bug");
+                let without_bug = instrument.play(seed, None);
+                assert_eq!(without_bug, Ok(()), "seed {seed} fails without any bug");
                 search.found = Some(Record {
                     switch,
                     instrument,
@@ -104,7 +104,7 @@ impl Search {
     }
 }
 
-/// Does something with each, on as many threads as there are processors; answers keep the order.
+/// Maps `list` on one thread per processor, and keeps its order.
 pub(crate) fn in_parallel<T: Sync, R: Send>(list: &[T], act: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = Mutex::new(0..list.len());
     let done = Mutex::new(Vec::with_capacity(list.len()));
@@ -113,17 +113,17 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(list: &[T], act: impl Fn(&T) -> R + 
         for _ in 0..thread_count {
             scope.spawn(|| {
                 loop {
-                    let position = next.lock().expect("nobody panics here").next();
+                    let position = next.lock().expect("the lock is not poisoned").next();
                     let Some(position) = position else { return };
                     let result = act(&list[position]);
                     done.lock()
-                        .expect("nobody panics here")
+                        .expect("the lock is not poisoned")
                         .push((position, result));
                 }
             });
         }
     });
-    let mut done = done.into_inner().expect("nobody panics here");
+    let mut done = done.into_inner().expect("the lock is not poisoned");
     done.sort_by_key(|(position, _)| *position);
     done.into_iter().map(|(_, result)| result).collect()
 }

@@ -98,7 +98,7 @@ fn play_all(seeds: Range<u64>) -> Played {
     let played = Mutex::new(Played::default());
     for_all(seeds, |seed| {
         let result = play(&swarm(seed));
-        let mut played = played.lock().expect("nobody panics with it");
+        let mut played = played.lock().expect("the lock is not poisoned");
         match result {
             Ok(report) => {
                 played.marks.add(&report.marks);
@@ -108,11 +108,11 @@ fn play_all(seeds: Range<u64>) -> Played {
             Err(failure) => played.failures.push(failure.to_string()),
         }
     });
-    played.into_inner().expect("nobody panics with it")
+    played.into_inner().expect("the lock is not poisoned")
 }
 
 /// Runs one seed and prints its trace. On failure, also shrinks it and prints the smaller run.
-fn tell(swarm: &Swarm) {
+fn trace_and_shrink(swarm: &Swarm) {
     println!("seed {}:\n{swarm}", swarm.seed);
     match sim::run(swarm, Some(&mut |record| println!("{record}"))) {
         Ok(report) => println!("{report:#?}"),
@@ -129,7 +129,7 @@ fn tell(swarm: &Swarm) {
 #[test]
 fn seeds_hold() {
     if let Some(seed) = number("SIM_SEED") {
-        tell(&swarm(seed));
+        trace_and_shrink(&swarm(seed));
         return;
     }
     let first = number("SIM_FIRST").unwrap_or(1);
@@ -163,7 +163,7 @@ fn seeds_hold() {
 }
 
 /// A small run of three nodes without any fault.
-fn without_trouble(seed: u64) -> Swarm {
+fn without_faults(seed: u64) -> Swarm {
     let less = |swarm: Swarm, trouble| swarm.without(trouble).unwrap_or(swarm);
     let mut swarm = Swarm::troubles().into_iter().fold(Swarm::new(seed), less);
     swarm.node_count = 3;
@@ -183,9 +183,9 @@ fn a_process_may_end_at_any_completion() {
     let mut count = 0;
     for node in 0..3 {
         for after in (1 + node as u64..).step_by(step) {
-            let mut swarm = without_trouble(3);
+            let mut swarm = without_faults(3);
             (swarm.crash_after, swarm.crash_after_node) = (after, node);
-            let report = play(&swarm).expect("holds");
+            let report = play(&swarm).expect("the seed passes");
             if report.marks.crashes_at_completion == 0 {
                 break;
             }
@@ -193,7 +193,7 @@ fn a_process_may_end_at_any_completion() {
         }
     }
     println!("{count} runs with a crash at one completion each");
-    assert!(count > 10, "a run has more reads and writes than {count}");
+    assert!(count > 10, "only {count} crash points were tried");
 }
 
 /// Reruns the seeds that once found a bug, listed in `found.txt`. A change to the simulator changes
@@ -202,7 +202,7 @@ fn a_process_may_end_at_any_completion() {
 #[ignore = "long runs: .ci/soak plays them"]
 fn seeds_that_found_something_hold() {
     for line in include_str!("found.txt").lines() {
-        let (seed, what) = line.split_once(' ').expect("a seed and what it found");
+        let (seed, what) = line.split_once(' ').expect("a seed and a description");
         let seed = seed.parse().expect("a number");
         for swarm in [Swarm::new(seed), Swarm::whole(seed)] {
             play(&swarm).unwrap_or_else(|failure| panic!("{what}: {failure}"));
@@ -219,12 +219,16 @@ fn a_seed_replays_exactly() {
             0 => Swarm::whole(seed),
             _ => swarm(seed),
         };
-        let first = play(&swarm).expect("holds");
+        let first = play(&swarm).expect("the seed passes");
         // Tracing must not change the run.
         let mut record_count = 0;
         let second = sim::run(&swarm, Some(&mut |_| record_count += 1));
-        assert_eq!(first, second.expect("holds"), "seed {seed} does not replay");
-        assert!(record_count > 0, "seed {seed} tells its story");
+        assert_eq!(
+            first,
+            second.expect("the seed passes"),
+            "seed {seed} does not replay"
+        );
+        assert!(record_count > 0, "seed {seed} has an empty trace");
     });
 }
 
@@ -236,8 +240,8 @@ fn sums() -> String {
     let mut sums = String::new();
     let swarms = (1..=10).map(Swarm::new).chain([Swarm::whole(11)]);
     for swarm in swarms {
-        let sum = play(&swarm).expect("holds").trace_sum;
-        writeln!(sums, "sum {} {sum:032x}", swarm.seed).expect("a string takes it");
+        let sum = play(&swarm).expect("the seed passes").trace_sum;
+        writeln!(sums, "sum {} {sum:032x}", swarm.seed).expect("writing to a string cannot fail");
     }
     sums
 }
@@ -253,14 +257,14 @@ fn a_seed_replays_in_another_process() {
     let mut child = Command::new(std::env::current_exe().expect("this test's binary"));
     let name = "seeds::a_seed_replays_in_another_process";
     child.args(["--exact", name, "--nocapture"]).env(CHILD, "1");
-    let output = child.output().expect("it starts");
+    let output = child.output().expect("the child starts");
     let text = String::from_utf8_lossy(&output.stdout);
     let lines: Vec<&str> = text
         .lines()
         .filter(|line| line.starts_with("sum "))
         .collect();
     let expected: Vec<&str> = sums.lines().collect();
-    assert_eq!(lines, expected, "another process, another run");
+    assert_eq!(lines, expected, "the digests differ between processes");
 }
 
 /// Debug and release builds must produce the same traces.
@@ -273,12 +277,14 @@ fn a_seed_replays_in_another_build() {
         "release"
     };
     if let Some(path) = std::env::var_os("SIM_SUMS_TO") {
-        std::fs::write(path, format!("{KIND}\n{}", sums())).expect("it can be written");
+        std::fs::write(path, format!("{KIND}\n{}", sums())).expect("the file is writable");
     } else {
-        let path = std::env::var_os("SIM_SUMS_FROM").expect("one of the two is named");
-        let text = std::fs::read_to_string(path).expect("another build has written it");
-        let (kind, expected) = text.split_once('\n').expect("its kind stands first");
-        assert_ne!(kind, KIND, "the same kind of build proves nothing");
-        assert_eq!(sums(), expected, "another build, another run");
+        let path = std::env::var_os("SIM_SUMS_FROM").expect("SIM_SUMS_TO or SIM_SUMS_FROM is set");
+        let text = std::fs::read_to_string(path).expect("the file is readable");
+        let (kind, expected) = text
+            .split_once('\n')
+            .expect("the first line names the profile");
+        assert_ne!(kind, KIND, "both builds have the same profile");
+        assert_eq!(sums(), expected, "the digests differ between builds");
     }
 }

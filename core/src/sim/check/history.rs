@@ -4,9 +4,12 @@
 //! come from the oracle.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::linear::Linear;
 use super::oracle::{Committed, Oracle};
+use super::outcomes::Outcomes;
+use crate::client::Outcome;
 use crate::log::block::BlockKind;
 use crate::log::block::{Append, AppendHeader, Block, records};
 use crate::sim::clients::tokens::Tokens;
@@ -29,6 +32,8 @@ struct Sent {
     token: u64,
     /// It was refused for a stale token, so no attempt of it may be stored.
     is_stale: bool,
+    /// For a real client's append: the number of its first record.
+    first_record: Option<u64>,
 }
 
 /// The requests and replies of all clients.
@@ -42,6 +47,8 @@ pub(crate) struct History {
     known_starts: Vec<u64>,
     /// By group: the linearizability constraints.
     linear: Vec<Linear>,
+    /// By the producer id of each real client.
+    outcomes: BTreeMap<u64, Outcomes>,
     /// A logical clock, advanced by requests and replies.
     clock: u64,
     /// Present if the producers use fencing tokens.
@@ -67,6 +74,16 @@ pub(crate) fn put_record(
         bytes.extend_from_slice(&word.to_le_bytes()[..left]);
         word = word.rotate_left(9) ^ 0x9e37_79b9_7f4a_7c15;
     }
+}
+
+/// Like [`put_record`], for a real client's record, which is created before it has an epoch and sequence.
+pub(crate) fn put_submitted_record(bytes: &mut Vec<u8>, producer: u64, number: u64, size: usize) {
+    put_record(bytes, (producer, 0), 0, number, size);
+}
+
+/// The `number` that [`put_submitted_record`] encoded.
+pub(crate) fn record_number(record: &[u8]) -> u64 {
+    u64::from_le_bytes(record[16..RECORD_SIZE_MIN].try_into().expect("8 bytes"))
 }
 
 impl History {
@@ -100,6 +117,7 @@ impl History {
             requested_at: self.tick(),
             token: self.token_of(identity.0),
             is_stale: false,
+            first_record: None,
         };
         let before = self
             .appends
@@ -112,6 +130,65 @@ impl History {
                 "a producer replaces an acknowledged append"
             );
         }
+    }
+
+    /// Records that a real client has sent an append, for the first time or again.
+    pub(crate) fn on_attempt(
+        &mut self,
+        identity: Identity,
+        sequence: u64,
+        record_count: u32,
+        first_record: u64,
+    ) {
+        let sent = Sent {
+            record_count,
+            version: 0,
+            offset: None,
+            requested_at: self.tick(),
+            token: 0,
+            is_stale: false,
+            first_record: Some(first_record),
+        };
+        let first = self
+            .appends
+            .entry(identity)
+            .or_default()
+            .entry(sequence)
+            .or_insert(sent);
+        assert!(
+            (first.first_record, first.record_count) == (sent.first_record, record_count),
+            "a client reuses sequence {sequence} for other records"
+        );
+    }
+
+    /// Checks and records the outcome that a real client reported for these records.
+    pub(crate) fn on_outcome(
+        &mut self,
+        group: usize,
+        producer: u64,
+        records: Range<u64>,
+        outcome: Outcome,
+        committed: &[Committed],
+    ) {
+        if let Some(offset) = outcome.offset() {
+            self.on_committed(group, offset, records.end - records.start, committed);
+        }
+        self.outcomes
+            .entry(producer)
+            .or_default()
+            .add(records, outcome);
+    }
+
+    /// Checks and records that a client has learned of `count` committed records at `offset`.
+    fn on_committed(&mut self, group: usize, offset: u64, count: u64, committed: &[Committed]) {
+        let (end, replied_at) = (offset + count, self.tick());
+        let committed_end = committed.last().map_or(0, |last| last.end_offset);
+        assert!(
+            end <= committed_end,
+            "an append acknowledged at {offset} is not committed"
+        );
+        self.linear[group].on_reply(offset, count, replied_at);
+        self.known_ends[group] = self.known_ends[group].max(end);
     }
 
     /// The token for a producer's next append.
@@ -144,30 +221,20 @@ impl History {
         offset: u64,
         committed: &[Committed],
     ) -> bool {
-        let replied_at = self.tick();
         let sent = self
             .appends
             .get_mut(&identity)
             .and_then(|sent| sent.get_mut(&sequence));
         let sent = sent.expect("an append that was never sent is acknowledged");
-        let end = offset + u64::from(sent.record_count);
-        let committed_end = committed.last().map_or(0, |last| last.end_offset);
-        assert!(
-            end <= committed_end,
-            "an append acknowledged at {offset} is not committed"
-        );
-        if let Some(before) = sent.offset {
+        let (before, count) = (sent.offset.replace(offset), sent.record_count.into());
+        self.on_committed(group, offset, count, committed);
+        if let Some(before) = before {
             assert!(
                 before == offset,
                 "append {identity:?} {sequence} is acknowledged at both {before} and {offset}"
             );
-            return true;
         }
-        sent.offset = Some(offset);
-        let count = u64::from(sent.record_count);
-        self.linear[group].on_reply(offset, count, replied_at);
-        self.known_ends[group] = self.known_ends[group].max(end);
-        false
+        before.is_some()
     }
 
     /// The lowest end offset that a linearizable read starting now may return.
@@ -259,6 +326,8 @@ pub(crate) struct Audit {
     token: u64,
     /// For each append in the log: its offset, record count and request time.
     requests: Vec<(u64, u32, u64)>,
+    /// By the producer id of each real client: the number and offset of its records in the log.
+    submitted: BTreeMap<u64, Vec<(u64, u64)>>,
     /// A reusable buffer for the expected record.
     expected: Vec<u8>,
 }
@@ -274,6 +343,7 @@ impl Audit {
             ends: BTreeMap::new(),
             token: 0,
             requests: Vec::new(),
+            submitted: BTreeMap::new(),
             expected: Vec::new(),
         }
     }
@@ -302,9 +372,13 @@ impl Audit {
             .between(self.next_offset, offset)
         {
             let identity = (append.producer, append.epoch);
-            let sent = self.on_append(identity, append.sequence, append.record_count, history);
-            self.requests
-                .push((*first, append.record_count, sent.requested_at));
+            self.on_append(
+                identity,
+                append.sequence,
+                append.record_count,
+                *first,
+                history,
+            );
         }
         self.next_offset = offset;
     }
@@ -347,11 +421,9 @@ impl Audit {
             for append in records {
                 let identity = (append.header.producer.0, append.header.epoch.0);
                 let sequence = append.header.sequence.0;
-                let sent = self.on_append(identity, sequence, append.header.record_count, history);
-                self.check_records(&append, sent.version);
-                let offset = append.first_offset.0;
-                self.requests
-                    .push((offset, sent.record_count, sent.requested_at));
+                let (count, offset) = (append.header.record_count, append.first_offset.0);
+                let sent = self.on_append(identity, sequence, count, offset, history);
+                self.check_records(&append, sent.version, sent.first_record);
                 if let Some(offset) = sent.offset {
                     assert!(
                         offset == append.first_offset.0,
@@ -369,6 +441,7 @@ impl Audit {
         identity: Identity,
         sequence: u64,
         record_count: u32,
+        offset: u64,
         history: &History,
     ) -> Sent {
         let sent = history
@@ -405,10 +478,19 @@ impl Audit {
         );
         *next += u64::from(record_count);
         self.ends.insert(identity, *next);
+        self.requests
+            .push((offset, record_count, sent.requested_at));
+        if let Some(first) = sent.first_record {
+            let records = (first..).zip(offset..).take(record_count as usize);
+            self.submitted
+                .entry(identity.0)
+                .or_default()
+                .extend(records);
+        }
         *sent
     }
 
-    fn check_records(&mut self, append: &Append<'_>, version: u32) {
+    fn check_records(&mut self, append: &Append<'_>, version: u32, first_record: Option<u64>) {
         let AppendHeader {
             producer,
             epoch,
@@ -422,8 +504,14 @@ impl Audit {
             "record offsets have a gap"
         );
         let found = records(append.payload, record_count).expect("the block is valid");
-        for (sequence, bytes) in (sequence.0..).zip(found) {
-            put_record(&mut self.expected, identity, version, sequence, bytes.len());
+        for (skip, bytes) in (0..).zip(found) {
+            let (sequence, expected) = (sequence.0 + skip, &mut self.expected);
+            match first_record {
+                Some(first) => {
+                    put_submitted_record(expected, producer.0, first + skip, bytes.len())
+                }
+                None => put_record(expected, identity, version, sequence, bytes.len()),
+            }
             assert!(
                 bytes == self.expected,
                 "record {identity:?} {sequence} differs from what was sent"
@@ -435,6 +523,11 @@ impl Audit {
     /// After the whole log is read, asserts that no acknowledged append is missing and that the history is
     /// linearizable.
     pub(crate) fn finish(&self, history: &History, group_of: impl Fn(u64) -> usize) {
+        for (producer, outcomes) in &history.outcomes {
+            if group_of(*producer) == self.group {
+                outcomes.check(self.submitted.get(producer).map_or(&[], Vec::as_slice));
+            }
+        }
         let mut linear = history.linear[self.group].clone();
         for (offset, count, requested_at) in &self.requests {
             linear.on_request(*offset, u64::from(*count), *requested_at);

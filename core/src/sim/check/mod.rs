@@ -5,6 +5,7 @@
 //! | `oracle` | Raft's safety properties, after every step of any node |
 //! | `ledger`, `journal` | that a disk holds what its node claims, and that a restart recovers it |
 //! | `history`, `linear` | that the replies to clients are linearizable and agree with the final logs |
+//! | `outcomes` | that the final logs agree with what the real client reported |
 //! | `trims` | that a log starts only at committed offsets |
 //! | `liveness`, `quiet_period` | that the cluster recovers in time, and is stable without faults |
 
@@ -16,5 +17,6 @@ pub(crate) mod ledger;
 mod linear;
 pub(crate) mod liveness;
 pub(crate) mod oracle;
+mod outcomes;
 pub(crate) mod quiet_period;
 pub(crate) mod trims;

@@ -1,123 +1,220 @@
-//! Performs the simulated clients' effects and fires their timers.
+//! Connects the clients to the simulated network, and fires their timers.
 
 pub(crate) mod caller;
 pub(crate) mod model;
 pub(crate) mod producer;
 pub(crate) mod reader;
+pub(crate) mod real;
 pub(crate) mod tokens;
 
-use self::model::{Client, ClientEffect, ClientInput, Context, Role};
+use self::model::{Client, ClientEffect, Context, Role};
+use self::real::{NetworkAction, REAL_CLIENT_COUNT, RealClient};
 use crate::sim::report::trace::Lane;
 use crate::sim::world::World;
-use crate::sim::world::network::{Direction, End, Party, StreamId};
+use crate::sim::world::network::{Chunk, Direction, End, Party, StreamId};
 
-/// A client and its current connection.
 #[derive(Debug)]
-pub(crate) struct ClientHost {
-    pub(crate) client: Client,
-    pub(crate) stream: Option<StreamId>,
+pub(crate) enum ClientInput {
+    Tick,
+    Connected(StreamId),
+    Received(StreamId, Chunk),
+    /// The connection closed, or the dial failed.
+    Closed(StreamId),
+}
+
+#[derive(Debug)]
+pub(crate) enum AnyClient {
+    Model(Box<Client>),
+    Real(Box<RealClient>),
 }
 
 impl World<'_> {
-    /// Resumes all clients, at full load or with only occasional requests.
-    pub(crate) fn resume_clients(&mut self, is_loaded: bool) {
-        self.is_loaded = is_loaded;
-        for client in 0..self.clients.len() {
-            match &mut self.clients[client].client.role {
-                Role::Producer(producer) => producer.resume(self.now),
-                Role::Reader(reader) => reader.resume(self.now),
-                Role::Caller(_) => {}
-            }
-            self.wake(client, self.now);
+    /// The workloads of the model clients.
+    pub(crate) fn roles(&self) -> impl Iterator<Item = &Role> {
+        self.clients.iter().filter_map(|client| match client {
+            AnyClient::Model(client) => Some(&client.role),
+            AnyClient::Real(_) => None,
+        })
+    }
+
+    pub(crate) fn real_clients(&self) -> impl Iterator<Item = &RealClient> {
+        self.clients.iter().filter_map(|client| match client {
+            AnyClient::Model(_) => None,
+            AnyClient::Real(client) => Some(&**client),
+        })
+    }
+
+    pub(crate) fn model_client(&mut self, client: usize) -> &mut Client {
+        match &mut self.clients[client] {
+            AnyClient::Model(client) => client,
+            AnyClient::Real(_) => panic!("client {client} is not a model"),
         }
     }
 
-    /// Adds a client that first connects to `target`, or to a random node.
+    /// Resumes the model clients, at full load or with only occasional requests.
+    pub(crate) fn resume_clients(&mut self, is_loaded: bool) {
+        self.is_loaded = is_loaded;
+        for client in 0..self.clients.len() {
+            if let AnyClient::Model(model) = &mut self.clients[client] {
+                match &mut model.role {
+                    Role::Producer(producer) => producer.resume(self.now),
+                    Role::Reader(reader) => reader.resume(self.now),
+                    Role::Caller(_) => {}
+                }
+                self.wake(client, self.now);
+            }
+        }
+    }
+
+    /// Adds a model client that first connects to `target`, or to a random node.
     pub(crate) fn add_client(&mut self, role: Role, target: Option<Party>) {
         let any = self.rng.below(self.swarm.node_count as u64) as usize;
-        let client = Client::new(target.unwrap_or(any), role);
-        self.clients.push(ClientHost {
-            client,
-            stream: None,
-        });
+        self.start_client(AnyClient::Model(Box::new(Client::new(
+            target.unwrap_or(any),
+            role,
+        ))));
+    }
+
+    pub(crate) fn add_real_clients(&mut self) {
+        for number in 0..REAL_CLIENT_COUNT {
+            let position = number % self.groups.len();
+            let client = RealClient::new(
+                number,
+                self.groups[position],
+                position,
+                &self.swarm,
+                &mut self.rng,
+            );
+            self.start_client(AnyClient::Real(Box::new(client)));
+        }
+    }
+
+    fn start_client(&mut self, client: AnyClient) {
+        self.clients.push(client);
         self.add_timer();
         self.wake(self.clients.len() - 1, self.now);
     }
 
-    pub(crate) fn end_client_stream(&mut self, client: usize, id: StreamId) {
-        if self.clients[client].stream == Some(id) {
-            self.clients[client].stream = None;
-            self.close(id, Direction::Forward);
-            self.step_client(client, ClientInput::Closed);
+    pub(crate) fn step_client(&mut self, client: usize, input: ClientInput) {
+        match self.clients[client] {
+            AnyClient::Model(_) => self.step_model(client, input),
+            AnyClient::Real(_) => self.step_real(client, input),
         }
     }
 
-    pub(crate) fn step_client(&mut self, client: usize, input: ClientInput) {
+    fn with_context(&mut self, client: usize) -> (&mut AnyClient, Context<'_>) {
+        let context = Context {
+            now: self.now,
+            swarm: &self.swarm,
+            rng: &mut self.rng,
+            oracle: &self.oracle,
+            history: &mut self.history,
+            marks: &mut self.marks,
+            nodes: &self.nodes,
+            is_loaded: self.is_loaded,
+            is_traced: self.trace.has_sink(),
+        };
+        (&mut self.clients[client], context)
+    }
+
+    fn step_model(&mut self, client: usize, input: ClientInput) {
+        if let ClientInput::Closed(stream) = input {
+            if self
+                .model_client(client)
+                .stream
+                .take_if(|it| *it == stream)
+                .is_none()
+            {
+                return;
+            }
+            self.close(stream, Direction::Forward);
+        }
         if let Some(tokens) = &mut self.history.tokens {
             tokens.advance(self.now, self.in_burst);
         }
-        let Self {
-            clients,
-            swarm,
-            rng,
-            oracle,
-            history,
-            marks,
-            now,
-            trace,
-            is_loaded,
-            nodes,
-            ..
-        } = self;
-        let desk = &mut clients[client];
-        let mut context = Context {
-            now: *now,
-            swarm,
-            rng,
-            oracle,
-            history,
-            marks,
-            nodes,
-            is_loaded: *is_loaded,
-            is_traced: trace.has_sink(),
+        let (AnyClient::Model(model), mut context) = self.with_context(client) else {
+            unreachable!("checked by the caller")
         };
-        let wake_at = desk.client.step(input, &mut context);
-        for note in desk.client.connection.notes.drain(..) {
-            trace.emit(Lane::Client(client), "client", format_args!("{note}"));
-        }
-        let mut effects = std::mem::take(&mut desk.client.connection.effects);
+        let wake_at = model.step(input, &mut context);
+        let notes = std::mem::take(&mut model.connection.notes);
+        let mut effects = std::mem::take(&mut model.connection.effects);
+        self.trace_notes(client, notes);
         for effect in effects.drain(..) {
             match effect {
                 ClientEffect::Dial(to) => {
-                    let text = format_args!("dials node {to}");
-                    self.trace.emit(Lane::Client(client), "client", text);
-                    assert!(
-                        self.clients[client].stream.is_none(),
-                        "one connection at a time"
-                    );
-                    let party = self.swarm.node_count + client;
-                    let from = End {
-                        party,
-                        generation: 0,
-                        is_open: true,
-                    };
-                    self.clients[client].stream = Some(self.dial(from, to));
+                    let stream = self.dial_from(client, to);
+                    let before = self.model_client(client).stream.replace(stream);
+                    assert!(before.is_none(), "a model client opens a second connection");
                 }
                 ClientEffect::Send(bytes) => {
-                    let stream = self.clients[client]
+                    let stream = self
+                        .model_client(client)
                         .stream
                         .expect("the client is connected");
                     self.send(stream, Direction::Forward, bytes);
                 }
                 ClientEffect::HangUp => {
-                    if let Some(stream) = self.clients[client].stream.take() {
+                    if let Some(stream) = self.model_client(client).stream.take() {
                         self.close(stream, Direction::Forward);
                     }
                 }
             }
         }
         // The client was not stepped meanwhile, so reuse the allocation.
-        self.clients[client].client.connection.effects = effects;
+        self.model_client(client).connection.effects = effects;
         self.wake(client, wake_at);
+    }
+
+    fn real_client(&mut self, client: usize) -> (&mut RealClient, Context<'_>) {
+        match self.with_context(client) {
+            (AnyClient::Real(real), context) => (real, context),
+            (AnyClient::Model(_), _) => panic!("client {client} is a model"),
+        }
+    }
+
+    fn step_real(&mut self, client: usize, input: ClientInput) {
+        let (real, mut context) = self.real_client(client);
+        real.step(input, &mut context);
+        loop {
+            let (real, mut context) = self.real_client(client);
+            let action = real.next_action(&mut context);
+            let notes = std::mem::take(&mut real.notes);
+            self.trace_notes(client, notes);
+            match action {
+                Some(NetworkAction::Dial(connection, to)) => {
+                    let stream = self.dial_from(client, to);
+                    self.real_client(client).0.on_dial(connection, stream);
+                }
+                Some(NetworkAction::Send(stream, frame)) => {
+                    self.send(stream, Direction::Forward, frame)
+                }
+                Some(NetworkAction::Close(stream)) => self.close(stream, Direction::Forward),
+                None => break,
+            }
+        }
+        if let Some(deadline) = self.real_client(client).0.deadline() {
+            self.wake(client, deadline);
+        }
+    }
+
+    fn dial_from(&mut self, client: usize, to: Party) -> StreamId {
+        self.trace.emit(
+            Lane::Client(client),
+            "client",
+            format_args!("dials node {to}"),
+        );
+        let from = End {
+            party: self.swarm.node_count + client,
+            generation: 0,
+            is_open: true,
+        };
+        self.dial(from, to)
+    }
+
+    fn trace_notes(&mut self, client: usize, notes: Vec<String>) {
+        for note in notes {
+            self.trace
+                .emit(Lane::Client(client), "client", format_args!("{note}"));
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! Like the real client, it is a state machine without I/O or a clock. `step` takes inputs and leaves the
 //! resulting actions in `effects`.
 
+use super::ClientInput;
 use super::caller::Caller;
 use super::producer::Producer;
 use super::reader::Reader;
@@ -23,22 +24,12 @@ use crate::sim::check::oracle::Oracle;
 use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::marks::Marks;
 use crate::sim::rng::Rng;
-use crate::sim::world::network::Chunk;
+use crate::sim::world::network::{Chunk, StreamId};
 use crate::sim::world::node::{CLUSTER, Node, party_of};
 use bytes::{Bytes, BytesMut};
 
 /// Upper bound on the size of a request's header and body.
 const HEAD_SIZE: usize = 128;
-
-#[derive(Debug)]
-pub(crate) enum ClientInput {
-    Tick,
-    /// Its dial succeeded.
-    Connected,
-    Received(Chunk),
-    /// Its connection closed or failed.
-    Closed,
-}
 
 /// An action that the world performs for a client.
 #[derive(Debug)]
@@ -151,6 +142,8 @@ pub(crate) enum Role {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) connection: Connection,
+    /// Its connection or connection attempt.
+    pub(super) stream: Option<StreamId>,
     state: State,
     target: usize,
     assembler: Assembler<Bytes>,
@@ -169,6 +162,7 @@ impl Client {
                 notes: Vec::new(),
                 redirect: None,
             },
+            stream: None,
             state: State::Down { until: Nanos(0) },
             target,
             assembler: Assembler::new(TagPolicy::Learn),
@@ -181,9 +175,9 @@ impl Client {
     pub(crate) fn step(&mut self, input: ClientInput, context: &mut Context<'_>) -> Nanos {
         match input {
             ClientInput::Tick => {}
-            ClientInput::Connected => self.on_connected(context.now),
-            ClientInput::Received(chunk) => self.on_received(chunk, context),
-            ClientInput::Closed => self.on_closed(context),
+            ClientInput::Connected(_) => self.on_connected(context.now),
+            ClientInput::Received(_, chunk) => self.on_received(chunk, context),
+            ClientInput::Closed(_) => self.on_closed(context),
         }
         let mut wake_at = self.on_time(context);
         if let Some(leader) = self.connection.redirect.take() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::catalog::{Action, Catalog, Change, Health, LogOptions};
 use crate::id::{GroupId, Nanos, NodeId, UnixSeconds};
+use crate::sim::clients::AnyClient;
 use crate::sim::clients::model::Role;
 use crate::sim::clients::producer::Producer;
 use crate::sim::clients::tokens::Tokens;
@@ -275,8 +276,9 @@ impl World<'_> {
                 None,
             );
         }
-        for host in &mut self.clients {
-            if let Role::Producer(producer) = &mut host.client.role
+        for client in &mut self.clients {
+            if let AnyClient::Model(client) = client
+                && let Role::Producer(producer) = &mut client.role
                 && topology.is_deleted(producer.group)
             {
                 producer.abandon();

@@ -161,7 +161,7 @@ impl<'s> Cluster<'s> {
     }
 
     fn caller(&mut self, index: usize) -> &mut Caller {
-        match &mut self.world.clients[index].client.role {
+        match &mut self.world.model_client(index).role {
             Role::Caller(caller) => caller,
             Role::Producer(_) | Role::Reader(_) => panic!("scripts have callers only"),
         }
@@ -170,7 +170,7 @@ impl<'s> Cluster<'s> {
     /// Closes a caller's connection, and binds it to `home` or unbinds it.
     fn move_caller(&mut self, index: usize, home: Option<Party>) {
         self.caller(index).set_home(home);
-        self.world.clients[index].client.connection.redirect(0);
+        self.world.model_client(index).connection.redirect(0);
         self.world.wake(index, self.world.now);
         // Let the move take effect before the next operation.
         self.run_for(Nanos(1));
@@ -324,9 +324,9 @@ impl Backend for Cluster<'_> {
     }
 
     fn pending(&self, client: usize) -> Vec<Operation> {
-        match &self.world.clients[self.client_index(client)].client.role {
-            Role::Caller(caller) => caller.pending().cloned().collect(),
-            Role::Producer(_) | Role::Reader(_) => panic!("scripts have callers only"),
+        match self.world.roles().nth(self.client_index(client)) {
+            Some(Role::Caller(caller)) => caller.pending().cloned().collect(),
+            _ => panic!("scripts have callers only"),
         }
     }
 

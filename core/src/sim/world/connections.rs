@@ -7,7 +7,7 @@ use super::network::{Direction, End, Packet, Party, Sent, StreamId};
 use super::node::Arrival;
 use super::{Event, World};
 use crate::id::{Nanos, ShardId};
-use crate::sim::clients::model::ClientInput;
+use crate::sim::clients::ClientInput;
 
 impl World<'_> {
     pub(crate) fn schedule_delivery(&mut self, stream: StreamId, direction: Direction, sent: Sent) {
@@ -146,7 +146,7 @@ impl World<'_> {
             self.arrive(dialler.party, dialler.generation, Arrival::Connected(id));
         } else {
             let client = dialler.party - self.swarm.node_count;
-            self.step_client(client, ClientInput::Connected);
+            self.step_client(client, ClientInput::Connected(id));
         }
     }
 
@@ -159,7 +159,10 @@ impl World<'_> {
             };
             self.arrive(dialler.party, dialler.generation, lost);
         } else {
-            self.end_client_stream(dialler.party - self.swarm.node_count, id);
+            self.step_client(
+                dialler.party - self.swarm.node_count,
+                ClientInput::Closed(id),
+            );
         }
     }
 
@@ -241,10 +244,10 @@ impl World<'_> {
             }
             (Direction::Reverse, Packet::Bytes(bytes)) => {
                 let client = end.party - self.swarm.node_count;
-                self.step_client(client, ClientInput::Received(bytes));
+                self.step_client(client, ClientInput::Received(id, bytes));
             }
             (Direction::Reverse, Packet::End) => {
-                self.end_client_stream(end.party - self.swarm.node_count, id);
+                self.step_client(end.party - self.swarm.node_count, ClientInput::Closed(id));
             }
         }
     }

@@ -28,10 +28,11 @@ use crate::placement::Placement;
 use crate::shard::{LoadId, SegmentWriteId, Source};
 use crate::sim::check::history::History;
 use crate::sim::check::oracle::Oracle;
-use crate::sim::clients::ClientHost;
-use crate::sim::clients::model::{ClientInput, Role};
+use crate::sim::clients::model::Role;
 use crate::sim::clients::producer::Producer;
 use crate::sim::clients::reader::Reader;
+use crate::sim::clients::real::REAL_CLIENT_COUNT;
+use crate::sim::clients::{AnyClient, ClientInput};
 use crate::sim::faults::Undo;
 use crate::sim::faults::disk::failed_read;
 use crate::sim::faults::operator::{NEW_LOG_COUNT, Operator};
@@ -189,7 +190,7 @@ pub(crate) struct World<'s> {
     /// Number of initial members. The other nodes join later.
     pub(crate) founder_count: usize,
     pub(crate) operator: Option<Operator>,
-    pub(crate) clients: Vec<ClientHost>,
+    pub(crate) clients: Vec<AnyClient>,
     pub(crate) network: Network,
     pub(crate) oracle: Oracle,
     pub(crate) history: History,
@@ -226,7 +227,8 @@ impl<'s> World<'s> {
             Placement::even(shard_count.into(), groups.len()).expect("a valid shard count");
         groups.retain(|group| placement.shard_of(*group) == shard);
         let node_count = swarm.node_count;
-        let client_count = swarm.producer_count + swarm.reader_count + NEW_LOG_COUNT;
+        let client_count =
+            swarm.producer_count + swarm.reader_count + NEW_LOG_COUNT + REAL_CLIENT_COUNT;
         let first_new = all_groups(&swarm, shard_count).len() as u32 + 1;
         let new = (first_new..).map(GroupId).take(NEW_LOG_COUNT);
         let possible: Vec<_> = groups.iter().copied().chain(new).chain([CATALOG]).collect();
@@ -269,7 +271,7 @@ impl<'s> World<'s> {
     /// Starts every node and every client.
     pub(crate) fn begin(&mut self) {
         for node in 0..self.swarm.node_count {
-            let at = Nanos(self.rng.below(20_000_000));
+            let at = self.now.after(Nanos(self.rng.below(20_000_000)));
             self.schedule(at, Event::Start { node });
         }
         if let Some(before) = self.swarm.crash_after.checked_sub(1) {

@@ -270,6 +270,7 @@ impl World<'_> {
                 if !self.process(node).connections.contains_key(&connection) {
                     return Ok(());
                 }
+                // This text is sent, so changing it changes the digests.
                 let detail = "not wanted any more";
                 let input = Input::ConnectionRefused {
                     connection,

@@ -194,10 +194,10 @@ fn a_gap_within_a_block_is_detected() {
     let log = blocks(&sent());
     let block = Block::check(&log[1]).expect("a valid block");
     let mut append = block.appends().next().expect("it has one");
-    Audit::new(0).check_records(&append, 0);
+    Audit::new(0).check_records(&append, 0, None);
     append.first_offset.0 += 1;
     let message = "record offsets have a gap";
-    assert_violates(message, || Audit::new(0).check_records(&append, 0));
+    assert_violates(message, || Audit::new(0).check_records(&append, 0, None));
 }
 
 #[test]
