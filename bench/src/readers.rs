@@ -187,12 +187,17 @@ async fn read_all(
     }));
     for (number, client) in clients.into_iter().enumerate() {
         let log = logs[number % logs.len()].clone();
-        tokio::task::spawn_local(read(client, log, from, count.clone()));
+        spawn_reader(client, log, from, count.clone());
     }
     // Completes when `Readers` drops the sender.
     let _ = end.await;
     let count = count.borrow();
     (count.totals(), count.delivery.clone())
+}
+
+/// Not async or generic, so that this crate compiles the read loop. The binary is less optimised.
+fn spawn_reader(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Counters>>) {
+    tokio::task::spawn_local(read(client, log, from, count));
 }
 
 /// One reader's loop, which retries after errors and never returns.

@@ -1,9 +1,14 @@
 //! `Target`: the system under load, either a real cluster or a fake with known delays.
 
 use std::future::Future;
+use std::io;
+use std::pin::Pin;
 
 use bytes::Bytes;
 use ringwood_net::client::{Client, NodeReport, Outcome, Pending};
+
+use crate::stamp::Stamped;
+use crate::workload::{self, Measured, Plan};
 
 /// Accepts many concurrent appends. Used by one thread.
 pub trait Target {
@@ -30,9 +35,25 @@ impl ClusterTarget {
     pub fn new(clients: Vec<Client>, logs: Vec<String>) -> Self {
         Self { clients, logs }
     }
-}
 
-impl ClusterTarget {
+    /// Runs [`workload::run`] on this cluster. With `stamps`, records carry their send time.
+    ///
+    /// The future is boxed so that this crate compiles the load loop. The binary is less optimised.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn run<'a>(
+        &'a self,
+        plan: &'a Plan,
+        stamps: bool,
+    ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
+        Box::pin(async move {
+            match stamps {
+                true => workload::run(&Stamped(self), plan).await,
+                false => workload::run(self, plan).await,
+            }
+        })
+    }
+
     /// Fetches every node's status through the first client.
     pub async fn status(&self) -> Vec<NodeReport> {
         self.clients[0].status().await

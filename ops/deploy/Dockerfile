@@ -2,7 +2,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked && strip --strip-debug target/release/ringwood
+RUN cargo build --release --locked
 
 FROM debian:bookworm-slim
 RUN useradd --uid 7401 --user-group --no-create-home ringwood \

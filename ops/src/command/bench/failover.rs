@@ -12,7 +12,7 @@ use ringwood_bench::relay::Relays;
 use ringwood_bench::schedule::Arrivals;
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::witness::{Watch, Witness};
-use ringwood_bench::workload::{self, DRAIN, Mode, Plan};
+use ringwood_bench::workload::{DRAIN, Mode, Plan};
 use ringwood_core::id::Nanos;
 use ringwood_net::client::Client;
 use ringwood_net::clock;
@@ -308,7 +308,7 @@ impl Cluster<'_> {
         {
             tokio::time::sleep_until((thawed_at + SLOW_DISK_MEMORY).into()).await;
         }
-        let load = workload::run(&self.target, plan);
+        let load = self.target.run(plan, false);
         let (measured, (watch, failed)) = tokio::join!(load, async {
             tokio::time::sleep(plan.warmup).await;
             let watch = self.disk_probe.as_ref().map(Witness::watch);

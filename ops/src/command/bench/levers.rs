@@ -10,7 +10,7 @@ use ringwood_bench::levers::{Gain, LeverReport, Levers, Round, Side};
 use ringwood_bench::payload::Payload;
 use ringwood_bench::report::Report;
 use ringwood_bench::target::ClusterTarget;
-use ringwood_bench::workload::{self, DRAIN, Mode, Plan};
+use ringwood_bench::workload::{DRAIN, Mode, Plan};
 use ringwood_net::client::Client;
 use ringwood_net::ring::{Lever, Ring, RingOptions, SpinMode};
 use tokio::time::timeout;
@@ -261,7 +261,7 @@ impl Bench {
         let logs = [LOG.to_string()];
         let target = ClusterTarget::new(vec![cluster.client.clone()], logs.to_vec());
         let before = cluster.children.cpu_time()?;
-        let measured = workload::run(&target, &plan).await;
+        let measured = target.run(&plan, false).await;
         let measured = measured.map_err(bench::timer_failure)?;
         let cpu = cluster.children.cpu_time()?.saturating_sub(before);
         let environment = self.environment.clone();

@@ -30,10 +30,10 @@ use ringwood_bench::readers::{ReadFrom, Readers, StartError};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
-use ringwood_bench::stamp::Stamped;
+
 use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::target::ClusterTarget;
-use ringwood_bench::workload::{self, Mode, Plan};
+use ringwood_bench::workload::{Mode, Plan};
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::{AppendError, Client, NotCommittedReason};
@@ -422,12 +422,8 @@ impl Bench<'_> {
             tokio::time::sleep(plan.warmup).await;
             Ok(self.target.status().await)
         };
-        let run = async {
-            match (&readers, self.args.read_from) {
-                (Some(_), ReadFrom::End) => workload::run(&Stamped(&self.target), plan).await,
-                _ => workload::run(&self.target, plan).await,
-            }
-        };
+        let stamps = matches!((&readers, self.args.read_from), (Some(_), ReadFrom::End));
+        let run = self.target.run(plan, stamps);
         let (measured, before) = tokio::try_join!(run, warm).map_err(timer_failure)?;
         if let Some((path, file)) = log {
             let intervals = &measured.tally.intervals;

@@ -15,7 +15,7 @@ use ringwood_bench::payload::Payload;
 use ringwood_bench::report::Report as Run;
 use ringwood_bench::schedule::Arrivals;
 use ringwood_bench::target::ClusterTarget;
-use ringwood_bench::workload::{self, Measured, Mode, Plan};
+use ringwood_bench::workload::{Measured, Mode, Plan};
 use ringwood_core::frame::code::Stage;
 use ringwood_core::id::Nanos;
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
@@ -260,7 +260,7 @@ impl TestLog {
             producer_count: 1,
             spin: SpinMode::default(),
         };
-        let measured = workload::run(&target, &plan).await;
+        let measured = target.run(&plan, false).await;
         Ok((plan, measured.map_err(bench::timer_failure)?))
     }
 
