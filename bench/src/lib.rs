@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `schedule`, `payload` | when appends are due, and their sizes |
 //! | `workload`, `in_flight`, `wait` | the load generator and its in-flight appends |
-//! | `target`, `fake` | the system under load |
+//! | `target`, `kafka`, `fake` | the system under load |
 //! | `readers`, `stamp` | concurrent readers and their delivery latency |
 //! | `histogram`, `tally`, `intervals` | recording results |
 //! | `hiccups`, `annotated` | host stalls, reported with a run |
@@ -32,6 +32,8 @@ pub mod histogram;
 pub mod html;
 mod in_flight;
 pub mod intervals;
+#[doc(hidden)]
+pub mod kafka;
 pub mod levers;
 pub mod objective;
 pub mod payload;

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use crate::histogram::{Latencies, Summary};
 use crate::schedule::Window;
-use crate::stamp;
+use crate::{kafka, stamp};
 
 /// Delay before retrying a failed read.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -106,6 +106,39 @@ impl Readers {
         E: Send + 'static,
         F: Future<Output = Result<Vec<Client>, E>>,
     {
+        let sources = async move || {
+            let logs = logs.into_iter().cycle();
+            let clients = open().await?.into_iter().zip(logs);
+            Ok(clients
+                .map(|(client, log)| Source::Native(client, log))
+                .collect())
+        };
+        Self::start_sources(from, sources).await
+    }
+
+    /// Like [`start`](Self::start), for `count` readers that use the Kafka protocol.
+    ///
+    /// # Errors
+    /// [`StartError::Thread`].
+    #[doc(hidden)]
+    pub async fn start_kafka<E: Send + 'static>(
+        cluster: &kafka::Cluster,
+        count: usize,
+        from: ReadFrom,
+    ) -> Result<Self, StartError<E>> {
+        let sources = (0..count).map(|number| Source::Kafka(kafka::Reader::new(cluster, number)));
+        let sources = sources.collect();
+        Self::start_sources(from, async move || Ok(sources)).await
+    }
+
+    async fn start_sources<E, F>(
+        from: ReadFrom,
+        open: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<Self, StartError<E>>
+    where
+        E: Send + 'static,
+        F: Future<Output = Result<Vec<Source>, E>>,
+    {
         let (opened, is_open) = oneshot::channel();
         let (until, end) = oneshot::channel();
         let window = Arc::new(OnceLock::new());
@@ -115,15 +148,15 @@ impl Readers {
         let builder = thread::Builder::new().name("readers".into());
         let thread = builder.spawn(move || {
             LocalSet::new().block_on(&runtime, async move {
-                let clients = match open().await {
-                    Ok(clients) => clients,
+                let sources = match open().await {
+                    Ok(sources) => sources,
                     Err(error) => {
                         let _ = opened.send(Err(error));
                         return Default::default();
                     }
                 };
                 let _ = opened.send(Ok(()));
-                read_all(clients, logs, from, counted, end).await
+                read_all(sources, from, counted, end).await
             })
         });
         let thread = thread.map_err(StartError::Thread)?;
@@ -166,9 +199,14 @@ impl Readers {
     }
 }
 
+/// What one reader reads.
+enum Source {
+    Native(Client, String),
+    Kafka(kafka::Reader),
+}
+
 async fn read_all(
-    clients: Vec<Client>,
-    logs: Vec<String>,
+    sources: Vec<Source>,
     from: ReadFrom,
     window: Arc<OnceLock<Window>>,
     end: oneshot::Receiver<()>,
@@ -177,7 +215,7 @@ async fn read_all(
         window,
         delivery: Latencies::default(),
         reading: Reading {
-            readers: clients.len(),
+            readers: sources.len(),
             from: match from {
                 ReadFrom::Start => "start".into(),
                 ReadFrom::End => "end".into(),
@@ -185,9 +223,8 @@ async fn read_all(
             ..Reading::default()
         },
     }));
-    for (number, client) in clients.into_iter().enumerate() {
-        let log = logs[number % logs.len()].clone();
-        spawn_reader(client, log, from, count.clone());
+    for source in sources {
+        spawn_reader(source, from, count.clone());
     }
     // Completes when `Readers` drops the sender.
     let _ = end.await;
@@ -196,8 +233,21 @@ async fn read_all(
 }
 
 /// Not async or generic, so that this crate compiles the read loop. The binary is less optimised.
-fn spawn_reader(client: Client, log: String, from: ReadFrom, count: Rc<RefCell<Counters>>) {
-    tokio::task::spawn_local(read(client, log, from, count));
+fn spawn_reader(source: Source, from: ReadFrom, count: Rc<RefCell<Counters>>) {
+    match source {
+        Source::Native(client, log) => tokio::task::spawn_local(read(client, log, from, count)),
+        Source::Kafka(reader) => tokio::task::spawn_local(read_kafka(reader, from, count)),
+    };
+}
+
+async fn read_kafka(mut reader: kafka::Reader, from: ReadFrom, count: Rc<RefCell<Counters>>) {
+    while let Err(error) = reader
+        .read(from, |records| count.borrow_mut().on_records(records))
+        .await
+    {
+        count.borrow_mut().on_error(&error);
+        sleep(ERROR_PAUSE).await;
+    }
 }
 
 /// One reader's loop, which retries after errors and never returns.
@@ -269,7 +319,7 @@ impl Counters {
         }
     }
 
-    fn on_error(&mut self, error: &FetchError) {
+    fn on_error(&mut self, error: &impl fmt::Display) {
         self.reading.errors += 1;
         self.reading.first_error.get_or_insert(error.to_string());
     }

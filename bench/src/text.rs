@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::histogram::Summary;
+use crate::kafka;
 use crate::readers::Reading;
 use crate::report::Report;
 
@@ -51,15 +52,18 @@ impl Report {
             [first, _, _, _, .., last] => format!("{} logs, {first} to {last},", self.logs.len()),
             few => few.join(", "),
         };
+        let durability = match self.durability.as_str() {
+            kafka::DURABILITY => format!("over the Kafka protocol with {}", kafka::DURABILITY),
+            level => format!("durable on a {level}"),
+        };
         format!(
-            "{} by {} producer{} to {}{with_readers} for {} s after {} s of warm-up, durable on a {}",
+            "{} by {} producer{} to {}{with_readers} for {} s after {} s of warm-up, {durability}",
             self.payload,
             self.producers,
             if self.producers == 1 { "" } else { "s" },
             logs,
             self.duration_s,
             self.warmup_s,
-            self.durability
         )
     }
 }
@@ -88,7 +92,7 @@ impl Report {
             self.errors
         )?;
         for (name, count) in self.errors_by.iter().filter(|(_, count)| **count > 0) {
-            writeln!(f, "  {name:<9}{count}")?;
+            writeln!(f, "  {name:<8} {count}")?;
         }
         write_heading(f, &self.response)?;
         let own = [

@@ -70,3 +70,46 @@ impl Brokers {
             .join(",")
     }
 }
+
+#[test]
+fn bench_writes_and_reads_over_the_kafka_protocol() {
+    let brokers = Brokers::start(2, "");
+    let bench = format!(
+        "bench --kafka {} --warmup 0s --duration 1s --payload 20",
+        brokers.list()
+    );
+    brokers.fleet.fails(
+        5,
+        &format!("{bench} --timeout 1s"),
+        "there is no partition 0 of topic log",
+    );
+    brokers.fleet.fails(
+        2,
+        &format!("{bench} --log a"),
+        "a does not name a partition",
+    );
+    let report = brokers.fleet.json(&format!(
+        "{bench} --logs 3 --rate 600 --readers 3 --timeout 60s"
+    ));
+    assert_eq!(report["durability"], "acks=all");
+    let stored: usize = (0..3)
+        .map(|index| {
+            brokers
+                .fleet
+                .run(&format!("read log-{index} -o json"))
+                .lines()
+                .count()
+        })
+        .sum();
+    assert!(
+        stored >= 600 && report["acked"] == stored && report["errors"] == 0,
+        "{stored} {report}"
+    );
+    let report = brokers
+        .fleet
+        .json(&format!("{bench} --closed --readers 1 --read-from start"));
+    assert!(
+        report["readers"]["records"].as_u64() >= Some(200) && report["readers"]["errors"] == 0,
+        "{report}"
+    );
+}

@@ -9,6 +9,7 @@ mod levers;
 pub(super) mod parse;
 mod reads;
 mod report;
+mod target;
 
 use std::fmt::Display;
 use std::fs::File;
@@ -26,23 +27,22 @@ use ringwood_bench::hiccups::Meter;
 use ringwood_bench::intervals::Intervals;
 use ringwood_bench::objective::{Objective, ObjectiveReport, Search};
 use ringwood_bench::payload::Payload;
-use ringwood_bench::readers::{ReadFrom, Readers, StartError};
+use ringwood_bench::readers::{ReadFrom, Readers};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
 
 use ringwood_bench::sweep::{Ladder, Sweep};
-use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Mode, Plan};
 use ringwood_core::limits::GROUP_COUNT_MAX;
-use ringwood_net::client::admin::LogOptions;
-use ringwood_net::client::{AppendError, Client, NotCommittedReason};
+use ringwood_net::client::NotCommittedReason;
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
 use serde::Serialize;
 
+use self::target::{Target, parse_batch_size};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
+use crate::cli::flags::{Global, parse_address, parse_log_name};
 use crate::cli::output::{self, Output};
 use crate::cli::refusal;
 use crate::cli::signals;
@@ -50,8 +50,6 @@ use crate::cli::units::parse_duration;
 use crate::command::bench::parse::{
     ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
-use crate::command::fence::append_failure;
-use crate::remote::connect;
 
 /// Higher concurrency only lengthens queues.
 const CONCURRENCY_MAX: u64 = 1 << 20;
@@ -97,6 +95,7 @@ Examples:
   ringwood bench --sweep rate=10k..1M:x1.5 --duration 5s
   ringwood bench --payload 64..4KiB:lognormal --producers 4 --hdr-log run.hlog
   ringwood bench --rate 2000 --readers 1 --read-from start
+  ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
   ringwood bench --slo p99=5ms --rate 20000
   ringwood bench --floor --dir /var/lib/ringwood"
 )]
@@ -180,6 +179,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=GROUP_COUNT_MAX as u64))]
     logs: Option<usize>,
+
+    /// Use the Kafka protocol, with these brokers of any cluster; the log T-N is partition N of topic T
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(conflicts_with_all = ["fence", "floor"])]
+    kafka: Vec<String>,
+
+    /// Size at which a Kafka batch ends, up to 1MiB
+    #[arg(long, value_name = "SIZE", default_value = "256KiB", requires = "kafka", value_parser = parse_batch_size)]
+    batch_size: usize,
 
     /// Repeat the run N times, 1 to 100, and report median and range
     #[arg(long, value_name = "N", default_value = "1")]
@@ -284,22 +292,11 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
     if args.floor {
         return run_floor(args.dir, global.output, environment);
     }
-    let client = connect::open(global).await?;
     if let Some(count) = args.logs {
         args.log = (0..count).map(|number| format!("log-{number}")).collect();
-        create_missing(&client, &args.log).await?;
     }
-    connect::require_logs(&client, args.log.iter().map(String::as_str))?;
-    let mut clients = vec![client.clone()];
-    while clients.len() < args.producers {
-        clients.push(connect::open(global).await?);
-    }
-    let clients = clients
-        .iter()
-        .map(|it| it.with_token(args.fence.unwrap_or(0)))
-        .collect();
     let bench = Bench {
-        target: ClusterTarget::new(clients, args.log.clone()),
+        target: Target::open(&args, global).await?,
         environment,
         command: command_line(),
         args: &args,
@@ -310,34 +307,15 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         (None, Some(objective)) => bench.search(objective).await,
         (None, None) => bench.repeat().await,
     };
-    // The report counts a denied append as fenced. Token 0 changes nothing, and tells the two apart.
-    if result.as_ref().is_err_and(|it| it.exit() == Exit::Refused)
-        && let Err(error @ AppendError::Denied) = client.fence(&args.log[0], 0).await
-    {
-        return Err(append_failure("no append was acknowledged", error));
+    match result {
+        Err(failure) => Err(bench.target.explain(failure, &args).await),
+        result => result,
     }
-    result
-}
-
-/// Creates the logs that do not exist, and waits for their leaders.
-async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure> {
-    let missing: Vec<_> = logs
-        .iter()
-        .filter(|log| client.log_id(log).is_none())
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    output::message(format!("creating {} logs", missing.len()));
-    let created = client.create_logs(missing, LogOptions::default()).await;
-    created.map_err(super::admin::failure)?;
-    super::dev::await_leaders(client).await;
-    Ok(())
 }
 
 /// A target cluster and the benchmark settings.
 pub(super) struct Bench<'a> {
-    pub(super) target: ClusterTarget,
+    target: Target,
     pub(super) environment: Environment,
     /// The command that reproduces the measurement.
     pub(super) command: String,
@@ -411,7 +389,7 @@ impl Bench<'_> {
             )),
             None => None,
         };
-        let readers = self.start_readers().await?;
+        let readers = self.target.start_readers(self.args, self.global).await?;
         let window = Window::new(clock::now(), plan.warmup, plan.duration);
         if let Some(readers) = &readers {
             readers.count_in(window);
@@ -437,37 +415,15 @@ impl Bench<'_> {
         let report = Report::new(plan, logs, &measured, self.command.clone(), environment)
             .with_breakdown(breakdown);
         let mut report = Annotated::new(report);
+        if !self.args.kafka.is_empty() {
+            report.document.durability = ringwood_bench::kafka::DURABILITY.into();
+        }
         report.hiccups.push(meter.end());
         if let Some((reading, delivery)) = readers.map(Readers::end_timed) {
             report.document.readers = Some(reading);
             report.append_to_reader.extend(delivery);
         }
         Ok(report)
-    }
-
-    async fn start_readers(&self) -> Result<Option<Readers>, Failure> {
-        let Args {
-            readers, read_from, ..
-        } = *self.args;
-        if readers == 0 {
-            return Ok(None);
-        }
-        let (global, logs) = (self.global.clone(), self.args.log.clone());
-        let open = async move || {
-            let mut clients = Vec::new();
-            while clients.len() < readers {
-                clients.push(connect::open(&global).await?);
-            }
-            Ok(clients)
-        };
-        let started = Readers::start(logs, read_from, open).await;
-        started.map(Some).map_err(|error| match error {
-            StartError::Thread(error) => Failure::new(
-                Exit::Internal,
-                format!("cannot start the reader thread: {error}"),
-            ),
-            StartError::Open(failure) => failure,
-        })
     }
 
     fn print(&self, report: &(impl Serialize + Display)) -> Result<(), Failure> {

@@ -13,13 +13,13 @@ use ringwood_bench::findings::{Document, Findings};
 use ringwood_bench::floor::{self, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::html::Html;
-use ringwood_bench::target::ClusterTarget;
 use ringwood_net::client::Client;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::signals::Stop;
+use crate::command::bench::target::Target;
 use crate::command::bench::{self, Bench};
 use crate::command::dev;
 use crate::local::children::{Children, ChildrenOptions};
@@ -276,7 +276,7 @@ impl Cluster<'_> {
         output::message(&command);
         let args = parse(line);
         let bench = Bench {
-            target: ClusterTarget::new(vec![self.client.clone()], vec![LOG.to_string()]),
+            target: Target::native(vec![self.client.clone()], vec![LOG.to_string()]),
             environment: self.environment.clone(),
             command,
             args: &args,

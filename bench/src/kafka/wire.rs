@@ -1,0 +1,127 @@
+//! Requests and replies, in versions that Kafka 2.4 to 4 serve and that have no tagged fields.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// An API's key, and the version in use.
+pub(super) type Api = (i16, i16);
+
+pub(super) const PRODUCE: Api = (0, 3);
+pub(super) const FETCH: Api = (1, 4);
+pub(super) const LIST_OFFSETS: Api = (2, 1);
+pub(super) const METADATA: Api = (3, 4);
+pub(super) const CREATE_TOPICS: Api = (19, 2);
+pub(super) const INIT_PRODUCER_ID: Api = (22, 0);
+
+const REPLY_SIZE_MAX: usize = 64 << 20;
+
+/// A request with room for its size.
+pub(super) fn request((key, version): Api) -> Vec<u8> {
+    let mut request = vec![0; 4];
+    request.put_i16(key);
+    request.put_i16(version);
+    // Replies come in order, so they need no correlation id.
+    request.put_i32(0);
+    put_string(&mut request, "ringwood-bench");
+    request
+}
+
+pub(super) fn put_string(out: &mut Vec<u8>, text: &str) {
+    out.put_u16(text.len() as u16);
+    out.put_slice(text.as_bytes());
+}
+
+/// Fills in the size of a request.
+pub(super) fn finish(mut request: Vec<u8>) -> Vec<u8> {
+    let size = request.len() as u32 - 4;
+    request[..4].copy_from_slice(&size.to_be_bytes());
+    request
+}
+
+pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await;
+    let stream =
+        stream.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+pub(super) async fn call(stream: &mut TcpStream, request: Vec<u8>) -> io::Result<Reply> {
+    stream.write_all(&finish(request)).await?;
+    receive(stream).await
+}
+
+pub(super) async fn receive(mut stream: impl AsyncRead + Unpin) -> io::Result<Reply> {
+    let closed = |_| io::Error::other("the broker closed the connection");
+    let size = stream.read_u32().await.map_err(closed)? as usize;
+    if size > REPLY_SIZE_MAX {
+        return Err(malformed());
+    }
+    let mut bytes = Vec::with_capacity(size);
+    stream.take(size as u64).read_to_end(&mut bytes).await?;
+    let mut reply = Reply(bytes.into());
+    let _correlation = reply.i32()?;
+    Ok(reply)
+}
+
+pub(super) fn malformed() -> io::Error {
+    io::Error::other("the reply is not that of a plaintext Kafka broker")
+}
+
+/// The unread part of a reply.
+#[derive(Debug)]
+pub(super) struct Reply(pub(super) Bytes);
+
+impl Reply {
+    pub(super) fn i16(&mut self) -> io::Result<i16> {
+        self.0.try_get_i16().map_err(|_| malformed())
+    }
+
+    pub(super) fn i32(&mut self) -> io::Result<i32> {
+        self.0.try_get_i32().map_err(|_| malformed())
+    }
+
+    pub(super) fn i64(&mut self) -> io::Result<i64> {
+        self.0.try_get_i64().map_err(|_| malformed())
+    }
+
+    /// A negative size stands for null, which counts as empty.
+    pub(super) fn take(&mut self, size: impl Into<i64>) -> io::Result<Bytes> {
+        let size = usize::try_from(size.into()).unwrap_or(0);
+        (size <= self.0.len())
+            .then(|| self.0.split_to(size))
+            .ok_or_else(malformed)
+    }
+
+    pub(super) fn string(&mut self) -> io::Result<String> {
+        let size = self.i16()?;
+        Ok(String::from_utf8_lossy(&self.take(size)?).into_owned())
+    }
+
+    pub(super) fn array<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> io::Result<T>,
+    ) -> io::Result<Vec<T>> {
+        (0..self.i32()?).map(|_| read(self)).collect()
+    }
+
+    /// Reads an error code, and fails unless it is 0.
+    pub(super) fn success(&mut self, action: &str) -> io::Result<()> {
+        match self.i16()? {
+            0 => Ok(()),
+            code => Err(io::Error::other(format!(
+                "cannot {action}: Kafka error {code}"
+            ))),
+        }
+    }
+
+    /// Skips to the fields of the first partition of the first topic.
+    pub(super) fn first_partition(&mut self) -> io::Result<()> {
+        let (_topic_count, _name, _partition_count, _index) =
+            (self.i32()?, self.string()?, self.i32()?, self.i32()?);
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! The system under load: a Ringwood cluster through its own protocol, or any Kafka broker.
+
+use std::io;
+
+use ringwood_bench::kafka::{Cluster, KafkaTarget};
+use ringwood_bench::readers::{Readers, StartError};
+use ringwood_bench::target::ClusterTarget;
+use ringwood_bench::workload::{Measured, Plan};
+use ringwood_net::client::admin::LogOptions;
+use ringwood_net::client::{AppendError, Client, NodeReport};
+
+use super::Args;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::output;
+use crate::cli::units::parse_size;
+use crate::command::fence::append_failure;
+use crate::command::{admin, dev};
+use crate::remote::connect;
+
+/// Kafka's default limit.
+const BATCH_SIZE_MAX: u64 = 1 << 20;
+
+pub(super) enum Target {
+    /// With its first client.
+    Native(ClusterTarget, Client),
+    Kafka(KafkaTarget),
+}
+
+pub(super) fn parse_batch_size(text: &str) -> Result<usize, String> {
+    match parse_size(text)? {
+        size @ ..=BATCH_SIZE_MAX => Ok(size as usize),
+        _ => Err("a batch holds at most 1MiB".into()),
+    }
+}
+
+impl Target {
+    pub(super) fn native(clients: Vec<Client>, logs: Vec<String>) -> Self {
+        let first = clients[0].clone();
+        Self::Native(ClusterTarget::new(clients, logs), first)
+    }
+
+    pub(super) async fn open(args: &Args, global: &Global) -> Result<Self, Failure> {
+        if !args.kafka.is_empty() {
+            let cluster = open_kafka(args, global).await?;
+            return Ok(Self::Kafka(KafkaTarget::start(
+                cluster,
+                args.producers,
+                args.batch_size,
+            )));
+        }
+        let mut clients = vec![connect::open(global).await?];
+        if args.logs.is_some() {
+            create_missing(&clients[0], &args.log).await?;
+        }
+        connect::require_logs(&clients[0], args.log.iter().map(String::as_str))?;
+        while clients.len() < args.producers {
+            clients.push(connect::open(global).await?);
+        }
+        let clients = clients
+            .iter()
+            .map(|it| it.with_token(args.fence.unwrap_or(0)));
+        Ok(Self::native(clients.collect(), args.log.clone()))
+    }
+
+    /// With `stamps`, records carry their send time.
+    pub(super) async fn run(&self, plan: &Plan, stamps: bool) -> io::Result<Measured> {
+        match self {
+            Self::Native(target, _) => target.run(plan, stamps).await,
+            Self::Kafka(target) => {
+                let measured = target.run(plan, stamps).await;
+                target
+                    .first_error()
+                    .inspect(|error| output::message(format!("a producer failed: {error}")));
+                measured
+            }
+        }
+    }
+
+    /// Kafka brokers report no stages.
+    pub(super) async fn status(&self) -> Vec<NodeReport> {
+        match self {
+            Self::Native(target, _) => target.status().await,
+            Self::Kafka(_) => Vec::new(),
+        }
+    }
+
+    pub(super) async fn start_readers(
+        &self,
+        args: &Args,
+        global: &Global,
+    ) -> Result<Option<Readers>, Failure> {
+        let (count, global) = (args.readers, global.clone());
+        let open = async move || {
+            let mut clients = Vec::new();
+            while clients.len() < count {
+                clients.push(connect::open(&global).await?);
+            }
+            Ok(clients)
+        };
+        let started = match self {
+            _ if count == 0 => return Ok(None),
+            Self::Native(..) => Readers::start(args.log.clone(), args.read_from, open).await,
+            Self::Kafka(target) => {
+                Readers::start_kafka(target.cluster(), count, args.read_from).await
+            }
+        };
+        started.map(Some).map_err(|error| match error {
+            StartError::Thread(error) => Failure::new(
+                Exit::Internal,
+                format!("cannot start the reader thread: {error}"),
+            ),
+            StartError::Open(failure) => failure,
+        })
+    }
+
+    /// The report counts a denied append as fenced. Token 0 changes nothing, and tells the two apart.
+    pub(super) async fn explain(&self, failure: Failure, args: &Args) -> Failure {
+        if failure.exit() == Exit::Refused
+            && let Self::Native(_, client) = self
+            && let Err(error @ AppendError::Denied) = client.fence(&args.log[0], 0).await
+        {
+            return append_failure("no append was acknowledged", error);
+        }
+        failure
+    }
+}
+
+async fn open_kafka(args: &Args, global: &Global) -> Result<Cluster, Failure> {
+    let partitions: Result<_, String> = args.log.iter().map(|log| log.parse()).collect();
+    let partitions = partitions.map_err(|cause| {
+        Failure::new(Exit::Usage, cause).fix("give --log as TOPIC-INDEX, such as orders-0")
+    })?;
+    let opened = Cluster::open(
+        &args.kafka,
+        partitions,
+        args.logs.is_some(),
+        global.timeout(),
+    );
+    opened.await.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Failure::new(Exit::Refused, error)
+            .fix("create it, or use --logs N, which creates the topic 'log' if that is missing"),
+        _ => Failure::new(Exit::Unreachable, error)
+            .fix("set --kafka to a broker that needs no TLS or login"),
+    })
+}
+
+/// Creates the logs that do not exist, and waits for their leaders.
+async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure> {
+    let missing: Vec<_> = logs
+        .iter()
+        .filter(|log| client.log_id(log).is_none())
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    output::message(format!("creating {} logs", missing.len()));
+    let created = client.create_logs(missing, LogOptions::default()).await;
+    created.map_err(admin::failure)?;
+    dev::await_leaders(client).await;
+    Ok(())
+}
