@@ -10,6 +10,9 @@ use crate::wire::Code;
 /// The memory of a member and of each of its protocols, without their strings and bytes.
 const MEMBER_OVERHEAD: usize = 512;
 const PROTOCOL_OVERHEAD: usize = 128;
+/// A longer time between a request and the next check means that the coordinator has stalled. The
+/// member was then waiting for its answer, so its session counts from the check.
+const STALL_TIME: Duration = Duration::from_millis(500);
 
 /// Fails if the coordinator stops first.
 pub(super) type Reply<T> = oneshot::Receiver<Result<T, Code>>;
@@ -43,8 +46,9 @@ pub(super) struct Member {
     pub(super) profile: Profile,
     /// From the last rebalance that completed.
     pub(super) assignment: Bytes,
-    /// Set by the first check after it was last heard from, so a stalled coordinator expires nobody.
+    /// Set by the first check after its session was renewed.
     expires_at: Option<Instant>,
+    heard_at: Option<Instant>,
     /// It has not asked for its assignment in this generation.
     pub(super) owes_sync: bool,
     pub(super) joining: Waiter<Joined>,
@@ -120,6 +124,7 @@ impl Member {
             profile,
             assignment: Bytes::new(),
             expires_at: None,
+            heard_at: None,
             owes_sync: false,
             joining: Waiter(None),
             syncing: Waiter(None),
@@ -131,14 +136,20 @@ impl Member {
     }
 
     pub(super) fn renew_session(&mut self) {
-        self.expires_at = None;
+        (self.expires_at, self.heard_at) = (None, None);
+    }
+
+    pub(super) fn hear(&mut self, now: Instant) {
+        (self.expires_at, self.heard_at) = (None, Some(now));
     }
 
     /// A member that waits for an answer cannot send heartbeats.
     pub(super) fn has_expired(&mut self, now: Instant) -> bool {
+        let start = self.heard_at.filter(|at| now < *at + STALL_TIME);
+        let expires_at = start.unwrap_or(now) + self.profile.session_timeout;
         !self.joining.is_waiting()
             && !self.syncing.is_waiting()
-            && now >= *(self.expires_at).get_or_insert(now + self.profile.session_timeout)
+            && now >= *self.expires_at.get_or_insert(expires_at)
     }
 
     /// Fails the requests that wait.

@@ -144,12 +144,12 @@ impl Membership {
     }
 
     /// Checks a request of a member, which also counts as a heartbeat. It is refused in state `busy`.
-    fn hear(&mut self, caller: &Caller, busy: State) -> Result<(), Code> {
+    fn hear(&mut self, caller: &Caller, busy: State, now: Instant) -> Result<(), Code> {
         self.identify(&caller.member, caller.instance.as_deref())?;
         if caller.generation != self.generation {
             return Err(Code::IllegalGeneration);
         }
-        self.member(&caller.member).renew_session();
+        self.member(&caller.member).hear(now);
         match self.state == busy {
             true => Err(Code::RebalanceInProgress),
             false => Ok(()),
@@ -160,15 +160,15 @@ impl Membership {
         self.members.get_mut(id).expect("it was identified")
     }
 
-    pub(super) fn heartbeat(&mut self, caller: &Caller) -> Result<(), Code> {
-        self.hear(caller, State::PreparingRebalance)
+    pub(super) fn heartbeat(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
+        self.hear(caller, State::PreparingRebalance, now)
     }
 
     /// Tools, and consumers that pick their own partitions, commit without being members.
-    pub(super) fn check_commit(&mut self, caller: &Caller) -> Result<(), Code> {
+    pub(super) fn check_commit(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
         match caller.generation < 0 && self.state == State::Empty {
             true => Ok(()),
-            false => self.hear(caller, State::CompletingRebalance),
+            false => self.hear(caller, State::CompletingRebalance, now),
         }
     }
 
@@ -277,9 +277,9 @@ impl Membership {
         member.renew_session();
     }
 
-    pub(super) fn sync(&mut self, sync: SyncRequest) -> Result<Reply<Synced>, Code> {
+    pub(super) fn sync(&mut self, sync: SyncRequest, now: Instant) -> Result<Reply<Synced>, Code> {
         let differs = |claimed: &Option<String>, actual| claimed.iter().any(|it| it != actual);
-        let heard = self.hear(&sync.caller, State::PreparingRebalance);
+        let heard = self.hear(&sync.caller, State::PreparingRebalance, now);
         if matches!(heard, Ok(()) | Err(Code::RebalanceInProgress))
             && (differs(&sync.protocol_type, &self.protocol_type)
                 || differs(&sync.protocol, &self.protocol))

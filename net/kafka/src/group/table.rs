@@ -256,15 +256,15 @@ impl Groups {
             return Err(Code::GroupMaxSizeReached);
         }
         self.edit_as(name, user, |groups| {
-            let result = groups.change_members(name, now, |it| it.sync(sync));
+            let result = groups.change_members(name, now, |it| it.sync(sync, now));
             result.expect("it was found")
         })
     }
 
-    pub(super) fn heartbeat(&mut self, caller: &Caller) -> Result<(), Code> {
+    pub(super) fn heartbeat(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
         check_name(&caller.group)?;
         let group = self.by_name.get_mut(&caller.group);
-        (group.ok_or(Code::UnknownMemberId)?.membership).heartbeat(caller)
+        (group.ok_or(Code::UnknownMemberId)?.membership).heartbeat(caller, now)
     }
 
     pub(super) fn leave(
@@ -289,7 +289,7 @@ impl Groups {
         let name = &caller.group;
         let growth = match self.by_name.get_mut(name) {
             Some(group) => {
-                group.membership.check_commit(caller)?;
+                group.membership.check_commit(caller, now)?;
                 group.offsets.growth(&commits)
             }
             None if name.len() > NAME_SIZE_MAX => return Err(Code::InvalidGroupId),
@@ -339,7 +339,9 @@ impl Groups {
         Ok(partitions.iter().map(result).collect())
     }
 
-    pub(super) fn delete(&mut self, name: &str) -> Result<(), Code> {
+    pub(super) fn delete(&mut self, name: &str, now: Instant) -> Result<(), Code> {
+        // The last session may have ended since the last check.
+        self.change_members(name, now, |it| it.expire(now));
         let group = self.by_name.get(name).ok_or(Code::GroupIdNotFound)?;
         if group.membership.state != State::Empty {
             return Err(Code::NonEmptyGroup);

@@ -1,6 +1,7 @@
 //! ListGroups, DescribeGroups and DeleteGroups.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -92,7 +93,8 @@ impl Broker {
             });
             DeleteGroupsResponse::default().with_results(results.collect())
         };
-        let response = (self.coordinator).with(|it| Ok(delete_all(&mut |name| it.delete(name))));
+        let response = (self.coordinator)
+            .with(|it| Ok(delete_all(&mut |name| it.delete(name, Instant::now()))));
         (response.await).unwrap_or_else(|code| delete_all(&mut |_| Err(code)))
     }
 }

@@ -84,7 +84,9 @@ impl Broker {
     }
 
     pub(super) async fn heartbeat(&self, user: &User, caller: &Caller) -> HeartbeatResponse {
-        let result = self.as_member(user, &caller.group, |groups| groups.heartbeat(caller));
+        let result = self.as_member(user, &caller.group, |groups| {
+            groups.heartbeat(caller, Instant::now())
+        });
         HeartbeatResponse::default().with_error_code(code(&result.await))
     }
 

@@ -176,7 +176,7 @@ impl Rig {
     }
 
     fn heartbeat(&mut self, member: &str) -> Result<(), Code> {
-        self.groups.heartbeat(&self.caller(member))
+        self.groups.heartbeat(&self.caller(member), self.now)
     }
 
     fn leave(&mut self, member: &str, instance: Option<&str>) -> Result<(), Code> {

@@ -170,3 +170,14 @@ fn offsets_can_be_deleted_unless_a_member_may_use_them() {
     }));
     assert_eq!(delete(&mut rig), Err(Code::NonEmptyGroup));
 }
+
+#[test]
+fn a_session_counts_from_the_last_request_unless_the_coordinator_stalls() {
+    for (check_ms, result) in [(100, Ok(())), (5000, Err(Code::NonEmptyGroup))] {
+        let mut rig = Rig::with_members(&["a"]);
+        rig.heartbeat("a").unwrap();
+        (rig.groups).expire_members(rig.now + Duration::from_millis(check_ms));
+        let end = rig.now + Duration::from_secs(SESSION_SECONDS);
+        assert_eq!(rig.groups.delete("g", end), result);
+    }
+}

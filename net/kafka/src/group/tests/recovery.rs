@@ -135,7 +135,7 @@ fn random_request(rig: &mut Rig, random: &mut fastrand::Rng, step: usize) {
             let partition = Partition::new(topic, random.i32(0..3));
             (rig.groups.delete_offsets(&rig.group, &[partition], rig.now)).map(drop)
         }
-        _ => rig.groups.delete(&rig.group),
+        _ => rig.groups.delete(&rig.group, rig.now),
     };
 }
 
@@ -186,7 +186,9 @@ fn the_log_gives_the_state_in_memory_whenever_a_coordinator_fails() {
         trimmed_count += usize::from(rig.first_offset > 0);
         rig.pass(3 * REBALANCE_SECONDS);
         for name in Vec::from_iter(rig.groups.by_name.keys().cloned()) {
-            rig.groups.delete(&name).expect("every member has expired");
+            rig.groups
+                .delete(&name, rig.now)
+                .expect("every member has expired");
         }
         rig.write_all();
         assert_eq!(rig.groups.size(), 0);
