@@ -26,3 +26,5 @@ mod seeds;
 mod shard;
 mod storage_faults;
 mod structure;
+#[path = "../support/mod.rs"]
+mod support;

@@ -9,8 +9,8 @@ use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::shard::Shape;
 
-use super::cluster::Cluster;
-use super::cluster::remote::Remote;
+use crate::support::Cluster;
+use crate::support::remote::Remote;
 
 const LONG: Nanos = Nanos::from_millis(20_000);
 
@@ -111,8 +111,7 @@ fn the_token_and_the_retry_window_survive_a_trim_and_new_replicas() {
 fn every_outcome_matches_the_log_and_no_stale_token_commits() {
     let mut seen = BTreeMap::<&str, u32>::new();
     for seed in 0..6 {
-        let mut cluster = Cluster::before_upgrade(4, Shape::SMALL, seed);
-        cluster.publish(|topology| topology.level = ringwood_core::topology::Level::V1);
+        let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
         let group = cluster.create(&[0, 1, 2]);
         let mut remotes = [(1, 12), (2, 40), (3, 2_000)]
             .map(|(id, timeout)| Remote::new(id, Nanos::from_millis(timeout)));

@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::panic::catch_unwind;
 
 use ringwood_core::bugs::{Bug, inject};
-use ringwood_core::frame::code::NotCommittedReason;
+use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::id::GroupId;
-use ringwood_core::log::block::blocks;
+
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::{Retention, Shape};
-use ringwood_core::topology::{CATALOG, Level};
+use ringwood_core::topology::CATALOG;
 
-use super::cluster::Cluster;
+use crate::support::Cluster;
 
 /// The standard proportions.
 const SHAPE: Shape = Shape {
@@ -39,8 +39,7 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let node_count = [3, 1, 3, 2, 3, 5][seed as usize % 6];
-        let mut cluster = Cluster::before_upgrade(node_count, SHAPE, seed);
-        cluster.publish(|topology| topology.level = Level::V1);
+        let mut cluster = Cluster::seeded(node_count, SHAPE, seed);
         let nodes: Vec<usize> = (0..node_count).collect();
         let logs = [CATALOG, cluster.create(&nodes), cluster.create(&nodes)];
         let record_size = 8 * (1_500 + cluster.below(4_000));
@@ -51,14 +50,29 @@ impl Run {
         }
     }
 
+    /// Retries an append for `wait_max` turns. The error is the last refusal's reason, or 0.
     fn append(&mut self, log: usize, wait_max: usize) -> Result<(), u8> {
         let (group, offsets) = &mut self.logs[log];
         let size = if log == 0 { 512 } else { self.record_size };
         let value = offsets.end.to_le_bytes().repeat(size / 8);
-        self.cluster
-            .try_append(*group, offsets.end, &value, wait_max)?;
-        offsets.end += 1;
-        Ok(())
+        let (cluster, mut reason) = (&mut self.cluster, 0);
+        for turn in 0..wait_max {
+            if turn % 20 == 0 {
+                let leader = cluster.leader(*group);
+                cluster.send_append(leader, *group, (1, offsets.end), &value);
+            }
+            cluster.run(1);
+            match cluster.take_append_reply() {
+                Some(reply) if reply.outcome == Outcome::Committed.code() => {
+                    assert_eq!(reply.offset, offsets.end);
+                    offsets.end += 1;
+                    return Ok(());
+                }
+                Some(reply) => reason = reply.reason,
+                None => {}
+            }
+        }
+        Err(reason)
     }
 
     fn append_to_both(&mut self, size: usize, what: &str) {
@@ -74,7 +88,7 @@ impl Run {
 
     fn fill_disk(&mut self, node: usize) {
         let disk = &mut self.cluster.nodes[node].disk;
-        disk.capacity = disk.used_size();
+        disk.capacity = Some(disk.used_size());
     }
 
     fn leaders(&mut self) -> [usize; 3] {
@@ -135,16 +149,9 @@ impl Run {
     }
 
     fn assert_holds(&mut self, node: usize, log: usize) {
-        let (group, mut offsets) = self.logs[log].clone();
-        self.cluster.until("the records", |it| {
-            it.send_fetch(node, group, offsets.start, 0);
-            let bytes = it.fetch_reply().1;
-            for (offset, value) in blocks(&bytes).flat_map(|it| it.expect("valid").records()) {
-                assert!(offset.0 <= offsets.start && value[..8] == offset.0.to_le_bytes());
-                offsets.start = offset.0 + 1;
-            }
-            offsets.is_empty()
-        });
+        let (group, offsets) = self.logs[log].clone();
+        let is_right = |offset: u64, value: &[u8]| value[..8] == offset.to_le_bytes();
+        self.cluster.assert_serves(node, group, offsets, is_right);
     }
 }
 
@@ -159,10 +166,8 @@ fn play(seed: u64) {
 
     // Every replica frees the start of a log, however far behind it is.
     let group = run.logs[1].0;
-    let first_segment = |cluster: &Cluster, node: usize| {
-        let mut segments = cluster.nodes[node].disk.segments.keys();
-        segments.find(|(of, _)| *of == group).copied()
-    };
+    let first_segment =
+        |cluster: &Cluster, node: usize| cluster.nodes[node].disk.segments(group).first().copied();
     let before: Vec<_> = (0..node_count)
         .map(|node| first_segment(&run.cluster, node))
         .collect();
@@ -191,7 +196,7 @@ fn play(seed: u64) {
     for _ in 0..20 {
         assert_eq!(run.append(1, WAIT_MAX), Ok(()), "a deletion frees no space");
     }
-    (0..node_count).for_each(|node| run.cluster.nodes[node].disk.capacity = usize::MAX);
+    (0..node_count).for_each(|node| run.cluster.nodes[node].disk.capacity = None);
     for node in 0..node_count {
         run.assert_holds(node, 0);
         run.assert_holds(node, 1);

@@ -6,31 +6,20 @@ use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Retention, Shape};
 use ringwood_core::topology::{CATALOG, Level};
 
-use super::cluster::{Cluster, id, ids};
+use crate::support::{Cluster, id, ids};
 
 fn has_files(cluster: &Cluster, node: usize, group: GroupId) -> bool {
-    cluster.nodes[node]
-        .disk
-        .segments
-        .keys()
-        .any(|(of, _)| *of == group)
+    !cluster.nodes[node].disk.segments(group).is_empty()
 }
 
 /// Corrupts every copy of a record in a stopped node's journal.
 fn corrupt(cluster: &mut Cluster, node: usize, offset: u64) {
     let pattern = offset.to_le_bytes().repeat(4);
-    let chunks = cluster.nodes[node]
-        .disk
-        .journal
-        .iter_mut()
-        .flat_map(|file| file[4..].chunks_mut(32));
-    assert!(
-        chunks
-            .filter(|chunk| **chunk == pattern)
-            .map(|chunk| chunk.fill(0xee))
-            .fold(0, |count, ()| count + 1)
-            > 0
-    );
+    let files = cluster.nodes[node].disk.journal_mut();
+    let chunks = files.flat_map(|file| file[4..].chunks_mut(32));
+    let copies: Vec<_> = chunks.filter(|chunk| **chunk == pattern).collect();
+    assert!(!copies.is_empty(), "the record is not in the journal");
+    copies.into_iter().for_each(|chunk| chunk.fill(0xee));
 }
 
 #[test]
@@ -38,10 +27,10 @@ fn new_logs_get_different_leaders_without_a_timeout() {
     let mut cluster = Cluster::new(3);
     cluster.run(100);
     // The first campaign finds no other replica.
-    (cluster.nodes[1].lags, cluster.nodes[2].lags) = (true, true);
+    cluster.lagging = [1, 2].into();
     let groups = [(); 3].map(|()| cluster.create(&[0, 1, 2]));
     cluster.run(5);
-    (cluster.nodes[1].lags, cluster.nodes[2].lags) = (false, false);
+    cluster.lagging.clear();
     let start = cluster.now;
     assert_eq!(groups.map(|group| cluster.leader(group)), [1, 0, 2]);
     assert!(cluster.now.since(start) < Nanos::from_millis(20));
@@ -141,7 +130,7 @@ fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage()
     let mut cluster = Cluster::before_upgrade(4, Shape::SMALL, 1);
     let group = cluster.create(&[0, 1, 2]);
     cluster.fill(group, 0..3);
-    cluster.nodes[0].lags = true;
+    cluster.lagging.insert(0);
     cluster.publish(|topology| topology.level = Level::V1);
     cluster.retarget(group, &[0, 1, 3]);
     cluster.settle();
@@ -204,8 +193,7 @@ fn retention_comes_from_the_topology() {
 #[test]
 fn random_moves_deletions_and_crashes_lose_nothing() {
     for seed in 0..4 {
-        let mut cluster = Cluster::before_upgrade(5, Shape::SMALL, seed);
-        cluster.publish(|topology| topology.level = Level::V1);
+        let mut cluster = Cluster::seeded(5, Shape::SMALL, seed);
         let mut logs = [(); 3].map(|()| (cluster.create(&[0, 1, 2]), 0..0));
         for _ in 0..150 {
             let (group, offsets) = &mut logs[cluster.below(3)];
@@ -222,7 +210,7 @@ fn random_moves_deletions_and_crashes_lose_nothing() {
                     cluster.trim(*group, offsets.start);
                 }
                 2 | 3 => cluster.restart(node),
-                4 => cluster.send(node, &ScrubRequest { request: 0 }, &[]),
+                4 => _ = cluster.nodes[node].request(|request| ScrubRequest { request }, &[]),
                 5..10 => cluster.retarget(*group, &nodes),
                 _ => {
                     offsets.end += 6;

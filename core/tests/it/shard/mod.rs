@@ -5,7 +5,6 @@ mod ahead;
 mod beginning;
 mod bench;
 mod chunked;
-mod cluster;
 mod cut;
 mod fenced;
 mod forged;

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ringwood_core::client::{
-    AppendError, Client, Config, Effect, Effects, Identity, Input, LinkFault, Options, Records,
+    AppendError, Client, Config, Effect, Effects, Identity, Input, LinkFault, Options, Outcome,
+    Records,
 };
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId};
 
-use super::{Cluster, assemble};
+use super::Cluster;
+use super::wire::assemble;
 
 struct Link {
     node: usize,
@@ -18,6 +20,13 @@ struct Link {
     unsent: Vec<Bytes>,
     /// The client has seen it close, but what it had sent can still arrive.
     is_broken: bool,
+}
+
+impl Link {
+    fn deliver(&mut self, cluster: &mut Cluster) {
+        let frames = self.unsent.drain(..).map(|frame| (self.id, frame));
+        cluster.nodes[self.node].inbox.extend(frames);
+    }
 }
 
 pub(crate) struct Remote {
@@ -37,7 +46,7 @@ impl Remote {
             is_named: false,
         };
         let mut client = Client::new(Config {
-            addresses: vec!["n0:1".into()],
+            addresses: vec!["node-1:7401".into()],
             identity,
             append_timeout,
             request_timeout: append_timeout,
@@ -60,36 +69,25 @@ impl Remote {
         records: Records,
         options: Options,
     ) {
-        self.client.submit(
-            now,
-            group,
-            (request, now),
-            records,
-            options,
-            &mut self.effects,
-        );
+        let Self {
+            client, effects, ..
+        } = self;
+        client.submit(now, group, (request, now), records, options, effects);
     }
 
     pub(crate) fn disconnect(&mut self, now: Nanos) {
         for (&connection, link) in self.links.iter_mut().filter(|(_, link)| !link.is_broken) {
             link.is_broken = true;
-            self.client.step(
-                now,
-                Input::Closed {
-                    connection,
-                    fault: LinkFault::Closed,
-                },
-                &mut self.effects,
-            );
+            let fault = LinkFault::Closed;
+            let closed = Input::Closed { connection, fault };
+            self.client.step(now, closed, &mut self.effects);
         }
     }
 
     /// Delivers what broken connections still hold.
     pub(crate) fn deliver_late(&mut self, cluster: &mut Cluster) {
-        for (_, link) in self.links.extract_if(.., |_, link| link.is_broken) {
-            cluster.nodes[link.node]
-                .inbox
-                .extend(link.unsent.into_iter().map(|frame| (link.id, frame)));
+        for (_, mut link) in self.links.extract_if(.., |_, link| link.is_broken) {
+            link.deliver(cluster);
         }
     }
 
@@ -102,16 +100,9 @@ impl Remote {
         } = self;
         let now = cluster.now;
         for (&connection, link) in links.iter_mut().filter(|(_, link)| !link.is_broken) {
-            cluster.nodes[link.node]
-                .inbox
-                .extend(link.unsent.drain(..).map(|frame| (link.id, frame)));
-            for mut assembler in cluster
-                .remote
-                .entry(link.id)
-                .or_default()
-                .drain(..)
-                .map(assemble)
-            {
+            link.deliver(cluster);
+            let replies = cluster.nodes[link.node].replies.remove(&link.id);
+            for mut assembler in replies.into_iter().flatten().map(assemble) {
                 while let Some(received) = assembler.next_any().expect("a valid frame") {
                     match received {
                         Received::V1(frame) => {
@@ -129,20 +120,16 @@ impl Remote {
                     connection,
                     address,
                 } => {
-                    let (node, id) = (
-                        usize::from(address.as_bytes()[1] - b'0'),
-                        ConnectionId(1_000 + cluster.remote.len() as u64),
-                    );
-                    cluster.remote.insert(id, Vec::new());
-                    links.insert(
-                        connection,
-                        Link {
-                            node,
-                            id,
-                            unsent: Vec::new(),
-                            is_broken: false,
-                        },
-                    );
+                    let mut voters = cluster.nodes[0].config.voters.iter();
+                    let node = voters.position(|voter| *voter.address == *address);
+                    cluster.remote_count += 1;
+                    let link = Link {
+                        node: node.expect("a node's address"),
+                        id: ConnectionId(1_000 + cluster.remote_count),
+                        unsent: Vec::new(),
+                        is_broken: false,
+                    };
+                    links.insert(connection, link);
                     client.step(now, Input::Connected { connection }, effects);
                 }
                 Effect::Send {
@@ -158,7 +145,7 @@ impl Remote {
                 Effect::Appended { token, outcome } => {
                     let result = match (outcome, error) {
                         (_, Some(error)) => Err(*error),
-                        (ringwood_core::client::Outcome::NotCommitted(reason), None) => {
+                        (Outcome::NotCommitted(reason), None) => {
                             Err(AppendError::NotCommitted(reason))
                         }
                         (outcome, None) => {

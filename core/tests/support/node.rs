@@ -1,0 +1,237 @@
+//! Runs one shard and performs its effects, in place of the event loop.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringwood_core::frame::Lane;
+use ringwood_core::frame::message::Body;
+use ringwood_core::frame::v2::Received;
+use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
+use ringwood_core::placement::Placement;
+use ringwood_core::shard::{
+    Config, Effect, Effects, Input, LogName, OpenError, Outgoing, Shape, Shard, Source, Voter,
+    directory_tag,
+};
+use ringwood_core::topology::Topology;
+
+use super::Disk;
+use super::client::{CLIENT, Client};
+use super::wire::{assemble, encode};
+
+pub(crate) const CLUSTER: ClusterId = ClusterId(0x0F0E_0D0C_0B0A_0908_0706_0504_0302_0100);
+const INCARNATION: Incarnation = Incarnation(7);
+
+/// The time that one turn takes.
+pub(super) const TURN: Nanos = Nanos::from_millis(1);
+
+/// Tests number nodes from 0. Node 0 has id 1 and the name `node-1`.
+pub(crate) fn id(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+pub(crate) fn ids(nodes: &[usize]) -> Vec<NodeId> {
+    nodes.iter().copied().map(id).collect()
+}
+
+/// The directory tag that marks a node's files.
+pub(crate) fn node_tag(node: usize) -> u32 {
+    directory_tag(CLUSTER, id(node), INCARNATION)
+}
+
+pub(crate) struct Node {
+    /// Takes effect at the next start.
+    pub(crate) config: Config,
+    shape: Shape,
+    /// The latest topology from the catalog. Without one, the node has the logs in `config`.
+    pub(super) topology: Option<Arc<Topology>>,
+    /// `None` while the node is stopped.
+    pub(super) shard: Option<Shard>,
+    pub(crate) now: Nanos,
+    pub(crate) disk: Disk,
+    is_delayed: Box<dyn FnMut(&Effect) -> bool>,
+    /// Delayed disk operations, oldest first. A crash loses them.
+    pub(crate) pending: VecDeque<Effect>,
+    /// After this many more segment reads, the next is performed but its completion is held back.
+    pub(crate) hold_read_after: Option<usize>,
+    pub(super) held_read: Option<Input<'static>>,
+    /// Frames for the next turn.
+    pub(crate) inbox: Vec<(ConnectionId, Bytes)>,
+    /// Frames for peers.
+    pub(crate) outbox: Vec<(NodeId, Lane, Bytes)>,
+    pub(crate) client: Client,
+    /// Replies on all connections but that of `client`.
+    pub(crate) replies: BTreeMap<ConnectionId, Vec<Bytes>>,
+    /// Connections that the shard has closed.
+    pub(crate) closed: Vec<ConnectionId>,
+    /// Lines for the node's log.
+    pub(crate) notices: Vec<String>,
+}
+
+impl Node {
+    /// A stopped node with an empty disk. Its logs are groups 1 to `log_count`, named `log-1` etc.
+    pub(crate) fn new(node: usize, node_count: usize, log_count: u32, shape: Shape) -> Self {
+        let voter = |NodeId(id)| Voter {
+            id: NodeId(id),
+            name: format!("node-{id}"),
+            address: format!("node-{id}:7401"),
+        };
+        let log = |group| LogName {
+            group: GroupId(group),
+            name: format!("log-{group}"),
+        };
+        let config = Config {
+            cluster: CLUSTER,
+            cluster_name: "test".into(),
+            me: id(node),
+            incarnation: INCARNATION,
+            start: 1,
+            shard: ShardId(0),
+            voters: (0..node_count).map(id).map(voter).collect(),
+            logs: (1..=log_count).map(log).collect(),
+            retention: BTreeMap::new(),
+            seed: 1,
+            version: "test".into(),
+            storage: "test".into(),
+        };
+        Self {
+            config,
+            shape,
+            topology: None,
+            shard: None,
+            now: Nanos(0),
+            disk: Disk::new(shape.ring),
+            is_delayed: Box::new(|_| false),
+            pending: VecDeque::new(),
+            hold_read_after: None,
+            held_read: None,
+            inbox: Vec::new(),
+            outbox: Vec::new(),
+            client: Client::default(),
+            replies: BTreeMap::new(),
+            closed: Vec::new(),
+            notices: Vec::new(),
+        }
+    }
+
+    /// Recovers a shard with this node's configuration from `disk`.
+    pub(crate) fn open(&self, disk: &Disk) -> Result<Shard, OpenError> {
+        let read = &mut |source: Source, position, size| disk.read(source.into(), position, size);
+        let (now, config, shape) = (self.now, self.config.clone(), self.shape);
+        match self.topology.clone() {
+            Some(it) => Shard::open_in(now, config, &Placement::SINGLE, it, shape, read),
+            None => Shard::open(now, config, shape, read),
+        }
+    }
+
+    /// Starts the process, after crashing it if it runs.
+    pub(crate) fn start(&mut self) -> Result<(), OpenError> {
+        self.crash();
+        self.shard = Some(self.open(&self.disk)?);
+        Ok(())
+    }
+
+    pub(super) fn crash(&mut self) {
+        (self.shard, self.held_read) = (None, None);
+        self.pending.clear();
+        self.inbox.clear();
+        self.client.is_connected = false;
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.shard.is_some()
+    }
+
+    /// Whether the shard's first write has completed, so that it accepts connections.
+    pub(crate) fn is_open(&self) -> bool {
+        self.shard.as_ref().is_some_and(Shard::is_open)
+    }
+
+    /// Selects the disk operations that wait in `pending`. All others complete at once.
+    pub(crate) fn delay(&mut self, is_delayed: impl FnMut(&Effect) -> bool + 'static) {
+        self.is_delayed = Box::new(is_delayed);
+    }
+
+    /// Completes the operation at position `at` of `pending`, if there is one.
+    pub(crate) fn complete(&mut self, at: usize) {
+        if let Some(operation) = self.pending.remove(at) {
+            self.perform_on_disk(operation);
+        }
+    }
+
+    /// Queues a frame for the next turn.
+    pub(crate) fn send<B: Body>(&mut self, connection: ConnectionId, body: &B, payload: &[u8]) {
+        self.inbox.push((connection, encode(body, payload)));
+    }
+
+    /// Passes the queued frames to the shard, without ending the turn.
+    pub(crate) fn deliver(&mut self) {
+        for (connection, bytes) in std::mem::take(&mut self.inbox) {
+            let mut assembler = assemble(bytes);
+            while let Some(received) = assembler.next_any().expect("a valid frame") {
+                match &received {
+                    Received::V1(frame) => self.step(Input::Frame { connection, frame }),
+                    Received::V2(message) => self.call(|shard, now, effects| {
+                        shard.step_v2(now, connection, message, effects)
+                    }),
+                }
+            }
+        }
+    }
+
+    pub(crate) fn turn(&mut self) {
+        self.now = self.now.after(TURN);
+        self.deliver();
+        self.step(Input::TurnEnd);
+    }
+
+    pub(super) fn step(&mut self, input: Input<'_>) {
+        self.call(|shard, now, effects| shard.step(now, input, effects));
+    }
+
+    /// Calls the shard, and performs the effects of the call.
+    pub(super) fn call<T>(&mut self, call: impl FnOnce(&mut Shard, Nanos, &mut Effects) -> T) -> T {
+        let mut effects = Effects::default();
+        let shard = self.shard.as_mut().expect("the node runs");
+        let result = call(shard, self.now, &mut effects);
+        effects.list.into_iter().for_each(|it| self.perform(it));
+        result
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        let join = |it: Outgoing| Bytes::from([&it.head[..], &it.payload.concat()].concat());
+        match effect {
+            Effect::Send { to, lane, frame } => self.outbox.push((to, lane, join(frame))),
+            Effect::Reply {
+                connection, frame, ..
+            } => match connection {
+                CLIENT => self.client.receive(join(frame)),
+                _ if self.closed.contains(&connection) => {}
+                _ => self
+                    .replies
+                    .entry(connection)
+                    .or_default()
+                    .push(join(frame)),
+            },
+            Effect::Close(connection) => self.closed.push(connection),
+            Effect::Notice(text) => self.notices.push(text),
+            operation if (self.is_delayed)(&operation) => self.pending.push_back(operation),
+            operation => self.perform_on_disk(operation),
+        }
+    }
+
+    fn perform_on_disk(&mut self, operation: Effect) {
+        let mut is_held = false;
+        if let Effect::Load { source, .. } = operation
+            && let Source::Segment { .. } = source
+        {
+            is_held = self.hold_read_after == Some(0);
+            self.hold_read_after = self.hold_read_after.and_then(|count| count.checked_sub(1));
+        }
+        match self.disk.perform(operation) {
+            Some(completion) if is_held => self.held_read = Some(completion),
+            Some(completion) => self.step(completion),
+            None => {}
+        }
+    }
+}
