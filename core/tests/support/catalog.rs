@@ -7,7 +7,7 @@ use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::shard::Shape;
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level, Log, Report, Topology};
 
-use super::{Cluster, Node, id, ids};
+use super::{Cluster, Disk, Node, id, ids};
 
 #[derive(Default)]
 pub(super) struct Progress {
@@ -31,8 +31,8 @@ impl Cluster {
 
     /// Like `seeded`, at the lowest feature level.
     pub(crate) fn before_upgrade(node_count: usize, shape: Shape, seed: u64) -> Self {
-        let nodes = (0..node_count).map(|node| Node::new(node, node_count, 0, shape));
-        let mut cluster = Self::of(nodes.collect(), seed);
+        let node = |node| Node::new(node, node_count, 0, Disk::new(shape.ring), shape);
+        let mut cluster = Self::of((0..node_count).map(node).collect(), seed);
         // Every node holds the catalog, so all nodes are connected.
         let catalog = Log::new(CATALOG_NAME, ShardId(0), (0..node_count).map(id).collect());
         let topology = Arc::make_mut(&mut cluster.topology);

@@ -6,9 +6,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::recovery::DiskFault;
+use ringwood_core::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
+use ringwood_core::log::recovery::{
+    DiskFault, Identity, Recovered, RecoveryError, recover_recorded,
+};
 use ringwood_core::log::ring::Ring;
-use ringwood_core::shard::{Effect, Input, Shortage, Source};
+use ringwood_core::shard::{Effect, Input, Shape, Shortage, Source};
+
+use super::node_tag;
 
 const MISSING: DiskFault = DiskFault { errno: 2 };
 const IO_ERROR: DiskFault = DiskFault { errno: 5 };
@@ -152,6 +157,17 @@ impl Disk {
             .collect::<Vec<_>>()
             .concat()
             .into()
+    }
+
+    /// Runs journal recovery, as `node` would when it starts with `Shape::SMALL`.
+    pub(crate) fn recover(&self, node: usize) -> Result<Recovered, RecoveryError> {
+        let (ring, node_tag) = (Shape::SMALL.ring, node_tag(node));
+        let marker = self
+            .read(File::Marker, 0, PERSIST_FILE_SIZE)
+            .unwrap_or_default();
+        let (recorded, _) = PersistRecord::newest(&marker, node_tag).unwrap_or_default();
+        let mut read = |slot, position, size| self.read(File::Journal(slot), position, size);
+        recover_recorded(&Identity { ring, node_tag }, &recorded, &mut read)
     }
 
     /// Performs a disk operation, and returns its completion if it has one.

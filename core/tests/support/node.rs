@@ -69,8 +69,14 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// A stopped node with an empty disk. Its logs are groups 1 to `log_count`, named `log-1` etc.
-    pub(crate) fn new(node: usize, node_count: usize, log_count: u32, shape: Shape) -> Self {
+    /// A stopped node. Its logs are groups 1 to `log_count`, named `log-1` etc.
+    pub(crate) fn new(
+        node: usize,
+        node_count: usize,
+        log_count: u32,
+        disk: Disk,
+        shape: Shape,
+    ) -> Self {
         let voter = |NodeId(id)| Voter {
             id: NodeId(id),
             name: format!("node-{id}"),
@@ -100,7 +106,7 @@ impl Node {
             topology: None,
             shard: None,
             now: Nanos(0),
-            disk: Disk::new(shape.ring),
+            disk,
             is_delayed: Box::new(|_| false),
             pending: VecDeque::new(),
             hold_read_after: None,

@@ -1,8 +1,8 @@
 //! The kinds of damage that tests inject into a sector or a whole file.
 
-use std::rc::Rc;
+use ringwood_core::limits::SECTOR_SIZE;
 
-use super::disk::{Disk, FileName, SECTOR};
+use crate::support::{Disk, File};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Damage {
@@ -54,13 +54,17 @@ impl Damage {
     }
 
     /// Applies the damage. `old` is an earlier copy of the disk. Returns false if nothing changed.
-    pub(super) fn harm(self, disk: &mut Disk, old: &Disk, name: FileName, sector: usize) -> bool {
+    pub(super) fn harm(self, disk: &mut Disk, old: &Disk, name: File, sector: usize) -> bool {
         let was = disk.files[&name].clone();
-        let begin = sector * SECTOR;
-        let range = begin..(begin + SECTOR).min(was.len());
-        let before = disk.before.get(&(name, sector)).cloned();
+        let begin = sector * SECTOR_SIZE;
+        let range = begin..(begin + SECTOR_SIZE).min(was.len());
+        let overwritten = disk
+            .overwritten
+            .as_ref()
+            .expect("the disk records old sectors");
+        let before = overwritten.get(&(name, sector)).cloned();
         let before = before.unwrap_or_else(|| vec![0; range.len()]);
-        let file = Rc::make_mut(disk.files.get_mut(&name).expect("it is there"));
+        let file = disk.file_mut(name);
         match self {
             Self::Flip => file[begin + sector % range.len()] ^= 1 << (sector % 8),
             Self::Zero => file[range].fill(0),
@@ -75,7 +79,7 @@ impl Damage {
             Self::Misdirected => {
                 // Pick an earlier sector: later ones may hold the only evidence that this write was
                 // durable.
-                let elsewhere = sector / 2 * SECTOR;
+                let elsewhere = sector / 2 * SECTOR_SIZE;
                 let bytes = file[range.clone()].to_vec();
                 file[elsewhere..elsewhere + bytes.len()].copy_from_slice(&bytes);
                 if elsewhere != begin {
@@ -93,7 +97,7 @@ impl Damage {
                 return disk.files.remove(&next(name)).is_some();
             }
             Self::DeletedAll => {
-                let is_segment = |name: &FileName| matches!(name, FileName::Segment(_));
+                let is_segment = |name: &File| matches!(name, File::Segment(..));
                 disk.files.retain(|name, _| !is_segment(name));
                 return true;
             }
@@ -109,9 +113,9 @@ impl Damage {
 }
 
 /// The segment after `name`. Other files map to themselves.
-pub(super) fn next(name: FileName) -> FileName {
+pub(super) fn next(name: File) -> File {
     match name {
-        FileName::Segment(number) => FileName::Segment(number + 1),
-        FileName::Journal(_) | FileName::Pins | FileName::Persist => name,
+        File::Segment(group, number) => File::Segment(group, number + 1),
+        File::Journal(_) | File::Pins | File::Marker => name,
     }
 }

@@ -7,14 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::offline::{ItemSeen, JournalPieces, SegmentPieces, What};
 use ringwood_core::shard::Shape;
 
-use super::cluster::{Base, Cluster, NODE_COUNT};
+use super::cluster::{Base, CheckedCluster, NODE_COUNT};
 use super::damage::Damage;
-use super::disk::{Disk, FileName, SECTOR, tag_of};
 use super::is_soon;
 use crate::log_disk::Rng;
+use crate::support::{Disk, File, node_tag};
 
 /// The kinds of damage that destroy one sector and leave the rest of the file intact.
 const DAMAGES: [Damage; 3] = [Damage::Zero, Damage::Garbage, Damage::Unreadable];
@@ -26,7 +27,7 @@ const SMALL_COUNT: u64 = 80;
 #[derive(Clone, Debug)]
 struct Copies {
     offsets: Range<u64>,
-    places: Vec<(FileName, Range<usize>)>,
+    places: Vec<(File, Range<usize>)>,
 }
 
 /// All blocks with records that a disk has, by index.
@@ -37,16 +38,16 @@ fn blocks(disk: &Disk, node: usize) -> BTreeMap<u64, Copies> {
         let read = Box::new(move |position: u64, size: usize| disk.read(name, position, size));
         let mut found = Vec::new();
         match name {
-            FileName::Segment(_) => {
+            File::Segment(..) => {
                 for piece in SegmentPieces::new(size, read) {
                     if let What::Block(block) = piece.what {
                         found.push((block.header, piece.position));
                     }
                 }
             }
-            FileName::Journal(_) => {
+            File::Journal(_) => {
                 let ring = Shape::SMALL.ring;
-                for piece in JournalPieces::new(ring, size, Some(tag_of(node)), read) {
+                for piece in JournalPieces::new(ring, size, Some(node_tag(node)), read) {
                     let What::Flush(flush) = piece.what else {
                         continue;
                     };
@@ -57,7 +58,7 @@ fn blocks(disk: &Disk, node: usize) -> BTreeMap<u64, Copies> {
                     }
                 }
             }
-            FileName::Pins | FileName::Persist => {}
+            File::Pins | File::Marker => {}
         }
         for (header, position) in found {
             let offsets = header.first_offset.0..header.next_offset().0;
@@ -79,8 +80,7 @@ fn blocks(disk: &Disk, node: usize) -> BTreeMap<u64, Copies> {
 /// Builds three disks on which the first blocks have left the journal and exist only in segments.
 fn make_base(seed: u64) -> Base {
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::new();
-    cluster.start();
+    let mut cluster = CheckedCluster::new();
     for number in 0..300 {
         let size = match number {
             0..SMALL_COUNT => *rng.pick(&[20, 700, 4_000, 9_000]),
@@ -90,7 +90,7 @@ fn make_base(seed: u64) -> Base {
         assert!(cluster.append(&record), "nothing is wrong yet");
     }
     cluster.run(400);
-    cluster.end()
+    cluster.base()
 }
 
 /// Chooses the blocks that each disk loses. All lose `index`. One also loses nearby or adjacent
@@ -113,7 +113,7 @@ fn hits(number: usize, index: u64) -> [Vec<u64>; NODE_COUNT] {
 
 /// Damages every copy of the blocks in `hits`. Returns the offsets that each disk has lost.
 fn spoil(
-    cluster: &mut Cluster,
+    cluster: &mut CheckedCluster,
     hits: &[Vec<u64>; NODE_COUNT],
     damage: Damage,
 ) -> [BTreeSet<u64>; NODE_COUNT] {
@@ -122,13 +122,13 @@ fn spoil(
         let before = blocks(&was, node);
         for block in hits[node].iter().filter_map(|index| before.get(index)) {
             for (name, range) in &block.places {
-                let sector = (range.start + range.len() / 2) / SECTOR;
+                let sector = (range.start + range.len() / 2) / SECTOR_SIZE;
                 damage.harm(cluster.disk(node), &was, *name, sector);
             }
         }
         let disk = &*cluster.disk(node);
-        let is_spoilt = |(name, range): &(FileName, Range<usize>)| {
-            let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
+        let is_spoilt = |(name, range): &(File, Range<usize>)| {
+            let sectors = range.start / SECTOR_SIZE..range.end.div_ceil(SECTOR_SIZE);
             let mut bad = disk
                 .unreadable
                 .range((*name, sectors.start)..(*name, sectors.end));
@@ -144,7 +144,7 @@ fn spoil(
 
 /// Checks that appends continue, and that every node refuses and reports the records lost on all
 /// replicas, while serving all others.
-fn judge(cluster: &mut Cluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) {
+fn judge(cluster: &mut CheckedCluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) {
     assert!(cluster.append(b"after"), "a majority goes on");
     let lost = gone[1..]
         .iter()
@@ -155,15 +155,15 @@ fn judge(cluster: &mut Cluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) 
         (0..NODE_COUNT).for_each(|node| assert!(cluster.scrub(node).is_some(), "it is up"));
     }
     for node in 0..NODE_COUNT {
-        let is_right = |cluster: &mut Cluster| cluster.read_around(node).as_ref() == Some(&lost);
+        let is_right = |cluster: &mut CheckedCluster| cluster.read(node).as_ref() == Some(&lost);
         assert!(
             is_soon(cluster, is_right),
             "node {node} refuses {:?}, {gone:?} were damaged, and nobody has {lost:?}: {:?}",
-            cluster.read_around(node),
+            cluster.read(node),
             cluster.alarms(node)
         );
         cluster.scrub(node).expect("it is up");
-        let is_told = |cluster: &mut Cluster| {
+        let is_told = |cluster: &mut CheckedCluster| {
             let alarms = cluster.alarms(node);
             alarms.iter().any(|alarm| names(alarm, index))
         };
@@ -200,7 +200,7 @@ fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
     // that.
     let is_in_segments = |index: &&u64| {
         let has = |blocks: &BTreeMap<u64, Copies>| {
-            let is_segment = |place: &(FileName, _)| matches!(place, (FileName::Segment(_), _));
+            let is_segment = |place: &(File, _)| matches!(place, (File::Segment(..), _));
             let block = blocks.get(index);
             block.is_some_and(|block| block.places.iter().all(is_segment))
         };
@@ -211,18 +211,18 @@ fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
     for (number, index) in indexes[6..].iter().step_by(5).enumerate() {
         let damage = DAMAGES[number % DAMAGES.len()];
         let is_in_use = number / DAMAGES.len() % 2 == 1;
-        let mut cluster = Cluster::on(&base);
+        let mut cluster = CheckedCluster::on(&base);
         if is_in_use {
-            cluster.start();
+            cluster.start_all();
         }
         let gone = spoil(&mut cluster, &hits(number, *index), damage);
         println!("block {index}, {damage:?}, in use: {is_in_use}: {gone:?}");
         if !is_in_use {
-            cluster.start();
+            cluster.start_all();
         }
         judge(&mut cluster, *index, &gone);
-        let mut again = Cluster::on(&cluster.end());
-        again.start();
+        let mut again = CheckedCluster::on(&cluster.base());
+        again.start_all();
         judge(&mut again, *index, &gone);
     }
 }

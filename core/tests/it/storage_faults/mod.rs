@@ -8,20 +8,20 @@
 
 mod cluster;
 mod damage;
-mod disk;
 mod gone;
 mod snapshot;
 
 use std::collections::BTreeMap;
 
+use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::offline::{Audit, End, SegmentPieces};
 use ringwood_core::log::segment::SegmentHeader;
 
 use crate::environment::number;
 use crate::log_disk::Rng;
-use cluster::{Base, CLUSTER, Cluster, GROUP, NODE_COUNT, Reading};
+use crate::support::{CLUSTER, Disk, File, node_tag};
+use cluster::{Base, CheckedCluster, GROUP, NODE_COUNT, is_damaged};
 use damage::{Damage, next};
-use disk::{Disk, FileName, SECTOR, is_damaged, recovered, tag_of};
 
 /// Alarm texts for unrecoverable loss. They must not appear, because a peer always has an intact
 /// copy.
@@ -35,16 +35,16 @@ enum Kind {
     Journal,
     Segment,
     Pins,
-    Persist,
+    Marker,
 }
 
 impl Kind {
-    fn of(name: FileName) -> Self {
+    fn of(name: File) -> Self {
         match name {
-            FileName::Journal(_) => Self::Journal,
-            FileName::Segment(_) => Self::Segment,
-            FileName::Pins => Self::Pins,
-            FileName::Persist => Self::Persist,
+            File::Journal(_) => Self::Journal,
+            File::Segment(..) => Self::Segment,
+            File::Pins => Self::Pins,
+            File::Marker => Self::Marker,
         }
     }
 }
@@ -67,7 +67,7 @@ enum Moment {
 }
 
 /// A place to damage: node, file and sector.
-type Hit = (usize, FileName, usize);
+type Hit = (usize, File, usize);
 
 #[derive(Clone, Debug)]
 struct Case {
@@ -96,7 +96,7 @@ fn expected(case: &Case) -> &'static [Outcome] {
     let is_at_rest = case.moment == Moment::AtRest;
     match (case.kind, case.damage) {
         // A damaged durable-LSN marker can only understate what is durable.
-        (Kind::Persist, _) => &[Unharmed],
+        (Kind::Marker, _) => &[Unharmed],
         // A node that lost the record of its last start may be mistaken for another directory.
         (Kind::Pins, _) => &[Unharmed, Refused],
         // A running node's writes may extend the file to its original size again.
@@ -112,8 +112,7 @@ fn expected(case: &Case) -> &'static [Outcome] {
 /// Builds three disks with about a hundred blocks. Also returns copies taken halfway through.
 fn make_base(seed: u64) -> (Base, Vec<Disk>) {
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::new();
-    cluster.start();
+    let mut cluster = CheckedCluster::new();
     let count = 70 + rng.below(60);
     let mut old = Vec::new();
     for number in 0..count {
@@ -121,7 +120,7 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
         let record = vec![rng.below(256) as u8; size];
         assert!(cluster.append(&record), "nothing is wrong yet");
         if number == count / 2 {
-            old = cluster.disks();
+            old = cluster.base().disks;
         }
     }
     cluster.run(400);
@@ -130,11 +129,11 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
         cluster.trim(count / 2);
         cluster.run(400);
     }
-    (cluster.end(), old)
+    (cluster.base(), old)
 }
 
 /// Every sector of every file of `kind`, except trailing all-zero sectors.
-fn places(disk: &Disk, kind: Kind) -> Vec<(FileName, usize)> {
+fn places(disk: &Disk, kind: Kind) -> Vec<(File, usize)> {
     let files = disk
         .files
         .iter()
@@ -143,7 +142,7 @@ fn places(disk: &Disk, kind: Kind) -> Vec<(FileName, usize)> {
         let used = file
             .iter()
             .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last / SECTOR + 1);
+            .map_or(0, |last| last / SECTOR_SIZE + 1);
         (0..used).map(|sector| (*name, sector))
     });
     sectors.collect()
@@ -152,7 +151,7 @@ fn places(disk: &Disk, kind: Kind) -> Vec<(FileName, usize)> {
 /// Generates all cases for the disks in `base`.
 fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
     let mut cases = Vec::new();
-    for kind in [Kind::Segment, Kind::Journal, Kind::Pins, Kind::Persist] {
+    for kind in [Kind::Segment, Kind::Journal, Kind::Pins, Kind::Marker] {
         let places: Vec<_> = base.disks.iter().map(|disk| places(disk, kind)).collect();
         let nodes = [0, 1, 2].map(|step| (base.leader + step) % NODE_COUNT);
         for at in 0..places[nodes[0]].len() {
@@ -219,7 +218,7 @@ fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
         return false;
     }
     let is_pair = damage == Damage::DeletedPair;
-    let touches = |one: FileName, other: FileName| {
+    let touches = |one: File, other: File| {
         one == other || is_pair && (next(one) == other || next(other) == one)
     };
     let is_other =
@@ -228,7 +227,7 @@ fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
         1 => true,
         _ if damage == Damage::DeletedAll => false,
         // These files are local to each node, so they have no replicas to preserve.
-        _ if matches!(kind, Kind::Pins | Kind::Persist) => true,
+        _ if matches!(kind, Kind::Pins | Kind::Marker) => true,
         // One file holds nearly all of a small journal, so losing it on all nodes would leave no
         // copy.
         3 if takes_rest && kind == Kind::Journal => false,
@@ -241,7 +240,7 @@ fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
 fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
     let is_lost = |(node, name, sector): &&Hit| {
         let last = |disk: &Disk| {
-            let found = recovered(disk, *node).ok()?;
+            let found = disk.recover(*node).ok()?;
             Some(found.groups.get(&GROUP)?.tail.last_index())
         };
         let was = &base.disks[*node];
@@ -254,9 +253,9 @@ fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
 
 /// Runs one case. Returns its outcome, and the nodes' startup errors and closed connections.
 fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
-    let mut cluster = Cluster::on(base);
+    let mut cluster = CheckedCluster::on(base);
     if case.moment == Moment::InUse {
-        cluster.start();
+        cluster.start_all();
         assert!(cluster.append(b"before"), "nothing is wrong yet");
     }
     let mut is_hit = false;
@@ -272,24 +271,24 @@ fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
         for (node, ..) in &case.hits {
             judge_start(&base.disks[*node], cluster.disk(*node), *node);
         }
-        cluster.start();
+        cluster.start_all();
     }
     let mut outcome = heal(&mut cluster, case.loses_ends);
     if case.moment == Moment::InUse {
-        let left = cluster.end();
-        cluster = Cluster::on(&left);
-        cluster.start();
+        let left = cluster.base();
+        cluster = CheckedCluster::on(&left);
+        cluster.start_all();
         outcome = outcome.max(heal(&mut cluster, case.loses_ends));
     }
-    (outcome, cluster.refusals().cloned().collect())
+    (outcome, cluster.refusals())
 }
 
 /// Checks that recovery either reports the damage or returns the same hard state and blocks as
 /// before.
 fn judge_start(was: &Disk, disk: &Disk, node: usize) {
-    let was = recovered(was, node).expect("nothing was wrong with it");
+    let was = was.recover(node).expect("nothing was wrong with it");
     assert!(!is_damaged(&was), "nothing was wrong with it");
-    let Ok(found) = recovered(disk, node) else {
+    let Ok(found) = disk.recover(node) else {
         return;
     };
     if !is_damaged(&found) {
@@ -301,11 +300,11 @@ fn judge_start(was: &Disk, disk: &Disk, node: usize) {
 
 /// Waits for repairs, and checks that every running node has all records and valid segments. If a
 /// majority lost the log's end, this first accepts the loss; one disk still has every record.
-fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
+fn heal(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
     let up: Vec<usize> = (0..NODE_COUNT)
-        .filter(|node| cluster.is_up(*node))
+        .filter(|node| cluster.nodes[*node].is_running())
         .collect();
-    let has_refused = |cluster: &Cluster| cluster.refusals().next().is_some();
+    let has_refused = |cluster: &CheckedCluster| !cluster.refusals().is_empty();
     assert!(up.len() == NODE_COUNT || has_refused(cluster), "loudly");
     if up.len() < 2 {
         return Outcome::Refused;
@@ -323,7 +322,7 @@ fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
     let mut found = cluster.damaged_start_count;
     for node in up {
         // A node that its peers reject receives neither blocks nor state reports.
-        let is_whole = is_soon(cluster, |cluster| cluster.read(node) == Reading::Whole);
+        let is_whole = is_soon(cluster, |cluster| cluster.serves_all(node));
         assert!(
             is_whole || has_refused(cluster),
             "node {node} does not have everything"
@@ -360,7 +359,10 @@ fn heal(cluster: &mut Cluster, loses_ends: bool) -> Outcome {
 }
 
 /// Runs the cluster until `is_so` holds. Returns false after 40 attempts.
-fn is_soon(cluster: &mut Cluster, mut is_so: impl FnMut(&mut Cluster) -> bool) -> bool {
+fn is_soon(
+    cluster: &mut CheckedCluster,
+    mut is_so: impl FnMut(&mut CheckedCluster) -> bool,
+) -> bool {
     (0..40).any(|_| {
         let is_so = is_so(cluster);
         if !is_so {
@@ -370,18 +372,18 @@ fn is_soon(cluster: &mut Cluster, mut is_so: impl FnMut(&mut Cluster) -> bool) -
     })
 }
 
-fn says(cluster: &mut Cluster, node: usize, words: &str) -> bool {
+fn says(cluster: &mut CheckedCluster, node: usize, words: &str) -> bool {
     let alarms = cluster.alarms(node);
     alarms.iter().any(|alarm| alarm.contains(words))
 }
 
 /// Checks that there is a reason why appends fail: a node was refused or the log's end was lost,
 /// and a running node reports that it is unsure or rejected. Reads must still return correct data.
-fn judge_refusal(cluster: &mut Cluster, up: &[usize], loses_ends: bool) {
+fn judge_refusal(cluster: &mut CheckedCluster, up: &[usize], loses_ends: bool) {
     for node in up {
         cluster.read(*node);
     }
-    let has_refused = cluster.refusals().next().is_some();
+    let has_refused = !cluster.refusals().is_empty();
     let mut up = up.iter();
     let is_explained =
         up.any(|node| says(cluster, *node, "is unsure") || says(cluster, *node, "refuses"));
@@ -394,7 +396,7 @@ fn judge_refusal(cluster: &mut Cluster, up: &[usize], loses_ends: bool) {
 /// Checks that all segments covered by the journal's checkpoint are valid.
 fn audit(disk: &Disk, node: usize) {
     // Recovery fails if a journal file was lost while the node ran. The next start reports that.
-    let Ok(found) = recovered(disk, node) else {
+    let Ok(found) = disk.recover(node) else {
         return;
     };
     let Some(checkpoint) = found
@@ -404,15 +406,15 @@ fn audit(disk: &Disk, node: usize) {
     else {
         return;
     };
-    let mut audit = Audit::new(CLUSTER, tag_of(node), GROUP);
+    let mut audit = Audit::new(CLUSTER, node_tag(node), GROUP);
     // If the journal was damaged while the node ran, its checkpoint may be outdated and name
     // segments that were since deleted. Start at the first segment that exists.
-    let first = match disk.first_segment() {
-        Some(FileName::Segment(first)) if is_damaged(&found) => first,
+    let first = match disk.segments(GROUP).first() {
+        Some(&first) if is_damaged(&found) => first,
         _ => checkpoint.first_segment,
     };
     for number in checkpoint.first_segment.max(first)..=checkpoint.segment {
-        let next = disk.read(FileName::Segment(number + 1), 0, SECTOR);
+        let next = disk.read(File::Segment(GROUP, number + 1), 0, SECTOR_SIZE);
         let end = match next.map(|bytes| SegmentHeader::check(&bytes)) {
             _ if number == checkpoint.segment => End::Grows(checkpoint.segment_size),
             Ok(Ok(header)) => End::Sealed(header.previous_size),
@@ -420,10 +422,10 @@ fn audit(disk: &Disk, node: usize) {
         };
         let size = disk
             .files
-            .get(&FileName::Segment(number))
+            .get(&File::Segment(GROUP, number))
             .map_or(0, |file| file.len());
         let read = Box::new(move |position: u64, size: usize| {
-            disk.read(FileName::Segment(number), position, size)
+            disk.read(File::Segment(GROUP, number), position, size)
         });
         audit.segment(number, end, SegmentPieces::new(size as u64, read));
     }
