@@ -17,28 +17,18 @@ use std::collections::BTreeMap;
 
 use ringwood_core::id::{GroupId, Lsn};
 use ringwood_core::log::Journal;
-use ringwood_core::log::journal::Store;
 use ringwood_core::log::offline::{FlushPiece, ItemSeen, JournalPieces, What};
 use ringwood_core::log::recovery::{GroupRecovered, Recovered};
 
 use crate::environment::number;
 use crate::log_crash::{RING, World};
 use crate::log_disk::recover_image;
+use crate::support::crash::{Part, parts};
 
-/// Maximum number of parts whose subsets are all tried. Above it, adjacent parts are merged.
-const PART_COUNT_MAX: usize = 9;
 /// Maximum number of runs in flight at an explored crash point: the reordering depth of ALICE.
 const RUN_COUNT_MAX: usize = 6;
 const SECTOR: usize = 4096;
 const UNIT: usize = 512;
-
-/// A byte range of one write that either reaches the disk or does not.
-#[derive(Clone, Debug)]
-pub(crate) struct Part {
-    pub(crate) slot: usize,
-    pub(crate) position: usize,
-    pub(crate) bytes: Vec<u8>,
-}
 
 /// Coverage statistics of a search.
 #[derive(Debug, Default)]
@@ -52,49 +42,6 @@ struct Census {
 
 type Image = Vec<Vec<u8>>;
 type Groups = BTreeMap<GroupId, GroupRecovered>;
-
-/// Splits the writes in flight into parts, in submission order.
-pub(crate) fn parts(stores: &[Store]) -> Vec<Part> {
-    let mut parts = Vec::new();
-    for store in stores {
-        let mut position = store.position as usize;
-        for run in &store.runs {
-            // The first sector holds the header; the last holds the second copy of any votes.
-            let last = run.len() - SECTOR;
-            let cuts = [
-                0,
-                SECTOR.min(run.len()),
-                last.max(SECTOR).min(run.len()),
-                run.len(),
-            ];
-            for cut in cuts.windows(2).filter(|cut| cut[0] < cut[1]) {
-                parts.push(Part {
-                    slot: store.slot as usize,
-                    position: position + cut[0],
-                    bytes: run[cut[0]..cut[1]].to_vec(),
-                });
-            }
-            position += run.len();
-        }
-    }
-    while parts.len() > PART_COUNT_MAX {
-        merge_neighbours(&mut parts);
-    }
-    parts
-}
-
-/// Merges the smallest pair of parts that are adjacent on disk.
-fn merge_neighbours(parts: &mut Vec<Part>) {
-    let adjoin = |at: &usize| {
-        let (one, next) = (&parts[*at], &parts[at + 1]);
-        one.slot == next.slot && one.position + one.bytes.len() == next.position
-    };
-    let size = |at: &usize| parts[*at].bytes.len() + parts[at + 1].bytes.len();
-    let at = (0..parts.len() - 1).filter(adjoin).min_by_key(size);
-    let at = at.expect("a write has neighbours: there are two writes and many parts");
-    let next = parts.remove(at + 1);
-    parts[at].bytes.extend(next.bytes);
-}
 
 /// Writes at most the first `size` bytes of `part` into `image`.
 fn put(image: &mut Image, part: &Part, size: usize) {

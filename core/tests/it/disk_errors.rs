@@ -10,11 +10,11 @@
 
 use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::id::Nanos;
+use ringwood_core::shard::{Effect, Shortage};
 
 use crate::crash_segments::GROUPS;
-use crate::crash_segments::files::only;
 use crate::crash_segments::judge::{judge, recovered};
-use crate::crash_segments::world::{World, Write};
+use crate::crash_segments::workload::Workload;
 use crate::environment::number;
 
 /// Length of the workload in writes. By default, about `SAMPLE_COUNT` of them get a fault.
@@ -38,12 +38,11 @@ enum Fault {
 }
 
 struct Run {
-    world: World,
+    workload: Workload,
     /// Writes finished so far, including refused ones.
     count: u64,
     turn_count: u64,
-    /// While set, every segment write fails for lack of space.
-    is_full: bool,
+
     /// Segment writes that failed for lack of space.
     refused_count: u64,
 }
@@ -61,10 +60,10 @@ struct Ended {
 impl Run {
     fn new() -> Self {
         Self {
-            world: World::new(3),
+            workload: Workload::new(3),
             count: 0,
             turn_count: 0,
-            is_full: false,
+
             refused_count: 0,
         }
     }
@@ -73,14 +72,14 @@ impl Run {
     fn go(&mut self, until: u64) {
         while self.count < until {
             let before = self.turn_count;
-            while self.world.flying.is_empty() {
+            while self.workload.node.pending.is_empty() {
                 assert!(
                     self.turn_count < before + 100,
                     "nothing is written any more"
                 );
                 self.turn();
             }
-            while !self.world.flying.is_empty() && self.count < until {
+            while !self.workload.node.pending.is_empty() && self.count < until {
                 self.do_first();
             }
         }
@@ -89,46 +88,42 @@ impl Run {
     fn turn(&mut self) {
         self.turn_count += 1;
         for group in 1..=GROUPS {
-            self.world.append(group);
+            self.workload.append(group);
         }
-        if self.world.rng.chance(60) {
-            self.world.trim(1);
+        if self.workload.rng.chance(60) {
+            self.workload.trim(1);
         }
-        self.world.turn();
+        self.workload.turn();
     }
 
     fn do_first(&mut self) {
-        let is_segment = matches!(self.world.flying[0], Write::Segment { .. });
-        if is_segment && self.is_full {
-            self.world.refuse(0);
-            self.refused_count += 1;
-        } else {
-            self.world.complete(0);
-        }
+        let is_segment = matches!(self.workload.node.pending[0], Effect::SegmentWrite { .. });
+        self.refused_count += u64::from(is_segment && self.workload.node.disk.shortage.is_some());
+        self.workload.complete(0);
         self.count += 1;
     }
 
     fn do_all(&mut self) {
-        while !self.world.flying.is_empty() {
+        while !self.workload.node.pending.is_empty() {
             self.do_first();
         }
     }
 
     /// Checks that nothing acknowledged is missing and that the segments form one chain.
     fn judge(&self) {
-        let state = only(&self.world.files);
-        let found = recovered(&state);
-        judge(&self.world, &state, &found, &found);
+        let disk = &self.workload.node.disk;
+        let found = recovered(disk);
+        judge(&self.workload, disk, &found, &found);
     }
 
     fn acknowledged(&self) -> u64 {
-        self.world.acknowledged.values().sum()
+        self.workload.acknowledged.values().sum()
     }
 
     /// Whether an append was refused because the disk is full.
     fn has_said_so(&self) -> bool {
         let reason = NotCommittedReason::DiskFull.code();
-        self.world.refusals.contains_key(&reason)
+        self.workload.refusals.contains(&reason)
     }
 
     fn must_go_on(&mut self) {
@@ -146,17 +141,17 @@ impl Run {
 fn play(at: u64, fault: Fault) -> Ended {
     let mut run = Run::new();
     run.go(at);
-    while run.world.flying.is_empty() {
+    while run.workload.node.pending.is_empty() {
         run.turn();
     }
-    let is_segment = matches!(run.world.flying[0], Write::Segment { .. });
+    let is_segment = matches!(run.workload.node.pending[0], Effect::SegmentWrite { .. });
     match fault {
         Fault::Error => {
-            run.world.crash();
+            run.workload.crash();
             run.judge();
         }
         Fault::Full { turn_count } => {
-            run.is_full = true;
+            run.workload.node.disk.shortage = Some(Shortage::Space);
             for _ in 0..turn_count {
                 run.turn();
                 run.do_all();
@@ -165,9 +160,10 @@ fn play(at: u64, fault: Fault) -> Ended {
                 }
             }
             run.judge();
-            run.is_full = false;
+            run.workload.node.disk.shortage = None;
             for _ in 0..8 {
-                run.world.rest(PATIENCE);
+                run.workload.node.now = run.workload.node.now.after(PATIENCE);
+                run.workload.turn();
                 run.do_all();
             }
         }

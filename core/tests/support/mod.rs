@@ -6,6 +6,7 @@
 mod catalog;
 mod client;
 mod cluster;
+pub(crate) mod crash;
 mod disk;
 mod node;
 pub(crate) mod remote;

@@ -11,25 +11,26 @@
 //!
 //! Occasionally the shard restarts from one of these states.
 
-pub(crate) mod files;
 pub(crate) mod judge;
-pub(crate) mod world;
+pub(crate) mod workload;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use ringwood_core::log::Store;
 use ringwood_core::log::block::BlockKind;
 use ringwood_core::log::footer::SegmentFooter;
 use ringwood_core::log::offline::ItemSeen;
+use ringwood_core::shard::Effect;
 
 use crate::crash_states::flush_of;
 use crate::environment::number;
-use files::{FileName, State};
+use crate::support::crash::Piece;
+use crate::support::{File, Node};
 use judge::{judge, recovered};
-use world::{World, Write, journal_store, open};
+use workload::Workload;
 
 pub(crate) const GROUPS: u32 = 2;
-const SECTOR: usize = 4096;
 
 /// Whether a journal write contains a trim block.
 fn holds_trim(store: &Store) -> bool {
@@ -53,21 +54,17 @@ struct Census {
 }
 
 impl Census {
-    fn note(&mut self, world: &World) {
-        let mut kinds = Vec::new();
-        for write in &world.flying {
-            kinds.push(match write {
-                Write::Journal(_) => "journal",
-                Write::Remove(_) => "removal",
-                Write::Segment { buffer, .. } if SegmentFooter::check(buffer).is_ok() => "seal",
-                Write::Segment {
-                    position: 0, file, ..
-                } if file.1 > 0 => "segment rolled",
-                Write::Segment { position: 0, .. } => "first segment",
-                Write::Segment { .. } => "segment grown",
-            });
-        }
-        let stores = || world.flying.iter().filter_map(journal_store);
+    fn note(&mut self, node: &Node) {
+        let kind = |operation: &Effect| match operation {
+            Effect::Store(_) => "journal",
+            Effect::SegmentRemove { .. } => "removal",
+            Effect::SegmentWrite { buffer, .. } if SegmentFooter::check(buffer).is_ok() => "seal",
+            Effect::SegmentWrite { position: 1.., .. } => "segment grown",
+            Effect::SegmentWrite { number: 0, .. } => "first segment",
+            _ => "segment rolled",
+        };
+        let mut kinds: Vec<_> = node.pending.iter().map(kind).collect();
+        let stores = || node.pending_stores();
         kinds.extend(stores().any(holds_trim).then_some("trim"));
         kinds.extend(stores().any(holds_copies).then_some("copies"));
         if kinds.contains(&"journal") && kinds.len() > 1 {
@@ -79,45 +76,37 @@ impl Census {
             *self.in_flight.entry(kind).or_default() += 1;
         }
         self.moments += 1;
-        self.writes_max = self.writes_max.max(world.flying.len());
+        self.writes_max = self.writes_max.max(node.pending.len());
     }
 }
 
-fn explore(world: &World, census: &mut Census) {
-    let pieces = world.pieces();
-    let whole = State {
-        files: &world.files,
-        pieces: pieces.iter().collect(),
-        sizes: BTreeMap::new(),
+fn explore(workload: &Workload, census: &mut Census) {
+    let node = &workload.node;
+    let pieces = node.pieces();
+    let complete = node.disk.with(&pieces);
+    let truth = recovered(&complete);
+    // An empty write at the new end extends a segment without its data.
+    let new_size = |piece: &Piece| match *piece {
+        Piece::Write(file @ File::Segment(..), ..) => Some(Piece::Write(
+            file,
+            complete.files[&file].len() as u64,
+            Bytes::new(),
+        )),
+        _ => None,
     };
-    let truth = recovered(&whole);
-    let grown: BTreeMap<FileName, usize> = pieces
-        .iter()
-        .filter(|piece| piece.file.0.is_some() && !piece.is_deletion)
-        .map(|piece| (piece.file, whole.size(piece.file).expect("it has a piece")))
-        .collect();
-    census.note(world);
+    let new_sizes: Vec<Piece> = pieces.iter().filter_map(new_size).collect();
+    let grown = (!new_sizes.is_empty()).then(|| node.disk.with(&new_sizes));
+    census.note(node);
     for subset in 0..1_u32 << pieces.len() {
-        let is_there = |number: usize| subset & 1 << number != 0;
-        for sizes in [BTreeMap::new(), grown.clone()] {
-            let state = State {
-                files: &world.files,
-                pieces: (0..pieces.len())
-                    .filter(|at| is_there(*at))
-                    .map(|at| &pieces[at])
-                    .collect(),
-                sizes,
-            };
-            let found = recovered(&state);
-            judge(world, &state, &truth, &found);
+        for base in [&node.disk].into_iter().chain(&grown) {
+            let kept = (0..pieces.len()).filter(|at| subset & 1 << at != 0);
+            let image = base.with(kept.map(|at| &pieces[at]));
+            judge(workload, &image, &truth, &recovered(&image));
             // Sometimes open a whole shard, which also validates the segment headers.
             if census.states.is_multiple_of(37) {
-                open(world.now, &state);
+                node.open(&image).expect("a crash leaves a valid disk");
             }
             census.states += 1;
-            if grown.is_empty() {
-                break;
-            }
         }
     }
 }
@@ -131,42 +120,40 @@ fn search(wanted: u64) -> Census {
     let mut census = Census::default();
     let mut seed = 0;
     while census.states < wanted {
-        let mut world = World::new(seed);
+        let mut workload = Workload::new(seed);
         for turn in 0..600 {
-            for _ in 0..world.rng.below(3) {
-                let group = 1 + world.rng.below(u64::from(GROUPS)) as u32;
-                world.append(group);
+            for _ in 0..workload.rng.below(3) {
+                let group = 1 + workload.rng.below(u64::from(GROUPS)) as u32;
+                workload.append(group);
             }
-            if world.rng.chance(40) {
-                let group = 1 + world.rng.below(u64::from(GROUPS)) as u32;
-                world.trim(group);
+            if workload.rng.chance(40) {
+                let group = 1 + workload.rng.below(u64::from(GROUPS)) as u32;
+                workload.trim(group);
             }
-            world.turn();
-            let is_rare = world
-                .flying
-                .iter()
-                .any(|write| journal_store(write).is_none_or(holds_trim));
+            workload.turn();
+            let is_common = |it: &Effect| matches!(it, Effect::Store(store) if !holds_trim(store));
+            let is_rare = !workload.node.pending.iter().all(is_common);
             let is_due = if is_rare {
                 turn % 3 == 0
             } else {
                 turn % 41 == 0
             };
-            if is_due && !world.flying.is_empty() && world.pieces().len() <= piece_count_max {
-                explore(&world, &mut census);
+            if is_due && (1..=piece_count_max).contains(&workload.node.pieces().len()) {
+                explore(&workload, &mut census);
             }
             if census.states >= wanted {
                 break;
             }
-            while !world.flying.is_empty() && world.rng.chance(2) {
-                let at = world.rng.below(world.flying.len() as u64) as usize;
-                world.complete(at);
+            while !workload.node.pending.is_empty() && workload.rng.chance(2) {
+                let at = workload.rng.below(workload.node.pending.len() as u64) as usize;
+                workload.complete(at);
             }
-            if world.rng.chance(150) {
-                world.crash();
+            if workload.rng.chance(150) {
+                workload.crash();
             }
         }
         assert!(
-            world.acknowledged.values().sum::<u64>() > 0,
+            workload.acknowledged.values().sum::<u64>() > 0,
             "the load was real"
         );
         seed += 1;
