@@ -234,8 +234,13 @@ impl Node {
             is_held = self.hold_read_after == Some(0);
             self.hold_read_after = self.hold_read_after.and_then(|count| count.checked_sub(1));
         }
+        let read_size = self.disk.segment_read_size;
         match self.disk.perform(operation) {
-            Some(completion) if is_held => self.held_read = Some(completion),
+            Some(completion) if is_held => {
+                // The read has not completed, so it is not counted.
+                self.disk.segment_read_size = read_size;
+                self.held_read = Some(completion);
+            }
             Some(completion) => self.step(completion),
             None => {}
         }

@@ -1,8 +1,11 @@
 //! Readers of segments: what comes next is there before they ask, and only if it is right.
 
 use ringwood_core::frame::code::FetchOutcome;
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::SECTOR_SIZE;
 
-use super::bench::{Bench, record};
+use crate::support::wire::record;
+use crate::support::{Bench, File};
 
 const LOG: u32 = 1;
 /// More than is read at a time.
@@ -49,7 +52,7 @@ fn what_comes_next_is_there_before_it_is_asked_for() {
     let (mut bench, count) = cold();
     let from = reader(&mut bench);
     assert!(from > 0 && from < count);
-    bench.reads_to_hold = Some(0);
+    bench.hold_read_after = Some(0);
     let next = read(&mut bench, from);
     assert!(next > from, "the disk answers nothing");
     // What was not read yet comes to whoever has caught up, once the disk answers.
@@ -57,8 +60,8 @@ fn what_comes_next_is_there_before_it_is_asked_for() {
     let late = loop {
         let next = read(&mut bench, from);
         if next == from {
-            assert!(bench.release_read());
-            break bench.late_answer();
+            bench.release_read();
+            break bench.take_fetched();
         }
         from = next;
     };
@@ -69,39 +72,43 @@ fn what_comes_next_is_there_before_it_is_asked_for() {
 fn beside_an_append_the_disk_rests_for_as_long_as_it_reads() {
     let (mut bench, count) = cold();
     let from = reader(&mut bench);
-    bench.stick_disk(true);
+    bench.stall_journal(true);
     bench.append(LOG, count, &record(RECORD_SIZE, 0));
     bench.turns(1);
-    bench.reads_to_hold = Some(0);
+    bench.hold_read_after = Some(0);
     assert!(read(&mut bench, from) > from);
     bench.turns(6);
-    assert!(bench.release_read(), "the next piece was asked for");
-    let size = bench.read_size;
+    bench.release_read();
+    let size = bench.disk.segment_read_size;
     bench.turns(6);
-    assert_eq!(bench.read_size, size, "the append goes before");
+    assert_eq!(bench.disk.segment_read_size, size, "the append goes before");
     bench.turns(20);
-    assert!(bench.read_size > size);
+    assert!(bench.disk.segment_read_size > size);
 }
 
 #[test]
 fn beside_an_append_a_reader_who_has_just_come_reads_little() {
     let (mut bench, count) = cold_with(3_000);
-    bench.read_size = 0;
+    bench.disk.segment_read_size = 0;
     bench.fetch(LOG, 0);
-    let size_at_rest = bench.read_size;
+    let size_at_rest = bench.disk.segment_read_size;
     let (mut bench, _) = cold_with(3_000);
-    bench.stick_disk(true);
+    bench.stall_journal(true);
     bench.append(LOG, count, &record(3_000, 0));
     bench.turns(1);
-    bench.read_size = 0;
+    bench.disk.segment_read_size = 0;
     assert!(!bench.fetch(LOG, 0).is_empty());
-    assert!(bench.read_size < size_at_rest / 2, "{}", bench.read_size);
+    assert!(
+        bench.disk.segment_read_size < size_at_rest / 2,
+        "{}",
+        bench.disk.segment_read_size
+    );
 }
 
 #[test]
 fn who_reads_a_segment_through_reads_each_byte_once() {
     let (mut bench, count) = cold();
-    bench.read_size = 0;
+    bench.disk.segment_read_size = 0;
     let mut from = 0;
     while from < count {
         let next = read(&mut bench, from);
@@ -112,9 +119,9 @@ fn who_reads_a_segment_through_reads_each_byte_once() {
     // The first answers were read alone; the second segment has but begun.
     let most = size + size / 8;
     assert!(
-        (size..most).contains(&bench.read_size),
+        (size..most).contains(&bench.disk.segment_read_size),
         "{} of {size}",
-        bench.read_size
+        bench.disk.segment_read_size
     );
 }
 
@@ -145,15 +152,17 @@ fn what_was_read_amiss_is_read_again() {
         let mut from = reader(&mut bench);
         let sound = bench.segment(LOG, 0).clone();
         if is_unreadable {
-            let sectors: Vec<usize> = (0..sound.len()).step_by(4096).collect();
-            bench.spoil_reads_at(&sectors);
+            let file = File::Segment(GroupId(LOG), 0);
+            bench.disk.unreadable = (0..sound.len() / SECTOR_SIZE)
+                .map(|at| (file, at))
+                .collect();
         } else {
             bench.segment(LOG, 0).fill(1);
         }
         let next = read(&mut bench, from);
         assert!(next > from, "what was read before is sound");
         from = next;
-        bench.spoil_reads_at(&[]);
+        bench.disk.unreadable.clear();
         *bench.segment(LOG, 0) = sound;
         while from < count {
             let next = read(&mut bench, from);
@@ -168,7 +177,7 @@ fn what_was_read_amiss_is_read_again() {
 fn who_waits_for_a_piece_of_a_file_that_goes_is_told() {
     let (mut bench, count) = cold();
     let mut from = reader(&mut bench);
-    bench.reads_to_hold = Some(0);
+    bench.hold_read_after = Some(0);
     loop {
         bench.append(LOG, count, &record(10, 0));
         match read(&mut bench, from) {
@@ -176,17 +185,20 @@ fn who_waits_for_a_piece_of_a_file_that_goes_is_told() {
             next => from = next,
         }
     }
-    assert!(bench.release_read());
-    from = check(&bench.late_answer(), from);
+    bench.release_read();
+    from = check(&bench.take_fetched(), from);
     // The disk rests now for as long as that took, beside appends.
     bench.append(LOG, count + 1, &record(10, 0));
     assert_eq!(read(&mut bench, from), from);
-    let size = bench.read_size;
-    bench.trim(LOG, count);
+    let size = bench.disk.segment_read_size;
+    bench.send_trim(LOG, count);
     bench.turns(8);
     assert!(!bench.has_segment(LOG, 0));
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Trimmed.code());
-    assert_eq!(bench.read_size, size, "nothing is read for that");
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
+    assert_eq!(
+        bench.disk.segment_read_size, size,
+        "nothing is read for that"
+    );
 }
 
 #[test]
@@ -194,9 +206,9 @@ fn what_nobody_wants_any_more_is_forgotten() {
     let (mut bench, _) = cold();
     let from = reader(&mut bench);
     bench.turns(1_100);
-    bench.reads_to_hold = Some(0);
+    bench.hold_read_after = Some(0);
     assert_eq!(read(&mut bench, from), from, "the disk is asked");
-    assert!(bench.release_read());
-    let late = bench.late_answer();
+    bench.release_read();
+    let late = bench.take_fetched();
     assert!(check(&late, from) > from);
 }

@@ -2,14 +2,16 @@
 //! oldest blocks nobody else keeps: written anew from the block on that holds the log's start.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
-use ringwood_core::id::{Index, NodeId, Term};
+use ringwood_core::id::{GroupId, Index, NodeId, Term};
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::block::{Block, BlockHeader};
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::bench::{Bench, record};
 use super::rebuild::places;
+use super::restored::request_blocks;
+use crate::support::wire::record;
+use crate::support::{Bench, File};
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
@@ -27,9 +29,9 @@ impl Story {
     fn new() -> Self {
         let mut story = Self::untrimmed();
         story.start = story.header.first_offset.0 + 30;
-        story.bench.trim(LOG, story.start);
+        story.bench.send_trim(LOG, story.start);
         story.wait();
-        assert_eq!(story.bench.segment_numbers(LOG), [2, 3]);
+        assert_eq!(story.bench.segments(LOG), [2, 3]);
         story
     }
 
@@ -56,15 +58,6 @@ impl Story {
     fn first(&self) -> u64 {
         let holds = |index: &u64| self.block(*index).next_offset().0 > self.start;
         (1..).find(holds).expect("the log goes on behind it")
-    }
-
-    fn last_index(&self) -> u64 {
-        let last = self.bench.last_block(LOG);
-        Block::check(&last)
-            .expect("as it was sent")
-            .header()
-            .index
-            .0
     }
 
     /// The head of a segment that begins with this block.
@@ -97,39 +90,32 @@ impl Story {
 
     /// The peer keeps nothing before this block.
     fn trim_peer(&mut self, index: u64) {
-        self.bench.beginning = (index, self.head(index));
+        self.bench.peers.log_start = (index, self.head(index));
     }
 
     fn wait(&mut self) {
-        (0..3_000).for_each(|_| self.bench.turn());
+        self.bench.turns(3_000);
     }
 
     /// All from an offset on is read, and whoever comes while something is lost is told so.
     fn read_from(&mut self, from: u64) {
-        let (mut at, size) = (from, record(RECORD_SIZE, 0).len());
+        let mut at = from;
         for _ in 0..1_000 {
-            let bytes = self.bench.fetch(LOG, at);
-            for found in bytes.chunks(size) {
-                assert!(found == record(RECORD_SIZE, at as u8), "record {at}");
-                at += 1;
-            }
+            at = self
+                .bench
+                .read(LOG, at..self.count, |at| record(RECORD_SIZE, at as u8));
             if at >= self.count {
                 return;
             }
-            if bytes.is_empty() {
-                assert_eq!(self.bench.fetch_outcome, FetchOutcome::Damaged.code());
-                self.wait();
-            }
+            assert_eq!(self.bench.fetch_outcome(), FetchOutcome::Damaged);
+            self.wait();
         }
-        let why = self.bench.complaints();
+        let why = self.bench.alarms();
         panic!("{at} of {} records were read: {why:?}", self.count);
     }
 
     fn scrub(&mut self) {
-        let passes = self.bench.scrub();
-        while self.bench.scrub_passes() == passes {
-            self.bench.turn();
-        }
+        self.bench.scrub();
         self.wait();
     }
 
@@ -139,7 +125,7 @@ impl Story {
         self.read_from(from);
         let (found, healed) = self.bench.damage();
         assert!(found > 0 && found == healed, "{what}: {healed} of {found}");
-        assert_eq!(self.bench.complaints(), [""; 0], "{what}");
+        assert_eq!(self.bench.alarms(), [""; 0], "{what}");
         self.bench.restart();
         self.read_from(from);
         self.scrub();
@@ -236,10 +222,10 @@ fn nothing_that_is_served_is_left_out() {
     let places = places(story.bench.segment(LOG, 2));
     story.bench.segment(LOG, 2)[places[3] + 80] ^= 1;
     for (kept, head) in [(first + 1, story.head(first + 1)), (first, Vec::new())] {
-        story.bench.beginning = (kept, head);
+        story.bench.peers.log_start = (kept, head);
         story.bench.restart();
         story.scrub();
-        let alarm = story.bench.complaints().concat();
+        let alarm = story.bench.alarms().concat();
         assert!(alarm.contains("node-2 has trimmed it"), "{alarm}");
         let header = SegmentHeader::check(story.bench.segment(LOG, 2)).expect("a header");
         assert!(header.first_index.0 < first);
@@ -257,19 +243,16 @@ fn a_peer_is_told_where_a_trimmed_log_begins() {
     let own = story.bench.segment(LOG, 2).clone();
     let first = story.header.first_index.0;
     for below in [0, 1, first - 1] {
-        let answer = story
-            .bench
-            .ask_for_blocks(LOG, below, last.index.0, last.sum);
+        let answer = request_blocks(&mut story.bench, below, last.index.0, last.sum);
         let head = own[..story.header.state.copy_size()].to_vec();
         assert!(answer == (BlockOutcome::Trimmed, head), "from {below}");
     }
-    let (outcome, blocks) = story
-        .bench
-        .ask_for_blocks(LOG, first, last.index.0, last.sum);
+    let (outcome, blocks) = request_blocks(&mut story.bench, first, last.index.0, last.sum);
     assert_eq!(outcome, BlockOutcome::Found);
     assert!(blocks.starts_with(&story.bench.sent(LOG, first)));
     // Whose history is another one is told nothing.
-    let (outcome, head) = story.bench.ask_for_blocks(LOG, 0, story.last_index(), 0);
+    let end = story.bench.last_sent(LOG);
+    let (outcome, head) = request_blocks(&mut story.bench, 0, end, 0);
     assert!(head.is_empty() && outcome == BlockOutcome::Absent);
 }
 
@@ -292,16 +275,16 @@ fn neighbours_that_are_gone_are_written_anew() {
         }
         story.bench.restart();
         story.assert_mended(0, &what);
-        assert_eq!(story.bench.segment_numbers(LOG), [0, 1, 2, 3], "{what}");
+        assert_eq!(story.bench.segments(LOG), [0, 1, 2, 3], "{what}");
         // It goes on, and is trimmed as ever.
         story.count = story
             .bench
             .fill_to_segment(LOG, 4, story.count, RECORD_SIZE);
         story.read_from(0);
         let end = story.bench.end_offset(LOG);
-        story.bench.trim(LOG, end);
+        story.bench.send_trim(LOG, end);
         story.wait();
-        assert_eq!(story.bench.segment_numbers(LOG), [0; 0], "{what}");
+        assert_eq!(story.bench.segments(LOG), [0; 0], "{what}");
     }
 }
 
@@ -313,15 +296,15 @@ fn all_of_a_trimmed_log_may_be_gone() {
     story.bench.delete_segment(LOG, 2);
     story.bench.delete_segment(LOG, 3);
     // Until somebody says where it begins, nothing of it is read, and new records are taken.
-    story.bench.beginning = (first, Vec::new());
+    story.bench.peers.log_start = (first, Vec::new());
     story.bench.restart();
     story.wait();
     assert!(story.bench.fetch(LOG, story.start).is_empty());
-    assert_eq!(story.bench.fetch_outcome, FetchOutcome::Damaged.code());
+    assert_eq!(story.bench.fetch_outcome(), FetchOutcome::Damaged);
     assert!(
         story
             .bench
-            .complaints()
+            .alarms()
             .concat()
             .contains("are lost in segment 2")
     );
@@ -332,7 +315,7 @@ fn all_of_a_trimmed_log_may_be_gone() {
     story.trim_peer(first - 3);
     story.scrub();
     story.assert_mended(story.start, "all segments are lost");
-    assert_eq!(story.bench.segment_numbers(LOG), [2, 3, 4]);
+    assert_eq!(story.bench.segments(LOG), [2, 3, 4]);
 }
 
 #[test]
@@ -340,13 +323,14 @@ fn a_header_is_found_beside_what_cannot_be_read() {
     let mut story = Story::new();
     // Nothing but its own head tells where the only segment begins.
     let header = SegmentHeader::check(story.bench.segment(LOG, 3)).expect("a header");
-    story.bench.trim(LOG, header.first_offset.0);
+    story.bench.send_trim(LOG, header.first_offset.0);
     story.wait();
-    assert_eq!(story.bench.segment_numbers(LOG), [3]);
+    assert_eq!(story.bench.segments(LOG), [3]);
     let size = header.state.copy_size();
-    story.bench.word = BlockOutcome::Absent;
+    story.bench.peers.block_outcome = Some(BlockOutcome::Absent);
     for bad in [vec![0], vec![0, SECTOR_SIZE], vec![0, size + SECTOR_SIZE]] {
-        story.bench.spoil_reads_at(&bad);
+        let sector = |at: &usize| (File::Segment(GroupId(LOG), 3), at / SECTOR_SIZE);
+        story.bench.disk.unreadable = bad.iter().map(sector).collect();
         story.bench.restart();
         story.read_from(header.first_offset.0);
     }

@@ -5,8 +5,10 @@ use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::ANSWER_COUNT_MAX;
 
-use super::bench::{BULK, Bench, record};
 use super::forged::sum_of;
+use crate::support::Bench;
+use crate::support::peer::BULK;
+use crate::support::wire::record;
 
 const LOGS: [u32; 2] = [1, 2];
 const RECORD_SIZE: usize = 40_000;
@@ -17,18 +19,18 @@ const COUNT: u64 = 60;
 fn leader() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
-    bench.away = Some(NodeId(2));
+    bench.peers.offline = Some(NodeId(2));
     for at in 0..COUNT {
         for log in LOGS {
             assert!(bench.commits(log, at, &record(RECORD_SIZE, at as u8)));
         }
     }
     bench.turns(400);
-    bench.reads_to_hold = Some(0);
-    bench.read_size = 0;
-    bench.away = None;
+    bench.hold_read_after = Some(0);
+    bench.disk.segment_read_size = 0;
+    bench.peers.offline = None;
     bench.turns(60);
-    assert_eq!(bench.reads_to_hold, None, "a read is under way");
+    assert_eq!(bench.hold_read_after, None, "a read is under way");
     bench
 }
 
@@ -41,13 +43,16 @@ fn one_chunk_is_read_at_a_time_and_appends_go_on() {
         }
     }
     // What is new waits behind what the peer lacks; and for the other log nothing is read.
-    assert_eq!((bench.read_size, bench.chunks.len()), (0, 0));
-    assert!(bench.release_read());
+    assert_eq!(
+        (bench.disk.segment_read_size, bench.peers.chunks.len()),
+        (0, 0)
+    );
+    bench.release_read();
     bench.turns(400);
     for log in LOGS {
         assert_eq!(bench.matched(log), COUNT + 21);
     }
-    assert!(bench.chunks.len() > 2);
+    assert!(bench.peers.chunks.len() > 2);
 }
 
 #[test]
@@ -65,17 +70,15 @@ fn who_asks_too_much_is_told_that_the_node_is_busy() {
             sum,
             ..BlockRequest::default()
         };
-        bench.say(BULK, &request, &[]);
+        bench.send(BULK, &request, &[]);
     }
     bench.turns(60);
-    let busy = [BlockOutcome::Busy; 9];
-    assert_eq!(bench.given, busy, "the others wait");
-    assert!(bench.release_read());
+    let outcomes = |bench: &Bench| Vec::from_iter(bench.peers.block_replies.iter().map(|it| it.0));
+    assert_eq!(outcomes(&bench), [BlockOutcome::Busy; 9], "the others wait");
+    bench.release_read();
     bench.turns(60);
-    assert_eq!(bench.given.len() as u64, count);
-    assert!(
-        bench.given[9..]
-            .iter()
-            .all(|outcome| *outcome == BlockOutcome::Found)
+    assert_eq!(
+        outcomes(&bench)[9..],
+        [BlockOutcome::Found; ANSWER_COUNT_MAX]
     );
 }

@@ -12,8 +12,9 @@ use ringwood_core::log::builder::{BlockBuilder, BlockStart};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 
-use super::bench::{Bench, SHAPE, record};
 use super::rebuild::{LOG, places};
+use crate::support::wire::record;
+use crate::support::{Bench, SHAPE};
 
 const RECORD_SIZE: usize = 30_000;
 
@@ -133,12 +134,6 @@ impl Story {
         refused_count
     }
 
-    fn turns(&mut self, count: usize) {
-        for _ in 0..count {
-            self.bench.turn();
-        }
-    }
-
     /// Segment 0 has the blocks that it had.
     fn assert_healed(&mut self) {
         let blocks = |file: &[u8]| -> Vec<Vec<u8>> {
@@ -152,7 +147,7 @@ impl Story {
         assert_eq!(file.len(), self.sound.len());
         assert!(blocks(&file) == blocks(&self.sound), "byte for byte");
         assert_eq!(self.refused_count(), 0);
-        assert_eq!(self.bench.complaints(), [""; 0]);
+        assert_eq!(self.bench.alarms(), [""; 0]);
     }
 }
 
@@ -183,17 +178,17 @@ fn a_record_that_looks_like_a_later_block_is_not_believed() {
                 record_with(&fake, RECORD_SIZE)
             });
             story.spoil(index);
-            story.bench.word = word;
+            story.bench.peers.block_outcome = Some(word);
             for _ in 0..3 {
                 story.refused_count();
-                story.turns(2_000);
+                story.bench.turns(2_000);
             }
             if word == BlockOutcome::Absent {
                 assert_eq!(story.refused_count(), 1, "all but the spoilt block");
-                assert_eq!(story.bench.complaints().len(), 1);
-                story.bench.word = BlockOutcome::Found;
-                story.bench.scrub();
-                story.turns(60_000);
+                assert_eq!(story.bench.alarms().len(), 1);
+                story.bench.peers.block_outcome = None;
+                story.bench.start_scrub();
+                story.bench.turns(60_000);
             }
             story.assert_healed();
         }
@@ -216,7 +211,7 @@ fn blocks_that_go_on_from_a_forged_one_do_not_prove_it() {
     story.spoil(6);
     for _ in 0..3 {
         story.refused_count();
-        story.turns(2_000);
+        story.bench.turns(2_000);
     }
     story.assert_healed();
 }
@@ -230,13 +225,13 @@ fn a_record_that_looks_like_the_last_block_is_not_believed() {
         record_with(&fake, RECORD_SIZE)
     });
     story.spoil(last);
-    story.bench.word = BlockOutcome::Absent;
+    story.bench.peers.block_outcome = Some(BlockOutcome::Absent);
     story.refused_count();
-    story.turns(2_000);
+    story.bench.turns(2_000);
     assert_eq!(story.refused_count(), 1);
-    story.bench.word = BlockOutcome::Found;
-    story.bench.scrub();
-    story.turns(60_000);
+    story.bench.peers.block_outcome = None;
+    story.bench.start_scrub();
+    story.bench.turns(60_000);
     story.assert_healed();
 }
 
@@ -247,13 +242,16 @@ fn large() -> Bench {
         run_size: 5 << 18,
         ..SHAPE.ring
     };
-    Bench::with_shape(Shape {
-        ring,
-        arena_size: 8 << 20,
-        segment_size_max: 8 << 20,
-        segment_read_size: Shape::STANDARD.segment_read_size,
-        ..SHAPE
-    })
+    Bench::with_logs(
+        2,
+        Shape {
+            ring,
+            arena_size: 8 << 20,
+            segment_size_max: 8 << 20,
+            segment_read_size: Shape::STANDARD.segment_read_size,
+            ..SHAPE
+        },
+    )
 }
 
 #[test]

@@ -4,25 +4,24 @@ use ringwood_core::frame::client::{Append, AppendReply};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::limits::PRODUCER_COUNT_MAX;
 
-use super::bench::{Bench, CLIENT, record};
+use crate::support::Bench;
+use crate::support::wire::record;
 
 #[test]
 fn a_retry_of_a_producer_that_was_forgotten_meanwhile_is_refused() {
     let mut bench = Bench::new();
     let once = record(50, 1);
-    let first = bench.append_by(1_000, 1, 0, &once);
-    bench.turns(4);
-    assert_eq!(bench.replies[&first].outcome, Outcome::Committed.code());
+    let first = bench.send_append(1, (1_000, 0), 0, &once);
+    assert_eq!(bench.reply(first).outcome, Outcome::Committed.code());
     for producer in 0..PRODUCER_COUNT_MAX as u64 {
-        bench.append_by(producer, 1, 0, &record(50, 2));
+        bench.send_append(1, (producer, 0), 0, &record(50, 2));
         bench.turns(4);
     }
     let end = bench.end_offset(1);
     assert_eq!(end, 1 + PRODUCER_COUNT_MAX as u64);
     for _ in 0..2 {
-        let retry = bench.append_by(1_000, 1, 0, &once);
-        bench.turns(4);
-        let reply = bench.replies[&retry];
+        let retry = bench.send_append(1, (1_000, 0), 0, &once);
+        let reply = bench.reply(retry);
         assert_eq!(reply.outcome, Outcome::NotCommitted.code());
         assert_eq!(reply.reason, NotCommittedReason::Forgotten.code());
         assert_eq!(reply.offset, end, "whatever comes now stands from here on");
@@ -34,8 +33,8 @@ fn a_retry_of_a_producer_that_was_forgotten_meanwhile_is_refused() {
 
 /// Asks for a producer's first append, of which no try stands below `offset_min`.
 fn begin(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendReply {
-    let append = Append {
-        request: (1 << 40) + bench.replies.len() as u64,
+    let append = |request| Append {
+        request,
         producer,
         sequence: 0,
         offset_min,
@@ -43,9 +42,8 @@ fn begin(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendReply {
         record_count: 1,
         epoch: 0,
     };
-    bench.say(CLIENT, &append, &record(50, 1));
-    bench.turns(4);
-    bench.replies[&append.request]
+    let request = bench.request(append, &record(50, 1));
+    bench.reply(request)
 }
 
 /// However many write while a client hears of it: who comes back with what it was told gets in.

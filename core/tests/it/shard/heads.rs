@@ -4,8 +4,8 @@
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::SegmentHeader;
 
-use super::bench::Bench;
 use super::rebuild::{LOG, cold, places, read_all};
+use crate::support::Bench;
 
 /// What a disk does to a file while its node is down. None leaves no file.
 type Loss = fn(Vec<u8>) -> Option<Vec<u8>>;
@@ -64,7 +64,7 @@ fn a_segment_without_its_beginning_is_written_anew() {
             bench.turns(2_000);
             let what = format!("segment {number} has lost {name}");
             assert_eq!(bench.damage(), (1, 1), "{what}");
-            assert_eq!(bench.complaints(), [""; 0], "{what}");
+            assert_eq!(bench.alarms(), [""; 0], "{what}");
             let file = bench.segment(LOG, number).clone();
             assert_eq!(file.len(), whole.len(), "{what}");
             assert_eq!(places(&file).len(), places(&whole).len(), "{what}");
@@ -90,10 +90,7 @@ fn a_segment_without_its_beginning_is_written_anew() {
             );
             // It is sound from now on, after a start and for a scrub.
             bench.restart();
-            let passes = bench.scrub();
-            while bench.scrub_passes() == passes {
-                bench.turn();
-            }
+            bench.scrub();
             read_all(&mut bench, count);
             assert_eq!(bench.damage(), (0, 0), "{what}");
         }
@@ -128,7 +125,7 @@ fn the_head_of_another_segment_in_a_segments_place_is_damage_and_mended() {
                     .count(),
                 1
             );
-            assert_eq!((bench.damage(), bench.complaints()), ((1, 1), vec![]));
+            assert_eq!((bench.damage(), bench.alarms()), ((1, 1), vec![]));
             let file = bench.segment(LOG, number).clone();
             let is = SegmentHeader::check(&file).expect("a header");
             let was = SegmentHeader::check(&whole).expect("a header");
@@ -152,10 +149,7 @@ fn the_second_copy_of_a_head_is_looked_after() {
     ] {
         bench.segment(LOG, 1)[at] ^= 0x20;
         let (before, _) = bench.damage();
-        let passes = bench.scrub();
-        while bench.scrub_passes() == passes {
-            bench.turn();
-        }
+        bench.scrub();
         bench.turns(1_000);
         assert_eq!(bench.damage(), (before + 1, before + 1), "byte {at}");
         let size = head.head_size as usize;

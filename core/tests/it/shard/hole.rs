@@ -2,7 +2,9 @@
 
 use ringwood_core::frame::code::FetchOutcome;
 
-use super::bench::{Bench, record};
+use super::rebuild::places;
+use crate::support::Bench;
+use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
@@ -12,19 +14,10 @@ fn zeros_for_the_last_block_of_a_segment_are_damage() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.restart();
-    bench.lose_last_block(LOG, 0);
-    let mut from = 0;
-    loop {
-        let bytes = bench.fetch(LOG, from);
-        let one = record(RECORD_SIZE, 0).len();
-        for found in bytes.chunks(one) {
-            assert!(found == record(RECORD_SIZE, from as u8), "record {from}");
-            from += 1;
-        }
-        if bytes.is_empty() {
-            break;
-        }
-    }
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Damaged.code());
+    let file = bench.segment(LOG, 0);
+    let last = *places(file).last().expect("the segment has blocks");
+    file[last..].fill(0);
+    let from = bench.read(LOG, 0..u64::MAX, |at| record(RECORD_SIZE, at as u8));
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
     assert!(from > 0 && from < count, "{from} of {count} were read");
 }

@@ -1,44 +1,47 @@
-//! A leader whose log is all in its journal, and what a client reads of it: what tests of damage to
-//! the journal begin with. Damages nothing itself.
+//! A fixture for tests of journal corruption: a leader whose whole log is in its journal.
 
-use super::bench::{Bench, record};
+use crate::support::Bench;
+use crate::support::wire::record;
 
 pub(super) const LOG: u32 = 1;
-const RECORD_SIZE: usize = 5_000;
-/// Records of the log.
+/// Number of records in the log.
 pub(super) const COUNT: u64 = 6;
 
-/// The byte that a record is full of: by it `flip_in_journal` finds the record.
+/// The byte that fills the record at offset `at`, by which `corrupt` finds it.
 pub(super) fn fill(at: u64) -> u8 {
     0xA0 + at as u8
 }
 
-pub(super) fn whole(at: u64) -> Vec<u8> {
-    record(RECORD_SIZE, fill(at))
+pub(super) fn record_at(at: u64) -> Vec<u8> {
+    record(5_000, fill(at))
 }
 
-/// A leader whose records are all in its journal, each in a run of its own.
+/// Each record is in a journal write of its own.
 pub(super) fn leader() -> Bench {
     let mut bench = Bench::new();
     for at in 0..COUNT {
-        assert!(bench.commits(LOG, at, &whole(at)));
+        assert!(bench.commits(LOG, at, &record_at(at)));
     }
-    assert!(!bench.has_segment(LOG, 0), "all is in the journal");
+    assert!(!bench.has_segment(LOG, 0), "the log has left the journal");
     bench
 }
 
-/// Reads the log from `from` on, until its end or a refusal; says how far.
+/// Reads until the log's end or a refusal, and returns the offset reached.
 pub(super) fn read_on(bench: &mut Bench, from: u64) -> u64 {
-    let mut at = from;
-    while at < COUNT {
-        let bytes = bench.fetch(LOG, at);
-        if bytes.is_empty() {
-            break;
-        }
-        for found in bytes.chunks(whole(0).len()) {
-            assert!(found == whole(at), "record {at} is another");
-            at += 1;
+    bench.read(LOG, from..COUNT, record_at)
+}
+
+/// Flips a bit in each of the journal's copies of the record at `offset`, and returns their number.
+pub(super) fn corrupt(bench: &mut Bench, offset: u64) -> usize {
+    let (fill, mut count) = (fill(offset), 0);
+    for file in bench.disk.journal_mut() {
+        let mut at = 0;
+        while let Some(next) = file[at..].windows(32).position(|piece| piece == [fill; 32]) {
+            file[at + next] ^= 1;
+            count += 1;
+            let rest = file[at + next + 1..].iter();
+            at += next + 1 + rest.take_while(|byte| **byte == fill).count();
         }
     }
-    at
+    count
 }

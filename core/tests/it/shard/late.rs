@@ -1,13 +1,14 @@
 //! A loop that comes late finds questions and heartbeats waiting side by side.
 
+use ringwood_core::frame::Lane;
 use ringwood_core::frame::peer::{Beat, Heartbeat, VoteRequest};
-use ringwood_core::id::{ConnectionId, Nanos};
+use ringwood_core::id::Nanos;
 
-use super::bench::{Bench, PEER};
+use crate::support::Bench;
+use crate::support::peer::{PEER, THIRD, TIMEOUT};
 
 const GROUP: u32 = 1;
 const TERM: u64 = 1_000;
-const THIRD: ConnectionId = ConnectionId(3);
 
 fn heartbeat(round: u64) -> Heartbeat {
     let beat = Beat {
@@ -19,7 +20,7 @@ fn heartbeat(round: u64) -> Heartbeat {
     };
     Heartbeat {
         sent_at: round,
-        timeout: Nanos::from_millis(30).0,
+        timeout: TIMEOUT.0,
         beats: vec![beat],
         ..Heartbeat::default()
     }
@@ -40,21 +41,21 @@ fn question() -> VoteRequest {
 /// Answers given while the leader's heartbeats come, or do not.
 fn grants(is_leader_there: bool) -> u64 {
     let mut bench = Bench::new();
-    bench.is_alone = true;
-    bench.greet(THIRD, 3);
+    bench.peers.are_silent = true;
+    bench.connect(THIRD, 3, Lane::Control);
     for round in 1..20 {
-        bench.say(PEER, &heartbeat(round), &[]);
+        bench.send(PEER, &heartbeat(round), &[]);
         bench.turn();
     }
-    let granted = bench.votes_granted;
-    bench.freeze(Nanos::from_millis(1_000));
+    let granted = bench.peers.votes_granted;
+    bench.now = bench.now.after(Nanos::from_millis(1_000));
     // The question came first, by chance: links have no order among each other.
-    bench.say(THIRD, &question(), &[]);
+    bench.send(THIRD, &question(), &[]);
     if is_leader_there {
-        bench.say(PEER, &heartbeat(20), &[]);
+        bench.send(PEER, &heartbeat(20), &[]);
     }
     bench.turns(3);
-    bench.votes_granted - granted
+    bench.peers.votes_granted - granted
 }
 
 #[test]

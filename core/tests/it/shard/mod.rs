@@ -3,7 +3,6 @@
 mod agree;
 mod ahead;
 mod beginning;
-mod bench;
 mod chunked;
 mod cut;
 mod fenced;

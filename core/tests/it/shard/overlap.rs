@@ -3,32 +3,33 @@
 
 use ringwood_core::shard::Shape;
 
-use super::bench::{Bench, SHAPE, record};
+use crate::support::wire::record;
+use crate::support::{Bench, SHAPE};
 
 const LOG: u32 = 1;
 
 /// Appends while nothing becomes durable: how many journal writes are under way then, and how many of the
 /// blocks a follower got; and that all is acknowledged once the disk goes on.
-fn while_stuck(shape: Shape) -> (usize, usize) {
-    let mut bench = Bench::with_shape(shape);
+fn while_stuck(shape: Shape) -> (usize, u64) {
+    let mut bench = Bench::with_logs(2, shape);
     bench.append(LOG, 0, &record(100, 1));
     bench.turns(100);
-    let before = bench.sent_count(LOG);
-    bench.stick_disk(true);
+    let before = bench.last_sent(LOG);
+    bench.stall_journal(true);
     let requests = [1, 2, 3].map(|sequence| {
         let request = bench.append(LOG, sequence, &record(100, 2));
         bench.turns(2);
         request
     });
-    let seen = (bench.stuck_count(), bench.sent_count(LOG) - before);
-    bench.stick_disk(false);
+    let seen = (bench.pending.len(), bench.last_sent(LOG) - before);
+    bench.stall_journal(false);
     bench.turns(100);
     assert!(
         requests
             .iter()
-            .all(|request| bench.replies.contains_key(request))
+            .all(|request| bench.client.appends.contains_key(request))
     );
-    assert_eq!(bench.sent_count(LOG) - before, 3, "each is sent");
+    assert_eq!(bench.last_sent(LOG) - before, 3, "each is sent");
     seen
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ringwood_core::frame::code::BlockOutcome;
-use ringwood_core::frame::peer::{
-    AppendEntries, Beat, BlockReply, BlockRequest, Heartbeat, Referral,
-};
+use ringwood_core::frame::peer::{AppendEntries, BlockReply, BlockRequest, Referral};
 use ringwood_core::id::NodeId;
 
-use super::bench::{BULK, Bench, THIRD, THIRD_BULK, record};
 use super::forged::sum_of;
+use crate::support::Bench;
+use crate::support::peer::{BULK, THIRD, THIRD_BULK, beat, heartbeat};
+use crate::support::wire::record;
 
 pub(super) const LOG: u32 = 1;
 const RECORD_SIZE: usize = 20_000;
@@ -26,14 +26,14 @@ fn history(fill: u8) -> BTreeMap<(u32, u64), Bytes> {
     for at in 0..COUNT {
         assert!(bench.commits(LOG, at, &record(RECORD_SIZE, fill + at as u8)));
     }
-    bench.blocks
+    bench.peers.blocks
 }
 
 /// A node that follows the second, whose log it shares through the no-op; the third has all blocks.
 pub(super) fn follower() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
-    bench.blocks = history(1);
+    bench.peers.blocks = history(1);
     follow(&mut bench);
     bench
 }
@@ -49,12 +49,12 @@ fn send_behind_first(bench: &mut Bench, blocks: &[Bytes]) {
         count: blocks.len() as u32,
         skip: 0,
     };
-    bench.say(BULK, &body, &blocks.concat());
+    bench.send(BULK, &body, &blocks.concat());
 }
 
 /// The second node shows that it leads, and where the logs match.
 fn follow(bench: &mut Bench) {
-    bench.say_beat(TERM, LOG, 1);
+    bench.send_heartbeat(TERM, LOG, 1);
     send_behind_first(bench, &[]);
     bench.turns(4);
 }
@@ -66,29 +66,29 @@ fn referral(bench: &Bench) -> Referral {
         last: LAST,
         source: 3,
         group: LOG,
-        sum: sum_of(&bench.blocks[&(LOG, LAST)]),
+        sum: sum_of(&bench.peers.blocks[&(LOG, LAST)]),
     }
 }
 
 /// Goes on for a while under a leader that lives.
 pub(super) fn turns(bench: &mut Bench, count: usize) {
     for _ in 0..count {
-        bench.say_beat(TERM, LOG, 1);
+        bench.send_heartbeat(TERM, LOG, 1);
         bench.turns(10);
     }
 }
 
 pub(super) fn has(bench: &Bench) -> u64 {
-    bench.acked.get(&LOG).copied().unwrap_or_default()
+    bench.peers.acked.get(&LOG).copied().unwrap_or_default()
 }
 
 /// The answer that the third node is to give by itself: it is asked, and says nothing.
 pub(super) fn asked(bench: &mut Bench) -> BlockRequest {
-    bench.is_source_mute = true;
+    bench.peers.ignore_block_requests = true;
     let body = referral(bench);
-    bench.say(BULK, &body, &[]);
+    bench.send(BULK, &body, &[]);
     bench.turns(2);
-    let (node, request) = *bench.asked.last().expect("it was asked");
+    let (node, request) = *bench.peers.block_requests.last().expect("it was asked");
     assert_eq!(node, NodeId(3));
     request
 }
@@ -102,7 +102,7 @@ pub(super) fn reply(bench: &mut Bench, request: &BlockRequest, blocks: &[Bytes])
         skip: 0,
         outcome: BlockOutcome::Found.code(),
     };
-    bench.say(THIRD_BULK, &body, &blocks.concat());
+    bench.send(THIRD_BULK, &body, &blocks.concat());
     bench.turns(3);
 }
 
@@ -110,36 +110,37 @@ pub(super) fn reply(bench: &mut Bench, request: &BlockRequest, blocks: &[Bytes])
 fn what_another_replica_gives_is_acknowledged_to_the_leader() {
     let mut bench = follower();
     let body = referral(&bench);
-    bench.say(BULK, &body, &[]);
+    bench.send(BULK, &body, &[]);
     turns(&mut bench, 10);
     assert_eq!(has(&bench), LAST);
-    assert!(bench.referrals_ended.is_empty());
+    assert!(bench.peers.referral_ends.is_empty());
     // Each block was asked for once, from one node, each chunk behind the one before.
     let firsts: Vec<u64> = bench
-        .asked
+        .peers
+        .block_requests
         .iter()
         .map(|(_, request)| request.first)
         .collect();
     assert_eq!(firsts, [2, 6, 10], "four blocks to a chunk");
-    for (node, request) in &bench.asked {
+    for (node, request) in &bench.peers.block_requests {
         assert_eq!(*node, NodeId(3));
         assert_eq!((request.last, request.sum), (LAST, body.sum));
     }
     // Told again, late or twice, it has them.
-    bench.say(BULK, &body, &[]);
+    bench.send(BULK, &body, &[]);
     turns(&mut bench, 2);
-    assert_eq!(bench.asked.len(), 3);
+    assert_eq!(bench.peers.block_requests.len(), 3);
 }
 
 #[test]
 fn the_next_chunk_waits_for_the_disk() {
     let mut bench = follower();
-    bench.stick_disk(true);
+    bench.stall_journal(true);
     let body = referral(&bench);
-    bench.say(BULK, &body, &[]);
+    bench.send(BULK, &body, &[]);
     turns(&mut bench, 4);
-    assert_eq!(bench.asked.len(), 1);
-    bench.stick_disk(false);
+    assert_eq!(bench.peers.block_requests.len(), 1);
+    bench.stall_journal(false);
     turns(&mut bench, 4);
     assert_eq!(has(&bench), LAST);
 }
@@ -152,15 +153,25 @@ fn what_is_here_is_not_asked_for_again() {
     let first: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &first);
     assert_eq!(has(&bench), 5);
-    assert_eq!(bench.asked.last().expect("the next chunk").1.first, 6);
+    assert_eq!(
+        bench
+            .peers
+            .block_requests
+            .last()
+            .expect("the next chunk")
+            .1
+            .first,
+        6
+    );
     // Nobody answers that. The leader refers it anew, by what it knows; the follower knows more.
-    bench.is_source_mute = false;
+    bench.peers.ignore_block_requests = false;
     let body = referral(&bench);
-    bench.say(BULK, &body, &[]);
+    bench.send(BULK, &body, &[]);
     turns(&mut bench, 6);
     assert_eq!(has(&bench), LAST);
     let firsts: Vec<u64> = bench
-        .asked
+        .peers
+        .block_requests
         .iter()
         .map(|(_, request)| request.first)
         .collect();
@@ -181,12 +192,12 @@ fn a_source_without_the_blocks_is_told_of() {
     ];
     for word in words {
         let mut bench = follower();
-        bench.word = word;
+        bench.peers.block_outcome = Some(word);
         let body = referral(&bench);
-        bench.say(BULK, &body, &[]);
+        bench.send(BULK, &body, &[]);
         bench.turns(4);
-        let [end] = bench.referrals_ended[..] else {
-            panic!("told once: {:?}", bench.referrals_ended)
+        let [end] = bench.peers.referral_ends[..] else {
+            panic!("told once: {:?}", bench.peers.referral_ends)
         };
         assert_eq!((end.term, end.source, end.group), (TERM, 3, LOG));
         assert_eq!(has(&bench), 1);
@@ -198,11 +209,11 @@ fn a_silent_source_is_told_of_after_a_second() {
     let mut bench = follower();
     asked(&mut bench);
     turns(&mut bench, 98);
-    assert!(bench.referrals_ended.is_empty());
+    assert!(bench.peers.referral_ends.is_empty());
     turns(&mut bench, 4);
-    assert_eq!(bench.referrals_ended.len(), 1);
+    assert_eq!(bench.peers.referral_ends.len(), 1);
     // Its answer comes too late.
-    let (_, request) = bench.asked[0];
+    let (_, request) = bench.peers.block_requests[0];
     let late: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &late);
     assert_eq!(has(&bench), 1);
@@ -239,7 +250,7 @@ fn blocks_that_are_not_the_leaders_are_refused() {
         let request = asked(&mut bench);
         reply(&mut bench, &request, &given);
         assert_eq!(has(&bench), 1, "{name}: nothing is taken");
-        assert_eq!(bench.referrals_ended.len(), 1, "{name}");
+        assert_eq!(bench.peers.referral_ends.len(), 1, "{name}");
         // The leader's own are.
         let blocks = at(&own, 2..=5);
         send_behind_first(&mut bench, &blocks);
@@ -261,9 +272,9 @@ fn an_answer_counts_from_whom_was_asked_under_its_number() {
         skip: 0,
         outcome: BlockOutcome::Found.code(),
     };
-    bench.say(BULK, &right, &blocks.concat());
+    bench.send(BULK, &right, &blocks.concat());
     for number in [0, request.number + 1, u64::MAX] {
-        bench.say(
+        bench.send(
             THIRD_BULK,
             &BlockReply { number, ..right },
             &blocks.concat(),
@@ -271,8 +282,8 @@ fn an_answer_counts_from_whom_was_asked_under_its_number() {
     }
     bench.turns(3);
     assert_eq!(has(&bench), 1);
-    bench.say(THIRD_BULK, &right, &blocks.concat());
-    bench.say(THIRD_BULK, &right, &blocks.concat());
+    bench.send(THIRD_BULK, &right, &blocks.concat());
+    bench.send(THIRD_BULK, &right, &blocks.concat());
     bench.turns(3);
     assert_eq!(has(&bench), 5);
 }
@@ -308,22 +319,29 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
     ];
     for body in nothing {
         let mut bench = follower();
-        bench.say(BULK, &body, &[]);
+        bench.send(BULK, &body, &[]);
         turns(&mut bench, 3);
         assert_eq!(
-            (bench.asked.len(), bench.referrals_ended.len()),
+            (
+                bench.peers.block_requests.len(),
+                bench.peers.referral_ends.len()
+            ),
             (0, 0),
             "{body:?}"
         );
         assert_eq!(has(&bench), 1);
     }
     let mut bench = follower();
-    bench.say(THIRD_BULK, &good, &[]);
+    bench.send(THIRD_BULK, &good, &[]);
     turns(&mut bench, 3);
-    assert_eq!(bench.asked.len(), 0, "the third does not lead");
+    assert_eq!(
+        bench.peers.block_requests.len(),
+        0,
+        "the third does not lead"
+    );
     // What it follows is not here, so the leader is to find out where the logs part.
-    bench.say(BULK, &Referral { first: 3, ..good }, &[]);
-    bench.say(
+    bench.send(BULK, &Referral { first: 3, ..good }, &[]);
+    bench.send(
         BULK,
         &Referral {
             first: u64::MAX,
@@ -333,9 +351,15 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
         &[],
     );
     turns(&mut bench, 3);
-    assert_eq!((bench.asked.len(), bench.referrals_ended.len()), (0, 2));
+    assert_eq!(
+        (
+            bench.peers.block_requests.len(),
+            bench.peers.referral_ends.len()
+        ),
+        (0, 2)
+    );
     // More than anybody has, by a sum that is nobody's: what comes is the leader's log all the same.
-    bench.say(
+    bench.send(
         BULK,
         &Referral {
             last: u64::MAX,
@@ -345,7 +369,7 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
         &[],
     );
     bench.turns(2);
-    assert_eq!(bench.asked.len(), 1);
+    assert_eq!(bench.peers.block_requests.len(), 1);
 }
 
 /// Lanes race: the leader would wait two seconds for somebody who has not heard yet that it leads.
@@ -356,54 +380,48 @@ fn a_referral_that_overtakes_its_leaders_word_is_ended() {
         term: TERM + 1,
         ..referral(&bench)
     };
-    bench.say(BULK, &early, &[]);
+    bench.send(BULK, &early, &[]);
     bench.turns(1);
-    assert_eq!((bench.asked.len(), bench.referrals_ended.len()), (0, 1));
-    assert_eq!(bench.referrals_ended[0].term, TERM + 1);
+    assert_eq!(
+        (
+            bench.peers.block_requests.len(),
+            bench.peers.referral_ends.len()
+        ),
+        (0, 1)
+    );
+    assert_eq!(bench.peers.referral_ends[0].term, TERM + 1);
 }
 
 #[test]
 fn another_leaders_word_ends_it() {
     let mut bench = follower();
     let request = asked(&mut bench);
-    let beat = Beat {
-        term: TERM + 1,
-        commit: 1,
-        durable: 1,
-        round: 0,
-        group: LOG,
-    };
-    let heartbeat = Heartbeat {
-        timeout: 30_000_000,
-        beats: vec![beat],
-        ..Heartbeat::default()
-    };
-    bench.say(THIRD, &heartbeat, &[]);
+    bench.send(THIRD, &heartbeat(vec![beat(LOG, TERM + 1, 1)]), &[]);
     bench.turns(3);
     let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &blocks);
     assert_eq!(has(&bench), 1, "the new leader says what is here");
-    assert!(bench.referrals_ended.is_empty());
+    assert!(bench.peers.referral_ends.is_empty());
 }
 
 #[test]
 fn blocks_from_elsewhere_do_not_keep_a_silent_leader_in_office() {
     let mut bench = follower();
-    let before = bench.candidacies;
+    let before = bench.peers.vote_requests;
     let request = asked(&mut bench);
-    bench.away = Some(NodeId(2));
+    bench.peers.offline = Some(NodeId(2));
     let mut next = request;
     for at in 2..LAST {
         let block = [bench.sent(LOG, at)];
         reply(&mut bench, &next, &block);
         bench.turns(40);
-        match bench.asked.last() {
+        match bench.peers.block_requests.last() {
             Some((_, request)) if request.number != next.number => next = *request,
             _ => break,
         }
     }
     assert!(
-        bench.candidacies > before,
+        bench.peers.vote_requests > before,
         "it stands for election meanwhile"
     );
 }
@@ -416,5 +434,11 @@ fn the_leaders_own_blocks_take_over() {
     send_behind_first(&mut bench, &blocks);
     turns(&mut bench, 120);
     assert_eq!(has(&bench), 5);
-    assert_eq!((bench.asked.len(), bench.referrals_ended.len()), (1, 0));
+    assert_eq!(
+        (
+            bench.peers.block_requests.len(),
+            bench.peers.referral_ends.len()
+        ),
+        (1, 0)
+    );
 }

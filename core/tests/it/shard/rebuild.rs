@@ -2,11 +2,13 @@
 //! sound in them and what a peer gives, and take the old ones' place.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome};
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::block::blocks;
-use ringwood_core::shard::Shortage;
+use ringwood_core::shard::{Effect, Shortage};
 
-use super::bench::{Bench, record};
+use crate::support::wire::record;
+use crate::support::{Bench, File};
 
 pub(super) const LOG: u32 = 1;
 const RECORD_SIZE: usize = 30_000;
@@ -26,18 +28,7 @@ pub(super) fn cold() -> (Bench, u64) {
 
 /// Reads records from `from` on, up to the end or a refusal, and says up to where.
 pub(super) fn read_on(bench: &mut Bench, from: u64, count: u64) -> u64 {
-    let mut at = from;
-    while at < count {
-        let bytes = bench.fetch(LOG, at);
-        if bytes.is_empty() {
-            break;
-        }
-        for found in bytes.chunks(record(RECORD_SIZE, 0).len()) {
-            assert!(found == record(RECORD_SIZE, at as u8), "record {at}");
-            at += 1;
-        }
-    }
-    at
+    bench.read(LOG, from..count, |at| record(RECORD_SIZE, at as u8))
 }
 
 /// Reads all, as a client does that comes again when it is told that blocks are damaged.
@@ -48,7 +39,7 @@ pub(super) fn read_all(bench: &mut Bench, count: u64) {
         if at == count {
             return;
         }
-        assert_eq!(bench.fetch_outcome, FetchOutcome::Damaged.code());
+        assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
         bench.turns(100);
     }
     panic!("{at} of {count} records were read");
@@ -125,23 +116,23 @@ fn a_spoilt_segment_is_written_anew_with_what_a_peer_has() {
                 sound.len(),
                 "{name}: all blocks are there"
             );
-            assert_eq!(bench.complaints(), [""; 0], "{name}");
+            assert_eq!(bench.alarms(), [""; 0], "{name}");
             assert_eq!(bench.notices.len(), 2, "{name}: {:?}", bench.notices);
             assert!(bench.notices[1].contains("was rebuilt with"), "{name}");
-            let asked = bench.ask_count;
+            let asked = bench.peers.block_requests.len();
             bench.restart();
             assert_eq!(
                 read_on(&mut bench, 0, count),
                 count,
                 "{name}: after a restart"
             );
-            assert_eq!(bench.ask_count, asked, "{name}: once and for all");
+            assert_eq!(
+                bench.peers.block_requests.len(),
+                asked,
+                "{name}: once and for all"
+            );
             // What grows goes on growing.
-            let mut sequence = count;
-            while !bench.has_segment(LOG, 2) {
-                sequence +=
-                    u64::from(bench.commits(LOG, sequence, &record(RECORD_SIZE, sequence as u8)));
-            }
+            let sequence = bench.fill_to_segment(LOG, 2, count, RECORD_SIZE);
             read_all(&mut bench, sequence);
         }
     }
@@ -161,67 +152,79 @@ fn a_full_disk_puts_a_mend_off() {
     let (mut bench, count) = cold();
     let sound = places(bench.segment(LOG, 0));
     bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
-    bench.short_of = Some(Shortage::Space);
+    bench.disk.shortage = Some(Shortage::Space);
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(60_000);
     assert_eq!(read_on(&mut bench, read, count), read, "not mended yet");
-    let complaints = bench.complaints();
+    let complaints = bench.alarms();
     assert!(complaints[0].ends_with("cannot be rebuilt: the disk is full"));
     // At 0, 5, 15 and 35 s; and nothing of it stays where room is short.
-    assert_eq!((bench.mend_count, bench.mended_size()), (4, 0));
-    bench.short_of = None;
+    assert_eq!(
+        (bench.disk.rebuild_count, bench.disk.replacement.len()),
+        (4, 0)
+    );
+    bench.disk.shortage = None;
     bench.turns(40_000);
     assert_eq!(read_on(&mut bench, 0, count), count);
-    assert_eq!((bench.mend_count, bench.mended_size()), (5, 0));
+    assert_eq!(
+        (bench.disk.rebuild_count, bench.disk.replacement.len()),
+        (5, 0)
+    );
 }
 
 #[test]
 fn nothing_is_written_before_all_of_it_is_there() {
     let (mut bench, count) = cold();
-    bench.word = BlockOutcome::Absent;
+    bench.peers.block_outcome = Some(BlockOutcome::Absent);
     let sound = places(bench.segment(LOG, 0));
     bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
     assert!(read_on(&mut bench, 0, count) < count);
-    let before = bench.read_size;
+    let before = bench.disk.segment_read_size;
     bench.turns(60_000);
-    assert_eq!((bench.mend_count, bench.ask_count), (0, 4));
+    assert_eq!(
+        (bench.disk.rebuild_count, bench.peers.block_requests.len()),
+        (0, 4)
+    );
     let size = bench.segment(LOG, 0).len() as u64;
-    assert!(bench.read_size - before <= 4 * size, "once for each try");
+    assert!(
+        bench.disk.segment_read_size - before <= 4 * size,
+        "once for each try"
+    );
     // Who asks for a scrub does not wait for the next.
-    bench.word = BlockOutcome::Found;
-    bench.scrub();
+    bench.peers.block_outcome = None;
+    bench.start_scrub();
     bench.turns(100);
     assert_eq!(read_on(&mut bench, 0, count), count);
-    assert_eq!(bench.complaints(), [""; 0]);
+    assert_eq!(bench.alarms(), [""; 0]);
 }
 
 #[test]
 fn a_trim_ends_the_mend_of_what_it_lets_go() {
     let (mut bench, count) = cold();
-    bench.word = BlockOutcome::Absent;
+    bench.peers.block_outcome = Some(BlockOutcome::Absent);
     let sound = places(bench.segment(LOG, 0));
     bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
-    bench.trim(LOG, count);
+    bench.send_trim(LOG, count);
     bench.turns(10_000);
     assert!(!bench.has_segment(LOG, 0));
-    assert_eq!(bench.complaints(), [""; 0]);
-    assert_eq!(bench.mend_count, 0);
+    assert_eq!(bench.alarms(), [""; 0]);
+    assert_eq!(bench.disk.rebuild_count, 0);
     assert_eq!(bench.damage(), (1, 1), "nothing is damaged any more");
 }
 
 #[test]
 fn what_nobody_has_is_named_and_the_rest_is_read() {
     let (mut bench, count) = cold();
-    bench.word = BlockOutcome::Lost;
+    bench.peers.block_outcome = Some(BlockOutcome::Lost);
     let sound = places(bench.segment(LOG, 0));
     bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(100);
-    let complaints = bench.complaints();
+    let complaints = bench.alarms();
     assert_eq!(complaints.len(), 1, "{complaints:?}");
     assert!(complaints[0].contains("are lost in segment 0, damaged at byte "));
     let behind = format!("; readable records resume at offset {}; ", read + 1);
@@ -233,17 +236,18 @@ fn what_nobody_has_is_named_and_the_rest_is_read() {
         count,
         "all behind it reads"
     );
-    bench.word = BlockOutcome::Found;
+    bench.peers.block_outcome = None;
     bench.turns(6_000);
     assert_eq!(read_on(&mut bench, 0, count), count);
-    assert_eq!(bench.complaints(), [""; 0]);
+    assert_eq!(bench.alarms(), [""; 0]);
 }
 
 #[test]
 fn what_stands_far_behind_a_bad_stretch_is_not_asked_of_peers() {
     let (mut bench, count) = cold();
     let sound = places(bench.segment(LOG, 0));
-    bench.give_up_reads_at(sound[1].next_multiple_of(SECTOR_SIZE));
+    let file = File::Segment(GroupId(LOG), 0);
+    bench.disk.short_read_at = Some((file, sound[1].next_multiple_of(SECTOR_SIZE)));
     assert!(read_on(&mut bench, 0, count) < count);
     bench.turns(100);
     let mended = bench.notices.iter();
@@ -267,7 +271,7 @@ fn what_is_read_of_an_old_file_is_no_place_in_the_new_one() {
         let near = places(file);
         let at = near.iter().rfind(|place| **place < at).expect("a block") + 200;
         file[at] ^= 2;
-        bench.reads_to_hold = Some(reads);
+        bench.hold_read_after = Some(reads);
         let early = bench.fetch(LOG, from);
         assert!(early.is_empty(), "it waits for the disk");
         // Meanwhile somebody else meets the damage.
@@ -275,15 +279,18 @@ fn what_is_read_of_an_old_file_is_no_place_in_the_new_one() {
             read_on(&mut bench, from, from + 1);
         }
         bench.turns(300);
-        assert_eq!(bench.mend_count, 1, "read {reads} of segment {number}");
-        assert!(bench.release_read());
+        assert_eq!(
+            bench.disk.rebuild_count, 1,
+            "read {reads} of segment {number}"
+        );
+        bench.release_read();
         bench.turn();
         for from in (0..count).rev() {
             assert!(read_on(&mut bench, from, from + 1) > from, "from {from}");
         }
         assert_eq!(read_on(&mut bench, 0, count), count);
         assert_eq!(bench.damage(), (1, 1), "read {reads} of segment {number}");
-        assert_eq!(bench.mend_count, 1);
+        assert_eq!(bench.disk.rebuild_count, 1);
     }
 }
 
@@ -293,18 +300,18 @@ fn a_scrub_that_reads_an_old_file_finds_nothing_in_the_new_one() {
         let (mut bench, count) = cold();
         let sound = places(bench.segment(LOG, 0));
         bench.segment(LOG, 0)[sound[sound.len() - 2] + 100] ^= 1;
-        bench.reads_to_hold = Some(reads);
-        let passes = bench.scrub();
+        bench.hold_read_after = Some(reads);
+        let passes = bench.start_scrub();
         bench.turns(200);
         for from in (0..count).rev() {
             read_on(&mut bench, from, from + 1);
         }
         bench.turns(1_000);
-        assert_eq!(bench.mend_count, 1);
-        assert!(bench.release_read(), "{reads}");
+        assert_eq!(bench.disk.rebuild_count, 1);
+        bench.release_read();
         bench.turns(20_000);
-        assert!(bench.scrub_passes() > passes);
         assert_eq!(bench.damage(), (1, 1), "{reads}");
+        assert!(bench.client.status.scrub_passes > passes);
         assert_eq!(read_on(&mut bench, 0, count), count);
     }
 }
@@ -313,11 +320,19 @@ fn a_scrub_that_reads_an_old_file_finds_nothing_in_the_new_one() {
 /// records there are that were acknowledged.
 fn grow_unvouched(bench: &mut Bench, count: u64) -> u64 {
     let mut count = count;
-    bench.sticks_behind_segments = true;
-    while !bench.is_stuck() {
+    let mut has_grown = false;
+    bench.delay(move |operation| {
+        has_grown |= matches!(operation, Effect::SegmentWrite { .. });
+        has_grown && matches!(operation, Effect::Store(_))
+    });
+    while bench.pending.is_empty() {
         let request = bench.append(LOG, count, &record(RECORD_SIZE, count as u8));
         bench.turns(4);
-        let outcome = bench.replies.get(&request).map(|reply| reply.outcome);
+        let outcome = bench
+            .client
+            .appends
+            .get(&request)
+            .map(|reply| reply.outcome);
         count += u64::from(outcome == Some(Outcome::Committed.code()));
     }
     count
@@ -333,14 +348,14 @@ fn what_no_checkpoint_vouches_for_is_not_written_anew() {
     assert!(read < count);
     bench.turns(20);
     assert_eq!(
-        bench.mend_count, 0,
+        bench.disk.rebuild_count, 0,
         "a crash would end it before its blocks"
     );
     // Once the checkpoint is durable.
-    bench.sticks_behind_segments = false;
-    bench.stick_disk(false);
+
+    bench.stall_journal(false);
     bench.turns(300);
-    assert_eq!((bench.mend_count, bench.damage()), (1, (1, 1)));
+    assert_eq!((bench.disk.rebuild_count, bench.damage()), (1, (1, 1)));
     read_all(&mut bench, count);
 }
 
@@ -352,10 +367,10 @@ fn a_crash_before_the_checkpoint_finds_a_segment_as_it_was() {
     bench.segment(LOG, 1)[places[1] + 100] ^= 1;
     read_on(&mut bench, 0, count);
     bench.turns(20);
-    bench.crash();
+    bench.restart();
     count = bench.fill_to_segment(LOG, 2, count, RECORD_SIZE);
     read_all(&mut bench, count);
-    bench.scrub();
+    bench.start_scrub();
     bench.turns(20_000);
     let found = bench
         .notices

@@ -3,8 +3,11 @@
 
 use ringwood_core::frame::peer::{Referral, ReferralEnd};
 use ringwood_core::id::{Nanos, NodeId};
+use ringwood_core::shard::Input;
 
-use super::bench::{Bench, PEER, record};
+use crate::support::Bench;
+use crate::support::peer::PEER;
+use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
@@ -20,28 +23,34 @@ fn leader(says_so: bool) -> (Bench, u64) {
 /// As `leader`, of nodes that are so far from one another.
 fn leader_at(says_so: bool, distance: Nanos) -> (Bench, u64) {
     let mut bench = Bench::new();
-    bench.distance = distance;
+    bench.peers.latency = distance;
     bench.join_third();
     for at in 0..4 {
         assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
     }
     bench.turns(200);
     let has = bench.matched(LOG);
-    bench.away = Some(NodeId(2));
+    bench.peers.offline = Some(NodeId(2));
     for at in 4..COUNT {
         assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
     }
     if says_so {
-        bench.tell_sum(NodeId(3), LOG, COUNT + 1);
+        bench.report_checksum(NodeId(3), LOG, COUNT + 1);
         bench.turns(2);
     }
-    assert!(bench.chunks.is_empty(), "nobody asked");
+    assert!(bench.peers.chunks.is_empty(), "nobody asked");
     (bench, has)
 }
 
 fn back(bench: &mut Bench) {
-    bench.away = None;
+    bench.peers.offline = None;
     bench.turns(60);
+}
+
+/// Node 2 acknowledges the log through `index`.
+fn acknowledge(bench: &mut Bench, referral: &Referral, index: u64) {
+    let ack = bench.peers.ack(NodeId(2), LOG, referral.term, index);
+    bench.inbox.push(ack);
 }
 
 fn ended(referral: &Referral) -> ReferralEnd {
@@ -56,8 +65,8 @@ fn ended(referral: &Referral) -> ReferralEnd {
 fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
     let (mut bench, has) = leader(true);
     back(&mut bench);
-    let [referral] = bench.referrals[..] else {
-        panic!("told once: {:?}", bench.referrals)
+    let [referral] = bench.peers.referrals[..] else {
+        panic!("told once: {:?}", bench.peers.referrals)
     };
     assert_eq!((referral.first, referral.last), (has + 1, COUNT + 1));
     assert_eq!((referral.source, referral.group), (3, LOG));
@@ -65,30 +74,42 @@ fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
     let mut through = has;
     while through < COUNT + 1 {
         through = (through + 3).min(COUNT + 1);
-        bench.say_matched(&referral, through);
+        acknowledge(&mut bench, &referral, through);
         bench.turns(1_500);
-        assert!(bench.chunks.is_empty());
+        assert!(bench.peers.chunks.is_empty());
     }
-    assert_eq!(bench.referrals.len(), 1);
+    assert_eq!(bench.peers.referrals.len(), 1);
     // Then it follows as any other.
     assert!(bench.commits(LOG, COUNT, &record(RECORD_SIZE, 1)));
     bench.turns(4);
     assert_eq!(bench.matched(LOG), COUNT + 2);
-    assert!(bench.chunks.is_empty());
+    assert!(bench.peers.chunks.is_empty());
 }
 
 #[test]
 fn who_gets_no_more_is_sent_the_rest_by_the_leader() {
     let (mut bench, has) = leader(true);
     back(&mut bench);
-    let referral = bench.referrals[0];
-    bench.say_matched(&referral, has + 9);
-    bench.say(PEER, &ended(&referral), &[]);
+    let referral = bench.peers.referrals[0];
+    acknowledge(&mut bench, &referral, has + 9);
+    bench.send(PEER, &ended(&referral), &[]);
     bench.turns(400);
-    assert_eq!(bench.chunks[0], has + 10, "what it has is not sent again");
-    assert!(bench.chunks.is_sorted(), "nor twice: {:?}", bench.chunks);
+    assert_eq!(
+        bench.peers.chunks[0],
+        has + 10,
+        "what it has is not sent again"
+    );
+    assert!(
+        bench.peers.chunks.is_sorted(),
+        "nor twice: {:?}",
+        bench.peers.chunks
+    );
     assert_eq!(bench.matched(LOG), COUNT + 1);
-    assert_eq!(bench.referrals.len(), 1, "not to that one again so soon");
+    assert_eq!(
+        bench.peers.referrals.len(),
+        1,
+        "not to that one again so soon"
+    );
 }
 
 #[test]
@@ -96,11 +117,14 @@ fn who_gets_nothing_is_sent_all_by_the_leader_after_a_while() {
     let (mut bench, has) = leader(true);
     back(&mut bench);
     bench.turns(1_900);
-    assert_eq!((bench.referrals.len(), bench.chunks.len()), (1, 0));
+    assert_eq!(
+        (bench.peers.referrals.len(), bench.peers.chunks.len()),
+        (1, 0)
+    );
     bench.turns(600);
-    assert_eq!(bench.chunks[0], has + 1);
+    assert_eq!(bench.peers.chunks[0], has + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
-    assert_eq!(bench.referrals.len(), 1);
+    assert_eq!(bench.peers.referrals.len(), 1);
 }
 
 #[test]
@@ -109,16 +133,16 @@ fn nobody_is_referred_to_who_is_not_known_to_have_the_same() {
     for differs in [false, true] {
         let (mut bench, has) = leader(false);
         if differs {
-            bench.diverged.insert(NodeId(3), (has + 5, 1));
-            bench.tell_sum(NodeId(3), LOG, has + 1);
+            bench.peers.diverged.insert(NodeId(3), (has + 5, 1));
+            bench.report_checksum(NodeId(3), LOG, has + 1);
             bench.turns(2);
-            bench.tell_sum(NodeId(3), LOG, COUNT + 1);
+            bench.report_checksum(NodeId(3), LOG, COUNT + 1);
             bench.turns(2);
         }
         back(&mut bench);
         bench.turns(400);
-        assert!(bench.referrals.is_empty());
-        assert_eq!(bench.chunks[0], has + 1);
+        assert!(bench.peers.referrals.is_empty());
+        assert_eq!(bench.peers.chunks[0], has + 1);
         if !differs {
             assert_eq!(bench.matched(LOG), COUNT + 1);
         }
@@ -129,12 +153,12 @@ fn nobody_is_referred_to_who_is_not_known_to_have_the_same() {
 fn nothing_is_read_for_who_is_not_there() {
     let (mut bench, _) = leader(true);
     bench.turns(400);
-    let read = bench.read_size;
+    let read = bench.disk.segment_read_size;
     bench.turns(5_000);
-    assert_eq!(bench.read_size, read);
+    assert_eq!(bench.disk.segment_read_size, read);
     // Nor is the wait for it long once it is.
     back(&mut bench);
-    assert_eq!(bench.referrals.len(), 1);
+    assert_eq!(bench.peers.referrals.len(), 1);
 }
 
 #[test]
@@ -142,8 +166,8 @@ fn nobody_is_referred_across_a_long_way() {
     let (mut bench, has) = leader_at(true, Nanos::from_millis(30));
     back(&mut bench);
     bench.turns(400);
-    assert!(bench.referrals.is_empty());
-    assert_eq!(bench.chunks[0], has + 1);
+    assert!(bench.peers.referrals.is_empty());
+    assert_eq!(bench.peers.chunks[0], has + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
 }
 
@@ -155,13 +179,13 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
         source: 3,
         group: LOG,
     };
-    bench.say(PEER, &stray, &[]);
+    bench.send(PEER, &stray, &[]);
     stray.group = 77;
-    bench.say(PEER, &stray, &[]);
+    bench.send(PEER, &stray, &[]);
     back(&mut bench);
-    let referral = bench.referrals[0];
+    let referral = bench.peers.referrals[0];
     for term in [referral.term - 1, referral.term + 1] {
-        bench.say(
+        bench.send(
             PEER,
             &ReferralEnd {
                 term,
@@ -171,7 +195,7 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
         );
     }
     for source in [0, 1, 2, u64::MAX] {
-        bench.say(
+        bench.send(
             PEER,
             &ReferralEnd {
                 source,
@@ -181,19 +205,23 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
         );
     }
     bench.turns(100);
-    assert_eq!((bench.referrals.len(), bench.chunks.len()), (1, 0));
+    assert_eq!(
+        (bench.peers.referrals.len(), bench.peers.chunks.len()),
+        (1, 0)
+    );
 }
 
 #[test]
 fn a_new_link_to_the_follower_blames_nobody() {
     let (mut bench, has) = leader(true);
     back(&mut bench);
-    bench.say_matched(&bench.referrals[0].clone(), has + 6);
+    let referral = bench.peers.referrals[0];
+    acknowledge(&mut bench, &referral, has + 6);
     bench.turns(2);
-    bench.reconnect_peer();
+    bench.step(Input::PeerConnected(NodeId(2)));
     bench.turns(60);
-    assert_eq!(bench.referrals.len(), 2);
-    let again = bench.referrals[1];
+    assert_eq!(bench.peers.referrals.len(), 2);
+    let again = bench.peers.referrals[1];
     assert_eq!((again.first, again.source), (has + 7, 3));
-    assert!(bench.chunks.is_empty());
+    assert!(bench.peers.chunks.is_empty());
 }

@@ -3,14 +3,14 @@
 use ringwood_core::frame::client::AppendReply;
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 
-use super::bench::{Bench, record};
+use crate::support::Bench;
+use crate::support::wire::record;
 
 const LOG: u32 = 1;
 
 fn appended(bench: &mut Bench, sequence: u64) -> AppendReply {
     let request = bench.append(LOG, sequence, &record(1_000, sequence as u8));
-    bench.turns(4);
-    let reply = bench.replies[&request];
+    let reply = bench.reply(request);
     assert_eq!(reply.outcome, Outcome::Committed.code());
     reply
 }
@@ -36,7 +36,7 @@ fn different_records_under_a_used_sequence_are_refused_with_those_behind_them() 
     let requests = [0, 1].map(|sequence| bench.append(LOG, sequence, &record(1_000, 99)));
     bench.turns(4);
     for request in requests {
-        let reply = bench.replies[&request];
+        let reply = bench.client.appends[&request];
         assert_eq!(reply.outcome, Outcome::NotCommitted.code());
         assert_eq!(reply.reason, NotCommittedReason::Fenced.code());
     }

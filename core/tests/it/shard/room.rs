@@ -3,11 +3,13 @@
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::peer::{AppendEntries, Beat, Heartbeat};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::{Epoch, Index, Nanos, ProducerId, Sequence, Term};
+use ringwood_core::id::{Epoch, Index, ProducerId, Sequence, Term};
 use ringwood_core::log::block::{AppendHeader, BLOCK_HEADER_SIZE, BlockHeader, BlockKind, blocks};
 use ringwood_core::log::builder::{BlockBuilder, BlockStart};
 
-use super::bench::{BULK, Bench, PEER, record};
+use crate::support::Bench;
+use crate::support::peer::{BULK, PEER, TIMEOUT};
+use crate::support::wire::record;
 
 const BUSY: u32 = 1;
 const SELDOM: u32 = 2;
@@ -28,7 +30,7 @@ struct Log {
 
 impl Log {
     fn of(bench: &Bench, group: u32) -> Self {
-        let block = bench.last_block(group);
+        let block = bench.sent(group, bench.last_sent(group));
         let base = *blocks(&block).next().expect("one").expect("whole").header();
         Self {
             group,
@@ -67,7 +69,12 @@ impl Log {
 
     /// What the shard has acknowledged.
     fn acked(&self, bench: &Bench) -> Index {
-        let acked = bench.acked.get(&self.group).copied().unwrap_or_default();
+        let acked = bench
+            .peers
+            .acked
+            .get(&self.group)
+            .copied()
+            .unwrap_or_default();
         self.base.index.max(Index(acked))
     }
 
@@ -89,7 +96,7 @@ impl Log {
                 skip: 0,
             };
             let block = self.blocks[(prev - self.base.index.0) as usize].clone();
-            bench.say(BULK, &request, &block);
+            bench.send(BULK, &request, &block);
         }
     }
 }
@@ -104,12 +111,12 @@ fn turn(bench: &mut Bench, busy: &mut Log, seldom: &Log) {
         group: log.group,
     };
     let heartbeat = Heartbeat {
-        sent_at: bench.now().0,
-        timeout: Nanos::from_millis(30).0,
+        sent_at: bench.now.0,
+        timeout: TIMEOUT.0,
         beats: vec![beat(busy), beat(seldom)],
         ..Heartbeat::default()
     };
-    bench.say(PEER, &heartbeat, &[]);
+    bench.send(PEER, &heartbeat, &[]);
     busy.send(bench, WINDOW);
     bench.turn();
 }
@@ -122,7 +129,7 @@ fn a_log_that_was_turned_away_comes_before_one_that_was_not() {
     for _ in 0..600 {
         turn(&mut bench, &mut busy, &seldom);
     }
-    assert!(bench.files_entered > 6, "the ring goes round");
+    assert!(bench.disk.journal_file_count > 6, "the ring goes round");
     // Again and again; else it might only have had luck.
     for round in 0..30 {
         let before = seldom.acked(&bench);

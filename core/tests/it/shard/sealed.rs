@@ -7,8 +7,10 @@ use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_POINT_DISTANCE};
 use ringwood_core::log::block::{BlockHeader, blocks};
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
+use ringwood_core::shard::Effect;
 
-use super::bench::{Bench, record};
+use crate::support::Bench;
+use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
@@ -49,17 +51,7 @@ fn walk(file: &[u8]) -> Walked {
 
 /// Reads to the end, and says how far it came.
 fn read_all(bench: &mut Bench) -> u64 {
-    let mut from = 0;
-    loop {
-        let bytes = bench.fetch(LOG, from);
-        if bytes.is_empty() {
-            return from;
-        }
-        for found in bytes.chunks(record(RECORD_SIZE, 0).len()) {
-            assert!(found == record(RECORD_SIZE, from as u8), "record {from}");
-            from += 1;
-        }
-    }
+    bench.read(LOG, 0..u64::MAX, |at| record(RECORD_SIZE, at as u8))
 }
 
 #[test]
@@ -132,23 +124,23 @@ fn a_reader_enters_by_the_footer_and_goes_on_where_it_was() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
     bench.restart();
-    bench.read_size = 0;
+    bench.disk.segment_read_size = 0;
     // Near the end of the first segment: it would take 30 reads to walk there.
     let from = count * 7 / 8;
     assert!(!bench.fetch(LOG, from).is_empty());
     assert!(
-        bench.read_size < 2 * SEGMENT_POINT_DISTANCE,
+        bench.disk.segment_read_size < 2 * SEGMENT_POINT_DISTANCE,
         "{} bytes were read",
-        bench.read_size
+        bench.disk.segment_read_size
     );
     // From the beginning to the end each byte is read about once.
-    bench.read_size = 0;
+    bench.disk.segment_read_size = 0;
     assert!(read_all(&mut bench) >= count);
     let size = bench.segment(LOG, 0).len() as u64;
     assert!(
-        bench.read_size < size * 2,
+        bench.disk.segment_read_size < size * 2,
         "{} bytes were read of {size}",
-        bench.read_size
+        bench.disk.segment_read_size
     );
 }
 
@@ -167,26 +159,23 @@ fn a_damaged_footer_costs_nothing_but_time() {
     bench.segment(LOG, 0).truncate(end);
     assert_eq!(bench.fetch(LOG, 90)[..40], record(RECORD_SIZE, 90)[..40]);
     assert!(read_all(&mut bench) >= count);
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Ok.code());
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Ok);
 }
 
 #[test]
 fn a_crash_between_a_footer_and_what_follows_loses_nothing() {
     let mut bench = Bench::new();
     let mut count = bench.fill_to_segment(LOG, 0, 0, RECORD_SIZE);
-    bench.is_mute_at_footers = true;
-    let is_sealed = |bench: &mut Bench| {
-        let file = bench.segment(LOG, 0);
-        file.len() > SEGMENT_FOOTER_SIZE
-            && SegmentFooter::check(&file[file.len() - SEGMENT_FOOTER_SIZE..]).is_ok()
-    };
-    while !is_sealed(&mut bench) {
+    bench.delay(|it| matches!(it, Effect::SegmentWrite { buffer, .. } if SegmentFooter::check(buffer).is_ok()));
+    while bench.pending.is_empty() {
         bench.append(LOG, count, &record(RECORD_SIZE, count as u8));
         bench.turns(4);
         count += 1;
     }
+    // The footer reaches the disk, but the node never sees the write complete.
+    let footer = bench.pending.pop_front().expect("a pending write");
+    bench.disk.perform(footer);
     assert!(!bench.has_segment(LOG, 1));
-    bench.is_mute_at_footers = false;
     bench.restart();
     bench.fill_to_segment(LOG, 2, count, RECORD_SIZE);
     assert!(read_all(&mut bench) >= count);

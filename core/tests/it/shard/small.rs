@@ -4,7 +4,8 @@
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 
-use super::bench::{Bench, RING, SHAPE, record};
+use crate::support::wire::record;
+use crate::support::{Bench, RING, SHAPE};
 
 const LARGE: u32 = 1;
 const SMALL: u32 = 2;
@@ -17,13 +18,13 @@ fn a_small_log_goes_round_with_the_ring() {
     bench.append(SMALL, 0, &small);
     bench.turns(4);
     let file_count = u64::from(RING.file_count);
-    let (mut entered, mut sequence) = (bench.files_entered, 0);
+    let (mut entered, mut sequence) = (bench.disk.journal_file_count, 0);
     for _ in 0..3 {
         // Each of the ring's files is begun anew, and the log's record is in none of the old ones.
-        while bench.files_entered < entered + file_count {
+        while bench.disk.journal_file_count < entered + file_count {
             sequence += u64::from(bench.commits(LARGE, sequence, &record(RECORD_SIZE, 1)));
         }
-        entered = bench.files_entered;
+        entered = bench.disk.journal_file_count;
         assert!(bench.fetch(SMALL, 0) == small);
         bench.restart();
         assert!(bench.fetch(SMALL, 0) == small);
@@ -43,16 +44,16 @@ fn a_small_log_goes_round_with_the_ring() {
 fn many_small_logs_never_fill_the_ring() {
     const LOG_COUNT: u32 = 400;
     let mut bench = Bench::with_logs(LOG_COUNT, SHAPE);
-    let entered = bench.files_entered;
+    let entered = bench.disk.journal_file_count;
     // Each file of the ring holds something of every log, and all have an eighth of the ring at most.
     let mut round = 0;
-    while bench.files_entered < entered + 3 * u64::from(RING.file_count) {
+    while bench.disk.journal_file_count < entered + 3 * u64::from(RING.file_count) {
         for log in 1..=LOG_COUNT {
             let is_committed = bench.commits(log, round, &record(900, round as u8));
             assert!(
                 is_committed,
                 "log {log}, round {round}: {:?}",
-                bench.replies.last_key_value()
+                bench.client.appends.last_key_value()
             );
         }
         round += 1;
@@ -83,9 +84,9 @@ fn busy_logs_are_written_to_segments_while_their_blocks_are_cached() {
     let file_size = (SHAPE.arena_count * SHAPE.arena_size) as u64;
     let ring = Ring { file_size, ..RING };
     let mut bench = Bench::with_logs(LOG_COUNT, Shape { ring, ..SHAPE });
-    let (entered, read_count) = (bench.files_entered, bench.journal_read_count);
+    let (entered, read_count) = (bench.disk.journal_file_count, bench.disk.journal_read_count);
     let mut round = 0;
-    while bench.files_entered < entered + 2 * u64::from(ring.file_count) {
+    while bench.disk.journal_file_count < entered + 2 * u64::from(ring.file_count) {
         for log in 1..=LOG_COUNT {
             bench.append(log, round, &record(1_000, round as u8));
         }
@@ -93,5 +94,5 @@ fn busy_logs_are_written_to_segments_while_their_blocks_are_cached() {
         round += 1;
     }
     assert!((1..=LOG_COUNT).all(|log| bench.has_segment(log, 0)));
-    assert_eq!(bench.journal_read_count, read_count);
+    assert_eq!(bench.disk.journal_read_count, read_count);
 }

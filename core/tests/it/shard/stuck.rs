@@ -5,7 +5,10 @@ use ringwood_core::frame::peer::VoteRequest;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shortage;
 
-use super::bench::{Bench, PEER, RING, record};
+use super::journaled::{corrupt, record_at};
+use crate::support::peer::PEER;
+use crate::support::wire::record;
+use crate::support::{Bench, RING};
 
 const STUCK: u32 = 1;
 const WELL: u32 = 2;
@@ -14,16 +17,16 @@ const TURNS_MAX: usize = 20_000;
 /// Appends to the log that is well, one record after another, until `files` more files were begun.
 /// Every one of them must be committed.
 fn turn_the_ring(bench: &mut Bench, sequence: &mut u64, files: u64) {
-    let end = bench.files_entered + files;
+    let end = bench.disk.journal_file_count + files;
     let mut turns = 0;
-    while bench.files_entered < end {
+    while bench.disk.journal_file_count < end {
         let request = bench.append(WELL, *sequence, &record(40_000, *sequence as u8));
-        while !bench.replies.contains_key(&request) {
+        while !bench.client.appends.contains_key(&request) {
             bench.turn();
             turns += 1;
             assert!(turns < TURNS_MAX, "the other log stands still");
         }
-        let reply = bench.replies[&request];
+        let reply = bench.client.appends[&request];
         if reply.outcome == Outcome::Committed.code() {
             assert_eq!(reply.offset, *sequence);
             *sequence += 1;
@@ -52,7 +55,7 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
     let mut bench = Bench::new();
     let mut sequence = 0;
     turn_the_ring(&mut bench, &mut sequence, 1);
-    bench.deaf.insert(STUCK);
+    bench.peers.unacked.insert(STUCK);
     let records: Vec<_> = (0..4).map(|at| record(30_000, 0xA0 + at)).collect();
     let mut requests = Vec::new();
     for (at, record) in (0..).zip(&records) {
@@ -65,17 +68,17 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
         assert!(
             requests
                 .iter()
-                .all(|request| !bench.replies.contains_key(request)),
+                .all(|request| !bench.client.appends.contains_key(request)),
             "nobody else has these"
         );
         bench.restart();
     }
-    bench.deaf.clear();
+    bench.peers.unacked.clear();
     // The client tries again: each is there, once, at its offset.
     for (at, record) in (0..).zip(&records) {
         let request = bench.append(STUCK, at, record);
         bench.turns(2_000);
-        let reply = bench.replies[&request];
+        let reply = bench.client.appends[&request];
         assert_eq!(
             (reply.outcome, reply.offset),
             (Outcome::Committed.code(), at)
@@ -93,40 +96,39 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
     );
 }
 
-const FILL: u8 = 0xA0;
 const UNDECIDED: u8 = 5;
 
 /// A log of a few blocks that no quorum has acknowledged, all in one run; nothing of it is in memory, and
 /// the peer says that it has none of it.
 fn undecided() -> (Bench, u64) {
     let (mut bench, mut sequence) = (Bench::new(), 0);
-    bench.deaf.insert(STUCK);
+    bench.peers.unacked.insert(STUCK);
     for at in 0..UNDECIDED {
-        bench.append(STUCK, at.into(), &record(5_000, FILL + at));
+        bench.append(STUCK, at.into(), &record_at(at.into()));
         bench.turn();
     }
     // Once put again they stand side by side.
     turn_the_ring(&mut bench, &mut sequence, 6);
-    bench.word = BlockOutcome::Absent;
+    bench.peers.block_outcome = Some(BlockOutcome::Absent);
     bench.restart();
     (bench, sequence)
 }
 
 /// The peer has the blocks after all, and acknowledges them: all are there.
 fn assert_all_come_back(bench: &mut Bench) {
-    bench.word = BlockOutcome::Found;
+    bench.peers.block_outcome = None;
     bench.turns(8_000);
-    bench.deaf.clear();
+    bench.peers.unacked.clear();
     bench.turns(2_000);
-    let records = (0..UNDECIDED).map(|at| record(5_000, FILL + at));
+    let records = (0..UNDECIDED).map(|at| record_at(at.into()));
     assert!(bench.fetch(STUCK, 0) == records.collect::<Vec<_>>().concat());
-    assert_eq!(bench.complaints(), [""; 0]);
+    assert_eq!(bench.alarms(), [""; 0]);
 }
 
 /// The disk loses those of them whose bit is set.
 fn rot(bench: &mut Bench, rotten: u8) {
     for at in (0..UNDECIDED).filter(|at| rotten & 1 << at != 0) {
-        assert!(bench.flip_in_journal(FILL + at) > 0);
+        assert!(corrupt(bench, at.into()) > 0);
     }
 }
 
@@ -162,10 +164,10 @@ fn whenever_a_crash_comes_the_voter_knows_that_it_lacks_blocks() {
         for _ in 0..12 {
             turn_the_ring(&mut bench, &mut sequence, files);
             // What is on its way then is lost.
-            bench.stick_disk(true);
+            bench.stall_journal(true);
             bench.turns(50);
-            bench.crash();
-            let complaints = bench.complaints();
+            bench.restart();
+            let complaints = bench.alarms();
             let is_unsure = |text: &String| text.starts_with("log log-1: this replica is unsure");
             assert!(complaints.iter().any(is_unsure), "{complaints:?}");
         }
@@ -176,13 +178,13 @@ fn whenever_a_crash_comes_the_voter_knows_that_it_lacks_blocks() {
 #[test]
 fn a_log_that_takes_too_much_is_refused_alone() {
     let mut bench = Bench::new();
-    bench.deaf.insert(STUCK);
+    bench.peers.unacked.insert(STUCK);
     let mut taken = 0;
     loop {
         let request = bench.append(STUCK, taken, &record(40_000, 1));
         bench.turn();
         bench.turn();
-        match bench.replies.get(&request) {
+        match bench.client.appends.get(&request) {
             None => taken += 1,
             Some(reply) => {
                 assert_eq!(reply.reason, NotCommittedReason::Overloaded.code());
@@ -198,11 +200,10 @@ fn a_log_that_takes_too_much_is_refused_alone() {
 /// Appends to a log until that is refused, for want of something, and says by which reason.
 fn refused_for_want(bench: &mut Bench, sequence: &mut u64, shortage: Shortage) -> u8 {
     turn_the_ring(bench, sequence, 5);
-    bench.short_of = Some(shortage);
+    bench.disk.shortage = Some(shortage);
     loop {
         let request = bench.append(WELL, *sequence, &record(40_000, 2));
-        bench.turns(4);
-        let reply = bench.replies[&request];
+        let reply = bench.reply(request);
         if reply.outcome != Outcome::Committed.code() {
             return reply.reason;
         }
@@ -216,9 +217,9 @@ fn a_full_disk_stops_appends_and_no_vote() {
     let reason = refused_for_want(&mut bench, &mut sequence, Shortage::Space);
     assert_eq!(reason, NotCommittedReason::DiskFull.code());
     // Elections without end fill the ring several times with votes.
-    let end = bench.files_entered + 9;
+    let end = bench.disk.journal_file_count + 9;
     let mut term = 1_000;
-    while bench.files_entered < end {
+    while bench.disk.journal_file_count < end {
         let request = VoteRequest {
             term,
             last_index: 1 << 40,
@@ -227,16 +228,16 @@ fn a_full_disk_stops_appends_and_no_vote() {
             pre: 0,
             transfer: 1,
         };
-        let granted = bench.votes_granted;
-        bench.say(PEER, &request, &[]);
+        let granted = bench.peers.votes_granted;
+        bench.send(PEER, &request, &[]);
         bench.turns(3);
         assert!(
-            bench.votes_granted > granted,
+            bench.peers.votes_granted > granted,
             "no room for a vote in term {term}"
         );
         term += 1;
     }
-    bench.short_of = None;
+    bench.disk.shortage = None;
     bench.turns(2_000);
     turn_the_ring(&mut bench, &mut sequence, 9);
 }
@@ -246,14 +247,14 @@ fn a_node_without_descriptors_goes_on_and_does_not_blame_its_disk() {
     let (mut bench, mut sequence) = (Bench::new(), 0);
     let reason = refused_for_want(&mut bench, &mut sequence, Shortage::Descriptors);
     assert_eq!(reason, NotCommittedReason::Overloaded.code());
-    let alarms = bench.complaints();
+    let alarms = bench.alarms();
     let is_said = |text: &str| alarms.iter().any(|alarm| alarm.starts_with(text));
     assert!(is_said("no file descriptor left"), "{alarms:?}");
     assert!(!is_said("disk full"), "{alarms:?}");
-    bench.short_of = None;
+    bench.disk.shortage = None;
     bench.turns(2_000);
     turn_the_ring(&mut bench, &mut sequence, 9);
-    let alarms = bench.complaints();
+    let alarms = bench.alarms();
     assert!(alarms.is_empty(), "{alarms:?}");
 }
 
@@ -265,7 +266,7 @@ fn full() -> (Bench, u64) {
         ..RING
     });
     let mut sequence = 0;
-    bench.short_of = Some(Shortage::Space);
+    bench.disk.shortage = Some(Shortage::Space);
     while bench.commits(WELL, sequence, &record(55_000, sequence as u8)) {
         sequence += 1;
     }
@@ -278,17 +279,17 @@ fn full() -> (Bench, u64) {
 #[test]
 fn what_cannot_make_room_is_not_put_again_and_again() {
     let (mut bench, mut sequence) = full();
-    bench.is_alone = true;
+    bench.peers.are_silent = true;
     bench.restart();
-    let begun = bench.files_entered;
+    let begun = bench.disk.journal_file_count;
     bench.turns(20_000);
-    let entered = bench.files_entered - begun;
+    let entered = bench.disk.journal_file_count - begun;
     assert!(
         entered < 30,
         "{entered} files were written in 20 s for nothing"
     );
-    bench.is_alone = false;
-    bench.short_of = None;
+    bench.peers.are_silent = false;
+    bench.disk.shortage = None;
     bench.restart();
     turn_the_ring(&mut bench, &mut sequence, 9);
 }
@@ -298,9 +299,9 @@ fn what_cannot_make_room_is_not_put_again_and_again() {
 #[test]
 fn a_full_journal_tells_after_a_restart_what_is_decided() {
     let (mut bench, _) = full();
-    bench.is_alone = true;
+    bench.peers.are_silent = true;
     bench.restart();
-    bench.short_of = None;
+    bench.disk.shortage = None;
     bench.turns(2_000);
     assert!(bench.has_segment(WELL, 0), "what is decided has left");
 }
@@ -308,7 +309,7 @@ fn a_full_journal_tells_after_a_restart_what_is_decided() {
 #[test]
 fn a_log_that_waits_for_its_segments_leaves_room_to_others() {
     let mut bench = Bench::new();
-    bench.short_of = Some(Shortage::Space);
+    bench.disk.shortage = Some(Shortage::Space);
     let mut sequence = 0;
     while bench.commits(STUCK, sequence, &record(40_000, sequence as u8)) {
         sequence += 1;
@@ -320,7 +321,7 @@ fn a_log_that_waits_for_its_segments_leaves_room_to_others() {
     // What was acknowledged is told again to whoever asks.
     let last = sequence - 1;
     assert!(bench.commits(STUCK, last, &record(40_000, last as u8)));
-    bench.short_of = None;
+    bench.disk.shortage = None;
     let mut turns = 0;
     while !bench.commits(STUCK, sequence, &record(40_000, sequence as u8)) {
         turns += 1;

@@ -2,11 +2,12 @@
 //! between leaves.
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, TrimOutcome};
-use ringwood_core::id::UnixSeconds;
+use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::log::segment::SegmentHeader;
-use ringwood_core::shard::{Retention, Shortage};
+use ringwood_core::shard::{Effect, Input, Retention, Shortage};
 
-use super::bench::{Bench, record};
+use crate::support::Bench;
+use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
@@ -18,18 +19,18 @@ fn first_offset(bench: &mut Bench, number: u32) -> u64 {
 }
 
 fn trim(bench: &mut Bench, before: u64) -> TrimOutcome {
-    let request = bench.trim(LOG, before);
+    let request = bench.send_trim(LOG, before);
     bench.turns(8);
-    let outcome = bench.trimmed[&request].outcome;
+    let outcome = bench.client.trims[&request].outcome;
     TrimOutcome::from_code(outcome).expect("a known outcome")
 }
 
 fn assert_begins_at(bench: &mut Bench, start: u64) {
     assert!(bench.fetch(LOG, start - 1).is_empty());
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Trimmed.code());
-    assert_eq!(bench.first_offset, start);
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
+    assert_eq!(bench.client.last_fetch.first_offset, start);
     assert!(!bench.fetch(LOG, start).is_empty());
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Ok.code());
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Ok);
 }
 
 #[test]
@@ -40,7 +41,7 @@ fn a_trim_is_obeyed_at_once_and_deletes_whole_segments() {
     let start = first_offset(&mut bench, 2) + 7;
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_begins_at(&mut bench, start);
-    assert_eq!(bench.segment_numbers(LOG), [2, 3]);
+    assert_eq!(bench.segments(LOG), [2, 3]);
     // The same again, and less: it begins there already.
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_eq!(trim(&mut bench, 3), TrimOutcome::Done);
@@ -51,9 +52,8 @@ fn a_trim_is_obeyed_at_once_and_deletes_whole_segments() {
     }
     // The log goes on as before, retries are recognised, and segments go on with their numbers.
     let again = bench.append(LOG, count - 1, &record(RECORD_SIZE, (count - 1) as u8));
-    bench.turns(4);
-    assert_eq!(bench.replies[&again].outcome, Outcome::Committed.code());
-    assert_eq!(bench.replies[&again].offset, count - 1);
+    assert_eq!(bench.reply(again).outcome, Outcome::Committed.code());
+    assert_eq!(bench.client.appends[&again].offset, count - 1);
     bench.fill_to_segment(LOG, 4, count, RECORD_SIZE);
     bench.restart();
     assert_begins_at(&mut bench, start);
@@ -66,13 +66,12 @@ fn trimming_a_whole_log_deletes_the_active_segment_too() {
     let end = bench.end_offset(LOG);
     assert_eq!(trim(&mut bench, end), TrimOutcome::Done);
     assert!(bench.fetch(LOG, end - 1).is_empty());
-    assert_eq!(bench.fetch_outcome, FetchOutcome::Trimmed.code());
-    assert_eq!(bench.segment_numbers(LOG), [0; 0]);
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
+    assert_eq!(bench.segments(LOG), [0; 0]);
     bench.restart();
     let retry = bench.append(LOG, count - 1, &record(RECORD_SIZE, (count - 1) as u8));
-    bench.turns(4);
-    assert_eq!(bench.replies[&retry].outcome, Outcome::Committed.code());
-    assert_eq!(bench.replies[&retry].offset, count - 1);
+    assert_eq!(bench.reply(retry).outcome, Outcome::Committed.code());
+    assert_eq!(bench.client.appends[&retry].offset, count - 1);
     bench.fill_to_segment(LOG, 3, count, RECORD_SIZE);
     assert_begins_at(&mut bench, end);
 }
@@ -81,34 +80,37 @@ fn trimming_a_whole_log_deletes_the_active_segment_too() {
 fn a_trim_that_is_not_committed_moves_nothing() {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
-    bench.deaf.insert(LOG);
+    bench.peers.unacked.insert(LOG);
     let start = first_offset(&mut bench, 1);
-    let request = bench.trim(LOG, start);
+    let request = bench.send_trim(LOG, start);
     bench.turns(8);
-    assert!(!bench.trimmed.contains_key(&request), "nobody was told");
+    assert!(
+        !bench.client.trims.contains_key(&request),
+        "nobody was told"
+    );
     assert!(!bench.fetch(LOG, 0).is_empty());
-    assert_eq!(bench.segment_numbers(LOG), [0, 1, 2]);
+    assert_eq!(bench.segments(LOG), [0, 1, 2]);
     // It is in the journal. Once a quorum has it, it holds, also after a restart before that.
     bench.restart();
     assert!(!bench.fetch(LOG, 0).is_empty());
-    bench.deaf.clear();
-    (0..2_000).for_each(|_| bench.turn());
+    bench.peers.unacked.clear();
+    bench.turns(2_000);
     assert_begins_at(&mut bench, start);
-    assert_eq!(bench.segment_numbers(LOG), [1, 2]);
+    assert_eq!(bench.segments(LOG), [1, 2]);
 }
 
 #[test]
 fn a_crash_before_the_deletion_deletes_after_the_restart() {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
-    bench.keeps_segments = true;
+    bench.delay(|operation| matches!(operation, Effect::SegmentRemove { .. }));
     let start = first_offset(&mut bench, 1);
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
-    assert_eq!(bench.segment_numbers(LOG), [0, 1, 2]);
+    assert_eq!(bench.segments(LOG), [0, 1, 2]);
     assert_begins_at(&mut bench, start);
-    bench.keeps_segments = false;
+
     bench.restart();
-    assert_eq!(bench.segment_numbers(LOG), [1, 2]);
+    assert_eq!(bench.segments(LOG), [1, 2]);
     assert_begins_at(&mut bench, start);
 }
 
@@ -116,26 +118,21 @@ fn a_crash_before_the_deletion_deletes_after_the_restart() {
 fn a_full_disk_is_freed_by_a_trim() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
-    bench.short_of = Some(Shortage::Space);
+    bench.disk.shortage = Some(Shortage::Space);
     // Until the journal takes nothing more.
     let mut sequence = count;
     for _ in 0..200 {
         sequence += u64::from(bench.commits(LOG, sequence, &record(RECORD_SIZE, sequence as u8)));
     }
     let refused = bench.append(LOG, sequence, &record(RECORD_SIZE, 0));
-    bench.turns(4);
-    assert_eq!(
-        bench.replies[&refused].outcome,
-        Outcome::NotCommitted.code()
-    );
+    assert_eq!(bench.reply(refused).outcome, Outcome::NotCommitted.code());
     let start = first_offset(&mut bench, 2);
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
-    assert_eq!(bench.segment_numbers(LOG), [2]);
-    bench.short_of = None;
-    (0..2_000).for_each(|_| bench.turn());
+    assert_eq!(bench.segments(LOG), [2]);
+    bench.disk.shortage = None;
+    bench.turns(2_000);
     let taken = bench.append(LOG, sequence, &record(RECORD_SIZE, 0));
-    bench.turns(4);
-    assert_eq!(bench.replies[&taken].outcome, Outcome::Committed.code());
+    assert_eq!(bench.reply(taken).outcome, Outcome::Committed.code());
 }
 
 #[test]
@@ -176,14 +173,14 @@ fn what_need_not_be_retained_goes_by_size_or_by_age() {
         ),
     ] {
         let mut bench = Bench::new();
-        bench.retention = retention;
+        bench.config.retention.insert(GroupId(LOG), retention);
         // Nothing goes while it is filled: the retention is taken up at the restart.
-        bench.set_date(UnixSeconds(2_000_000));
+        bench.step(Input::Date(UnixSeconds(2_000_000)));
         bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
         bench.restart();
-        bench.set_date(UnixSeconds(date));
-        (0..3_000).for_each(|_| bench.turn());
-        let first = bench.segment_numbers(LOG)[0];
+        bench.step(Input::Date(UnixSeconds(date)));
+        bench.turns(3_000);
+        let first = bench.segments(LOG)[0];
         assert_eq!(first, kept, "{retention:?} at {date}");
     }
 }
@@ -192,17 +189,17 @@ fn what_need_not_be_retained_goes_by_size_or_by_age() {
 fn a_trim_frees_a_full_disk_whose_log_has_one_segment() {
     let mut bench = Bench::new();
     let mut next = bench.fill_to_segment(LOG, 0, 0, RECORD_SIZE);
-    bench.short_of = Some(Shortage::Space);
+    bench.disk.shortage = Some(Shortage::Space);
     for _ in 0..200 {
         next += u64::from(bench.commits(LOG, next, &record(RECORD_SIZE, next as u8)));
     }
     assert!(!bench.commits(LOG, next, &record(RECORD_SIZE, 0)));
     assert_eq!(trim(&mut bench, next - 1), TrimOutcome::Done);
     bench.turns(50);
-    assert_eq!(bench.segment_numbers(LOG), [0; 0]);
-    bench.short_of = None;
+    assert_eq!(bench.segments(LOG), [0; 0]);
+    bench.disk.shortage = None;
     bench.turns(2_000);
-    assert_eq!(bench.complaints(), [""; 0]);
+    assert_eq!(bench.alarms(), [""; 0]);
     assert!(bench.commits(LOG, next, &record(RECORD_SIZE, 0)));
     bench.restart();
     assert_begins_at(&mut bench, next - 1);
@@ -211,11 +208,12 @@ fn a_trim_frees_a_full_disk_whose_log_has_one_segment() {
 #[test]
 fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
     let mut bench = Bench::new();
-    bench.retention.seconds = Some(1_000);
+    let retention = bench.config.retention.entry(GroupId(LOG)).or_default();
+    retention.seconds = Some(1_000);
     assert!(bench.commits(LOG, 0, &record(100, 0)));
     for elapsed in (0..=1_500).step_by(300) {
         bench.restart();
-        bench.set_date(UnixSeconds(2_000_000 + elapsed));
+        bench.step(Input::Date(UnixSeconds(2_000_000 + elapsed)));
         bench.turns(3_000);
         assert_eq!(
             bench.fetch(LOG, 0).is_empty(),
@@ -223,6 +221,6 @@ fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
             "at {elapsed} s"
         );
     }
-    assert_eq!(bench.first_offset, 1);
-    assert_eq!(bench.segment_numbers(LOG), [0; 0]);
+    assert_eq!(bench.client.last_fetch.first_offset, 1);
+    assert_eq!(bench.segments(LOG), [0; 0]);
 }

@@ -3,15 +3,17 @@
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
 use ringwood_core::frame::peer::AppendEntries;
-use ringwood_core::id::{ClusterId, GroupId, Index, NodeId, Term, UnixSeconds};
+use ringwood_core::id::{GroupId, Index, NodeId, Term, UnixSeconds};
+use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::block::{Block, BlockKind};
 use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::bench::{BULK, Bench};
 use super::forged::sealed;
-use super::journaled::{COUNT, LOG, fill, leader, read_on, whole};
+use super::journaled::{COUNT, LOG, corrupt, leader, read_on, record_at};
+use crate::support::peer::BULK;
+use crate::support::{Bench, CLUSTER};
 
 #[test]
 fn whatever_blocks_are_lost_come_back_and_the_node_leads_again() {
@@ -19,17 +21,17 @@ fn whatever_blocks_are_lost_come_back_and_the_node_leads_again() {
     for lost in 1..1_u64 << (COUNT - 1) {
         let mut bench = leader();
         for at in (0..COUNT).filter(|at| lost & 1 << at != 0) {
-            assert_eq!(bench.flip_in_journal(fill(at)), 1);
+            assert_eq!(corrupt(&mut bench, at), 1);
         }
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), COUNT, "lost {lost:b}");
-        assert!(bench.ask_count > 0);
-        assert_eq!(bench.complaints(), [""; 0]);
+        assert!(!bench.peers.block_requests.is_empty());
+        assert_eq!(bench.alarms(), [""; 0]);
         // What came back stands in the journal: nothing is missed any more.
-        let asked = bench.ask_count;
+        let asked = bench.peers.block_requests.len();
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), COUNT);
-        assert_eq!(bench.ask_count, asked);
+        assert_eq!(bench.peers.block_requests.len(), asked);
     }
 }
 
@@ -37,25 +39,25 @@ fn whatever_blocks_are_lost_come_back_and_the_node_leads_again() {
 fn while_nobody_has_the_blocks_the_node_is_unsure_and_says_so() {
     for word in [BlockOutcome::Lost, BlockOutcome::Absent, BlockOutcome::Busy] {
         let mut bench = leader();
-        assert_eq!(bench.flip_in_journal(fill(2)), 1);
-        bench.word = word;
+        assert_eq!(corrupt(&mut bench, 2), 1);
+        bench.peers.block_outcome = Some(word);
         bench.restart();
         assert_eq!(
             read_on(&mut bench, 0),
             0,
             "nothing is known to be committed"
         );
-        let complaints = bench.complaints();
+        let complaints = bench.alarms();
         let begin = "log log-1: this replica is unsure, blocks 4 to 4 are lost, from offset 2 on";
         assert_eq!(complaints.len(), 1, "{complaints:?}");
         assert!(complaints[0].starts_with(begin), "{complaints:?}");
         assert!(complaints[0].contains("; node-2 "), "{complaints:?}");
         // The other log has lost nothing, and goes on.
-        assert!(bench.commits(2, 0, &whole(0)));
-        bench.word = BlockOutcome::Found;
+        assert!(bench.commits(2, 0, &record_at(0)));
+        bench.peers.block_outcome = None;
         bench.turns(2_000);
         assert_eq!(read_on(&mut bench, 0), COUNT);
-        assert_eq!(bench.complaints(), [""; 0]);
+        assert_eq!(bench.alarms(), [""; 0]);
     }
 }
 
@@ -64,8 +66,8 @@ fn while_nobody_has_the_blocks_the_node_is_unsure_and_says_so() {
 fn what_a_leader_puts_into_a_hole_gives_up_nothing_that_is_the_same() {
     for lost in 0..COUNT - 1 {
         let mut bench = leader();
-        assert_eq!(bench.flip_in_journal(fill(lost)), 1);
-        bench.word = BlockOutcome::Busy;
+        assert_eq!(corrupt(&mut bench, lost), 1);
+        bench.peers.block_outcome = Some(BlockOutcome::Busy);
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), 0);
         let hole = FIRST_INDEX + lost;
@@ -93,12 +95,12 @@ fn what_a_leader_puts_into_a_hole_gives_up_nothing_that_is_the_same() {
         );
         let block = bench.sent(LOG, hole);
         for _ in 0..2 {
-            bench.say(BULK, &first, &block);
+            bench.send(BULK, &first, &block);
         }
         bench.turns(4);
-        bench.say(BULK, &behind, &[]);
+        bench.send(BULK, &behind, &[]);
         bench.turns(2);
-        assert_eq!(bench.acked.get(&LOG), Some(&last), "lost {lost}");
+        assert_eq!(bench.peers.acked.get(&LOG), Some(&last), "lost {lost}");
     }
 }
 
@@ -108,12 +110,12 @@ fn what_a_leader_puts_into_a_hole_gives_up_nothing_that_is_the_same() {
 fn what_a_leader_writes_over_leaves_the_end_in_doubt() {
     let mut bench = leader();
     for lost in [1, 2] {
-        assert_eq!(bench.flip_in_journal(fill(lost)), 1);
+        assert_eq!(corrupt(&mut bench, lost), 1);
     }
-    bench.word = BlockOutcome::Busy;
+    bench.peers.block_outcome = Some(BlockOutcome::Busy);
     bench.restart();
     let is_unsure = |bench: &mut Bench, why: &str| {
-        let complaints = bench.complaints();
+        let complaints = bench.alarms();
         complaints.len() == 1 && complaints[0].contains(why)
     };
     assert!(is_unsure(&mut bench, "blocks 3 to 4 are lost"));
@@ -129,13 +131,23 @@ fn what_a_leader_writes_over_leaves_the_end_in_doubt() {
         skip: 0,
     };
     let block = bench.sent(LOG, FIRST_INDEX + 1);
-    bench.say(BULK, &part, &block);
+    bench.send(BULK, &part, &block);
     bench.turns(4);
-    assert_eq!(bench.acked.get(&LOG), Some(&(FIRST_INDEX + 1)));
+    assert_eq!(bench.peers.acked.get(&LOG), Some(&(FIRST_INDEX + 1)));
     for _ in 0..3 {
         assert!(is_unsure(&mut bench, "blocks at its end may be lost"));
         bench.restart();
     }
+}
+
+/// Zeroes the first sector of the journal flush that contains `bytes`.
+fn erase_flush_header(bench: &mut Bench, bytes: &[u8]) {
+    let found = bench.disk.journal_mut().find_map(|file| {
+        let at = file.windows(bytes.len()).position(|it| it == bytes)?;
+        let mut sectors = file[..at.next_multiple_of(SECTOR_SIZE)].chunks_mut(SECTOR_SIZE);
+        sectors.rfind(|sector| sector.starts_with(b"RWFL"))
+    });
+    found.expect("the bytes are in a flush").fill(0);
 }
 
 /// A deposed leader's last block, which the next one overruled with three of its own; the disk loses these,
@@ -144,10 +156,10 @@ fn what_a_leader_writes_over_leaves_the_end_in_doubt() {
 fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
     const NEXT_TERM: u64 = 100;
     let mut bench = leader();
-    bench.deaf.insert(LOG);
-    bench.append(LOG, COUNT, &whole(COUNT));
+    bench.peers.unacked.insert(LOG);
+    bench.append(LOG, COUNT, &record_at(COUNT));
     bench.turns(4);
-    bench.deaf.clear();
+    bench.peers.unacked.clear();
     let last = FIRST_INDEX + COUNT - 1;
     let mut previous = bench.sent(LOG, last);
     let mut blocks = Vec::new();
@@ -163,7 +175,7 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
             commit: Index(last),
         };
         previous = sealed(start, &[]).into();
-        bench.blocks.insert((LOG, index), previous.clone());
+        bench.peers.blocks.insert((LOG, index), previous.clone());
         blocks.push(previous.clone());
     }
     let mut prev = (last, 1);
@@ -177,18 +189,22 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
             count: part.len() as u32,
             skip: 0,
         };
-        bench.say(BULK, &request, &part.concat());
+        bench.send(BULK, &request, &part.concat());
         bench.turns(2);
         prev = (last + 3, NEXT_TERM);
     }
-    assert_eq!(bench.acked.get(&LOG), Some(&(last + 4)));
+    assert_eq!(bench.peers.acked.get(&LOG), Some(&(last + 4)));
     // Votes are in no doubt: a later term was written down.
-    bench.say_beat(NEXT_TERM + 1, LOG, last);
+    bench.send_heartbeat(NEXT_TERM + 1, LOG, last);
     bench.turns(2);
-    bench.behead_in_journal(&blocks[1]);
+    erase_flush_header(&mut bench, &blocks[1]);
     bench.restart();
-    assert_eq!(read_on(&mut bench, 0), COUNT, "{:?}", bench.alarms);
-    assert!(bench.commits(LOG, COUNT, &whole(0)), "{:?}", bench.alarms);
+    assert_eq!(read_on(&mut bench, 0), COUNT, "{:?}", bench.client.alarms());
+    assert!(
+        bench.commits(LOG, COUNT, &record_at(0)),
+        "{:?}",
+        bench.client.alarms()
+    );
 }
 
 /// Records begin behind the leader's first block.
@@ -210,7 +226,7 @@ fn head(bench: &Bench, first: u64) -> Vec<u8> {
     };
     let (place, state) = state.encode(base, last.term);
     let header = SegmentHeader {
-        cluster: ClusterId(77),
+        cluster: CLUSTER,
         node_tag: 99,
         group: GroupId(LOG),
         segment: 3,
@@ -229,12 +245,12 @@ fn head(bench: &Bench, first: u64) -> Vec<u8> {
 /// earlier one; its peer keeps none of those before.
 fn trimmed(start: u64, lost: u64) -> Bench {
     let mut bench = leader();
-    bench.trim(LOG, start);
+    bench.send_trim(LOG, start);
     bench.turns(8);
     // This one says that the trim is committed.
-    assert!(bench.commits(LOG, COUNT, &whole(COUNT)));
-    assert_eq!(bench.flip_in_journal(fill(lost)), 1);
-    bench.beginning = (FIRST_INDEX + start, head(&bench, start));
+    assert!(bench.commits(LOG, COUNT, &record_at(COUNT)));
+    assert_eq!(corrupt(&mut bench, lost), 1);
+    bench.peers.log_start = (FIRST_INDEX + start, head(&bench, start));
     bench
 }
 
@@ -244,16 +260,20 @@ fn what_the_others_have_trimmed_is_not_missed_though_nobody_leads() {
         let mut bench = trimmed(4, lost);
         for _ in 0..3 {
             bench.restart();
-            assert_eq!(read_on(&mut bench, 4), COUNT, "{lost}: {:?}", bench.alarms);
+            assert_eq!(
+                read_on(&mut bench, 4),
+                COUNT,
+                "{lost}: {:?}",
+                bench.client.alarms()
+            );
             assert!(bench.fetch(LOG, 3).is_empty());
-            assert_eq!(bench.fetch_outcome, FetchOutcome::Trimmed.code());
-            assert_eq!(bench.first_offset, 4);
-            assert_eq!(bench.complaints(), [""; 0]);
+            assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
+            assert_eq!(bench.client.last_fetch.first_offset, 4);
+            assert_eq!(bench.alarms(), [""; 0]);
         }
-        let again = bench.append(LOG, COUNT, &whole(COUNT));
-        bench.turns(4);
-        assert_eq!(bench.replies[&again].offset, COUNT, "a retry is recognised");
-        assert!(bench.commits(LOG, COUNT + 1, &whole(0)));
+        let again = bench.append(LOG, COUNT, &record_at(COUNT));
+        assert_eq!(bench.reply(again).offset, COUNT, "a retry is recognised");
+        assert!(bench.commits(LOG, COUNT + 1, &record_at(0)));
     }
 }
 
@@ -262,18 +282,18 @@ fn where_another_log_begins_is_not_believed_against_or_beyond_the_own_blocks() {
     let spoils: [fn(&mut Bench); 3] = [
         // Behind the hole, and not behind the block that stands there.
         |bench| {
-            let mut header = SegmentHeader::check(&bench.beginning.1).expect("a header");
+            let mut header = SegmentHeader::check(&bench.peers.log_start.1).expect("a header");
             header.previous_sum ^= 1;
-            bench.beginning.1[..4096].copy_from_slice(&header.encode());
+            bench.peers.log_start.1[..4096].copy_from_slice(&header.encode());
         },
         // Within what the log still serves.
-        |bench| bench.beginning = (FIRST_INDEX + 5, head(bench, 5)),
+        |bench| bench.peers.log_start = (FIRST_INDEX + 5, head(bench, 5)),
         // Where it is not said.
-        |bench| bench.beginning.1.clear(),
+        |bench| bench.peers.log_start.1.clear(),
     ];
     for spoil in spoils {
         let mut bench = trimmed(4, 2);
-        let sound = bench.beginning.clone();
+        let sound = bench.peers.log_start.clone();
         spoil(&mut bench);
         bench.restart();
         assert_eq!(
@@ -281,10 +301,10 @@ fn where_another_log_begins_is_not_believed_against_or_beyond_the_own_blocks() {
             4,
             "nothing is known to be committed"
         );
-        assert_eq!(bench.complaints().len(), 1);
-        bench.beginning = sound;
+        assert_eq!(bench.alarms().len(), 1);
+        bench.peers.log_start = sound;
         bench.turns(2_000);
         assert_eq!(read_on(&mut bench, 4), COUNT);
-        assert_eq!(bench.complaints(), [""; 0]);
+        assert_eq!(bench.alarms(), [""; 0]);
     }
 }
