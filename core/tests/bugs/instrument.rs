@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringwood_core::bugs::{Bug, inject};
 use ringwood_core::sim::{self, Swarm};
 
-use crate::door;
+use crate::connections;
 use crate::raft::operator;
 use crate::raft::world::World;
 
@@ -24,8 +24,8 @@ pub(crate) enum Instrument {
     Raft,
     /// The same with membership changes (`core/tests/it/raft/operator.rs`).
     Members,
-    /// One shard, and strangers.
-    Door,
+    /// One node with invalid connections (`connections.rs`).
+    Connections,
 }
 
 impl Instrument {
@@ -35,7 +35,7 @@ impl Instrument {
             "cluster" => Self::Cluster,
             "raft" => Self::Raft,
             "members" => Self::Members,
-            "door" => Self::Door,
+            "connections" => Self::Connections,
             _ => panic!("no instrument is named {name}"),
         }
     }
@@ -64,7 +64,7 @@ impl Instrument {
             | Bug::ReadRoundReused
             | Bug::ReadQuorumTooSmall => Some(Self::Raft),
             Bug::HandshakeSkipped | Bug::PeerIndexUnchecked | Bug::BuffersBeforeHandshake => {
-                Some(Self::Door)
+                Some(Self::Connections)
             }
             _ => Some(Self::Cluster),
         }
@@ -87,8 +87,8 @@ impl Instrument {
                 operator::play(seed);
                 true
             }
-            Self::Door => {
-                door::play(seed);
+            Self::Connections => {
+                connections::play(seed);
                 true
             }
         }));

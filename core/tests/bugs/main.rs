@@ -10,7 +10,7 @@
 //!   simulator for these two, and `BUGS_SECONDS=10` lowers their limit of 120 CPU-seconds per bug.
 //! - `BUGS_ONLY=CommitOldTermByCount,VoteClearedOnStepDown` restricts any mode to some switches.
 
-mod door;
+mod connections;
 mod instrument;
 mod raft;
 mod record;
@@ -18,6 +18,9 @@ mod record;
 #[path = "../it/frame/samples.rs"]
 mod samples;
 mod search;
+#[allow(dead_code, unused_imports, reason = "the tests in `it` use the rest")]
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::collections::BTreeSet;
 use std::io::{Write as _, stderr};

@@ -1,6 +1,5 @@
 //! One sample frame of every kind. Fields have distinct values, so that swapped fields are noticed.
 
-use bytes::BytesMut;
 use ringwood_core::frame::Kind;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{
@@ -20,11 +19,9 @@ use ringwood_core::frame::peer::{
     Fragment, Heartbeat, HeartbeatAck, Referral, ReferralEnd, Restore, StateReport, TimeoutNow,
     VoteReply, VoteRequest,
 };
-use ringwood_core::frame::sum::crc32c;
-use ringwood_core::frame::writer::{FrameWriter, PayloadClaim, padding};
-use ringwood_core::id::ClusterId;
 
-pub(crate) const CLUSTER: ClusterId = ClusterId(0x0F0E_0D0C_0B0A_0908_0706_0504_0302_0100);
+pub(crate) use crate::support::CLUSTER;
+use crate::support::wire::encode;
 
 /// A complete encoded frame.
 #[derive(Clone, Debug)]
@@ -41,23 +38,10 @@ pub(crate) fn tag() -> ClusterTag {
 }
 
 pub(crate) fn frame<B: Body + std::fmt::Debug>(body: &B, payload: &[u8]) -> Sample {
-    let sum = if B::KIND.has_payload_sum() {
-        crc32c(payload)
-    } else {
-        0
-    };
-    let claim = PayloadClaim {
-        size: payload.len() as u32,
-        sum,
-    };
-    let mut out = BytesMut::new();
-    FrameWriter::new(tag()).write_with_payload(body, claim, &mut out);
-    out.extend_from_slice(payload);
-    out.extend_from_slice(padding(payload.len()));
     let text = format!("{body:?}");
     Sample {
         kind: B::KIND,
-        bytes: out.to_vec(),
+        bytes: encode(body, payload).into(),
         payload: payload.to_vec(),
         text,
     }
