@@ -1,4 +1,4 @@
-//! Readers of segments: what comes next is there before they ask, and only if it is right.
+//! Read-ahead of segments for sequential readers.
 
 use ringwood_core::frame::code::FetchOutcome;
 use ringwood_core::id::GroupId;
@@ -8,10 +8,10 @@ use crate::support::wire::record;
 use crate::support::{Bench, File};
 
 const LOG: u32 = 1;
-/// More than is read at a time.
+/// Large enough that one disk read holds only a few records.
 const RECORD_SIZE: usize = 40_000;
 
-/// A shard that has nothing of its log's segments in memory, and how many records they hold.
+/// Returns a leader with an empty cache and one sealed segment, and its number of records.
 fn cold() -> (Bench, u64) {
     cold_with(RECORD_SIZE)
 }
@@ -23,7 +23,7 @@ fn cold_with(record_size: usize) -> (Bench, u64) {
     (bench, count)
 }
 
-/// Reads one answer's records, each as it was appended; says where the next one begins.
+/// Fetches once, checks the records, and returns the next offset.
 fn read(bench: &mut Bench, from: u64) -> u64 {
     let bytes = bench.fetch(LOG, from);
     check(&bytes, from)
@@ -42,20 +42,20 @@ fn check_records(bytes: &[u8], from: u64, size: usize) -> u64 {
     from + (bytes.len() / one) as u64
 }
 
-/// A reader that has read on a few times.
-fn reader(bench: &mut Bench) -> u64 {
+/// Fetches three times in sequence, which starts read-ahead. Returns the next offset.
+fn start_reader(bench: &mut Bench) -> u64 {
     (0..3).fold(0, |from, _| read(bench, from))
 }
 
 #[test]
-fn what_comes_next_is_there_before_it_is_asked_for() {
+fn a_sequential_reader_is_served_from_read_ahead() {
     let (mut bench, count) = cold();
-    let from = reader(&mut bench);
+    let from = start_reader(&mut bench);
     assert!(from > 0 && from < count);
     bench.hold_read_after = Some(0);
     let next = read(&mut bench, from);
-    assert!(next > from, "the disk answers nothing");
-    // What was not read yet comes to whoever has caught up, once the disk answers.
+    assert!(next > from, "the fetch waited for the disk");
+    // A reader that catches up with read-ahead gets its reply when the disk read completes.
     let mut from = next;
     let late = loop {
         let next = read(&mut bench, from);
@@ -69,9 +69,9 @@ fn what_comes_next_is_there_before_it_is_asked_for() {
 }
 
 #[test]
-fn beside_an_append_the_disk_rests_for_as_long_as_it_reads() {
+fn during_an_append_read_ahead_pauses_as_long_as_its_last_read_took() {
     let (mut bench, count) = cold();
-    let from = reader(&mut bench);
+    let from = start_reader(&mut bench);
     bench.stall_journal(true);
     bench.append(LOG, count, &record(RECORD_SIZE, 0));
     bench.turns(1);
@@ -81,17 +81,20 @@ fn beside_an_append_the_disk_rests_for_as_long_as_it_reads() {
     bench.release_read();
     let size = bench.disk.segment_read_size;
     bench.turns(6);
-    assert_eq!(bench.disk.segment_read_size, size, "the append goes before");
+    assert_eq!(
+        bench.disk.segment_read_size, size,
+        "read-ahead did not pause"
+    );
     bench.turns(20);
     assert!(bench.disk.segment_read_size > size);
 }
 
 #[test]
-fn beside_an_append_a_reader_who_has_just_come_reads_little() {
+fn during_an_append_a_new_reader_gets_small_reads() {
     let (mut bench, count) = cold_with(3_000);
     bench.disk.segment_read_size = 0;
     bench.fetch(LOG, 0);
-    let size_at_rest = bench.disk.segment_read_size;
+    let idle_size = bench.disk.segment_read_size;
     let (mut bench, _) = cold_with(3_000);
     bench.stall_journal(true);
     bench.append(LOG, count, &record(3_000, 0));
@@ -99,14 +102,14 @@ fn beside_an_append_a_reader_who_has_just_come_reads_little() {
     bench.disk.segment_read_size = 0;
     assert!(!bench.fetch(LOG, 0).is_empty());
     assert!(
-        bench.disk.segment_read_size < size_at_rest / 2,
+        bench.disk.segment_read_size < idle_size / 2,
         "{}",
         bench.disk.segment_read_size
     );
 }
 
 #[test]
-fn who_reads_a_segment_through_reads_each_byte_once() {
+fn a_sequential_reader_reads_each_byte_once() {
     let (mut bench, count) = cold();
     bench.disk.segment_read_size = 0;
     let mut from = 0;
@@ -116,18 +119,18 @@ fn who_reads_a_segment_through_reads_each_byte_once() {
         from = next;
     }
     let size = bench.segment(LOG, 0).len() as u64;
-    // The first answers were read alone; the second segment has but begun.
-    let most = size + size / 8;
+    // Allow for the fetches before read-ahead starts, and for the short second segment.
+    let limit = size + size / 8;
     assert!(
-        (size..most).contains(&bench.disk.segment_read_size),
+        (size..limit).contains(&bench.disk.segment_read_size),
         "{} of {size}",
         bench.disk.segment_read_size
     );
 }
 
 #[test]
-fn an_answer_is_put_together_of_all_that_was_read_ahead() {
-    // Some forty of them are read at a time.
+fn one_reply_combines_several_read_ahead_buffers() {
+    // One disk read holds about 40 records of this size.
     const SIZE: usize = 3_000;
     let (mut bench, count) = cold_with(SIZE);
     let (mut from, mut counts) = (0, Vec::new());
@@ -146,27 +149,27 @@ fn an_answer_is_put_together_of_all_that_was_read_ahead() {
 }
 
 #[test]
-fn what_was_read_amiss_is_read_again() {
+fn a_failed_or_corrupt_read_ahead_is_retried() {
     for is_unreadable in [false, true] {
         let (mut bench, count) = cold();
-        let mut from = reader(&mut bench);
-        let sound = bench.segment(LOG, 0).clone();
+        let mut from = start_reader(&mut bench);
+        let intact = bench.segment(LOG, 0).clone();
         if is_unreadable {
             let file = File::Segment(GroupId(LOG), 0);
-            bench.disk.unreadable = (0..sound.len() / SECTOR_SIZE)
+            bench.disk.unreadable = (0..intact.len() / SECTOR_SIZE)
                 .map(|at| (file, at))
                 .collect();
         } else {
             bench.segment(LOG, 0).fill(1);
         }
         let next = read(&mut bench, from);
-        assert!(next > from, "what was read before is sound");
+        assert!(next > from, "buffered records should still be served");
         from = next;
         bench.disk.unreadable.clear();
-        *bench.segment(LOG, 0) = sound;
+        *bench.segment(LOG, 0) = intact;
         while from < count {
             let next = read(&mut bench, from);
-            assert!(next > from, "all is right again");
+            assert!(next > from, "the retry failed");
             from = next;
         }
         assert_eq!(bench.damage(), (0, 0));
@@ -174,9 +177,9 @@ fn what_was_read_amiss_is_read_again() {
 }
 
 #[test]
-fn who_waits_for_a_piece_of_a_file_that_goes_is_told() {
+fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
     let (mut bench, count) = cold();
-    let mut from = reader(&mut bench);
+    let mut from = start_reader(&mut bench);
     bench.hold_read_after = Some(0);
     loop {
         bench.append(LOG, count, &record(10, 0));
@@ -187,7 +190,7 @@ fn who_waits_for_a_piece_of_a_file_that_goes_is_told() {
     }
     bench.release_read();
     from = check(&bench.take_fetched(), from);
-    // The disk rests now for as long as that took, beside appends.
+    // Read-ahead pauses during this append, so the next fetch has to wait.
     bench.append(LOG, count + 1, &record(10, 0));
     assert_eq!(read(&mut bench, from), from);
     let size = bench.disk.segment_read_size;
@@ -197,17 +200,21 @@ fn who_waits_for_a_piece_of_a_file_that_goes_is_told() {
     assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
     assert_eq!(
         bench.disk.segment_read_size, size,
-        "nothing is read for that"
+        "the trimmed segment was read"
     );
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_forgotten() {
+fn unused_read_ahead_expires() {
     let (mut bench, _) = cold();
-    let from = reader(&mut bench);
+    let from = start_reader(&mut bench);
     bench.turns(1_100);
     bench.hold_read_after = Some(0);
-    assert_eq!(read(&mut bench, from), from, "the disk is asked");
+    assert_eq!(
+        read(&mut bench, from),
+        from,
+        "the fetch should wait for the disk"
+    );
     bench.release_read();
     let late = bench.take_fetched();
     assert!(check(&late, from) > from);

@@ -1,5 +1,5 @@
-//! Segments of which nothing here tells where they began, and the first one of a trimmed log, whose
-//! oldest blocks nobody else keeps: written anew from the block on that holds the log's start.
+//! Rebuilds of segments whose first index is not known locally. This includes the first segment of
+//! a trimmed log: peers may lack its oldest blocks, so the rebuilt file may start later.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
 use ringwood_core::id::{GroupId, Index, NodeId, Term};
@@ -8,7 +8,7 @@ use ringwood_core::log::block::{Block, BlockHeader};
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::rebuild::places;
+use super::rebuild::positions;
 use super::restored::request_blocks;
 use crate::support::wire::record;
 use crate::support::{Bench, File};
@@ -16,26 +16,26 @@ use crate::support::{Bench, File};
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
 
-/// A log that begins in the middle of segment 2, of 3 that are begun, and how many records it has.
-struct Story {
+/// A log with `count` records in segments up to 3, trimmed to `start` in the middle of segment 2.
+struct Fixture {
     bench: Bench,
     start: u64,
     count: u64,
-    /// Of segment 2.
+    /// The header of segment 2.
     header: SegmentHeader,
 }
 
-impl Story {
+impl Fixture {
     fn new() -> Self {
-        let mut story = Self::untrimmed();
-        story.start = story.header.first_offset.0 + 30;
-        story.bench.send_trim(LOG, story.start);
-        story.wait();
-        assert_eq!(story.bench.segments(LOG), [2, 3]);
-        story
+        let mut fixture = Self::untrimmed();
+        fixture.start = fixture.header.first_offset.0 + 30;
+        fixture.bench.send_trim(LOG, fixture.start);
+        fixture.wait();
+        assert_eq!(fixture.bench.segments(LOG), [2, 3]);
+        fixture
     }
 
-    /// The same before it was trimmed.
+    /// The same log before the trim.
     fn untrimmed() -> Self {
         let mut bench = Bench::new();
         let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
@@ -50,22 +50,24 @@ impl Story {
 
     fn block(&self, index: u64) -> BlockHeader {
         *Block::check(&self.bench.sent(LOG, index))
-            .expect("as it was sent")
+            .expect("a valid block")
             .header()
     }
 
-    /// Index of the block that holds the start.
+    /// The index of the block that contains the log's first offset.
     fn first(&self) -> u64 {
         let holds = |index: &u64| self.block(*index).next_offset().0 > self.start;
-        (1..).find(holds).expect("the log goes on behind it")
+        (1..)
+            .find(holds)
+            .expect("the log has records after the trim")
     }
 
-    /// The head of a segment that begins with this block.
+    /// Builds the head of a peer's segment whose first block is `index`.
     fn head(&self, index: u64) -> Vec<u8> {
         let mut producers = Producers::default();
         for before in 1..index {
             let bytes = self.bench.sent(LOG, before);
-            producers.note_block(&Block::check(&bytes).expect("as it was sent"));
+            producers.note_block(&Block::check(&bytes).expect("a valid block"));
         }
         let before = Index(index - 1);
         let last = (index > 1).then(|| self.block(before.0));
@@ -88,7 +90,7 @@ impl Story {
         [&header.encode()[..], &bytes].concat()
     }
 
-    /// The peer keeps nothing before this block.
+    /// Makes the peer drop all blocks before `index`.
     fn trim_peer(&mut self, index: u64) {
         self.bench.peers.log_start = (index, self.head(index));
     }
@@ -97,7 +99,7 @@ impl Story {
         self.bench.turns(3_000);
     }
 
-    /// All from an offset on is read, and whoever comes while something is lost is told so.
+    /// Reads all records from an offset on, and waits for a repair whenever a fetch reports damage.
     fn read_from(&mut self, from: u64) {
         let mut at = from;
         for _ in 0..1_000 {
@@ -110,8 +112,8 @@ impl Story {
             assert_eq!(self.bench.fetch_outcome(), FetchOutcome::Damaged);
             self.wait();
         }
-        let why = self.bench.alarms();
-        panic!("{at} of {} records were read: {why:?}", self.count);
+        let alarms = self.bench.alarms();
+        panic!("{at} of {} records were read: {alarms:?}", self.count);
     }
 
     fn scrub(&mut self) {
@@ -119,8 +121,8 @@ impl Story {
         self.wait();
     }
 
-    /// All damage is healed, and all is sound for whoever starts on it.
-    fn assert_mended(&mut self, from: u64, what: &str) {
+    /// Asserts that all damage is repaired, and that a restart and a scrub find no more.
+    fn assert_repaired(&mut self, from: u64, what: &str) {
         self.wait();
         self.read_from(from);
         let (found, healed) = self.bench.damage();
@@ -133,7 +135,7 @@ impl Story {
     }
 }
 
-/// What a disk does to a file; its blocks begin at these places. None leaves no file.
+/// Damages a file, given the positions of its blocks. `None` deletes the file.
 type Loss = fn(Vec<u8>, &[usize]) -> Option<Vec<u8>>;
 
 const LOSSES: [(&str, Loss); 7] = [
@@ -146,13 +148,13 @@ const LOSSES: [(&str, Loss); 7] = [
         file[at[50] + 80] ^= 1;
         Some(file)
     }),
-    ("the state, twice", |mut file, _| {
+    ("both copies of the state", |mut file, _| {
         let head = SegmentHeader::check(&file).expect("a header").state;
         file[SECTOR_SIZE] ^= 1;
         file[head.copy_size() + SECTOR_SIZE] ^= 1;
         Some(file)
     }),
-    ("both headers, and what ends it", |mut file, at| {
+    ("both headers and the end", |mut file, at| {
         file[..at[0]].fill(0);
         file.truncate(at[60]);
         Some(file)
@@ -161,46 +163,51 @@ const LOSSES: [(&str, Loss); 7] = [
         file[..at[40]].fill(0xA5);
         Some(file)
     }),
-    ("its bytes", |_, _| Some(Vec::new())),
-    ("its name", |_, _| None),
+    ("the content", |_, _| Some(Vec::new())),
+    ("the file", |_, _| None),
 ];
 
 #[test]
-fn the_first_segment_of_a_trimmed_log_begins_anew_where_the_log_does() {
+fn the_first_segment_of_a_trimmed_log_is_rebuilt_from_the_log_start() {
     for (name, loss) in LOSSES {
-        // The peer's log begins before this node's, with the start, and in between.
+        // The peer keeps `below` blocks before this log's start. With 60 it has the whole segment.
         for below in [60, 20, 1, 0] {
             for is_running in [false, true] {
-                let mut story = Story::new();
-                let first = story.first();
-                story.trim_peer(first - below);
+                let mut fixture = Fixture::new();
+                let first = fixture.first();
+                fixture.trim_peer(first - below);
                 let what = format!("{name} is lost, the peer keeps {below} blocks more");
-                story.bench.restart();
-                let whole = story.bench.segment(LOG, 2).clone();
-                let was = SegmentHeader::check(&whole).expect("a header");
-                match loss(whole.clone(), &places(&whole)) {
-                    Some(file) => *story.bench.segment(LOG, 2) = file,
-                    None => story.bench.delete_segment(LOG, 2),
+                fixture.bench.restart();
+                let whole = fixture.bench.segment(LOG, 2).clone();
+                let old = SegmentHeader::check(&whole).expect("a header");
+                match loss(whole.clone(), &positions(&whole)) {
+                    Some(file) => *fixture.bench.segment(LOG, 2) = file,
+                    None => fixture.bench.delete_segment(LOG, 2),
                 }
                 if is_running {
-                    story.scrub();
+                    fixture.scrub();
                 } else {
-                    story.bench.restart();
+                    fixture.bench.restart();
                 }
-                story.read_from(story.start);
-                story.scrub();
-                story.assert_mended(story.start, &what);
-                let file = story.bench.segment(LOG, 2).clone();
+                fixture.read_from(fixture.start);
+                fixture.scrub();
+                fixture.assert_repaired(fixture.start, &what);
+                let file = fixture.bench.segment(LOG, 2).clone();
                 assert_eq!(file.len(), whole.len(), "{what}");
-                let is = SegmentHeader::check(&file).expect("a header");
-                let begins = is.first_index.0;
+                let new = SegmentHeader::check(&file).expect("a header");
+                let first_index = new.first_index.0;
                 assert!(
-                    (was.first_index.0..=first).contains(&begins),
-                    "{what}: {begins}"
+                    (old.first_index.0..=first).contains(&first_index),
+                    "{what}: {first_index}"
                 );
-                let known = SegmentHeader::check(&story.head(begins)).expect("a header");
+                let known = SegmentHeader::check(&fixture.head(first_index)).expect("a header");
                 assert_eq!(
-                    (is.state, is.first_offset, is.previous_term, is.previous_sum),
+                    (
+                        new.state,
+                        new.first_offset,
+                        new.previous_term,
+                        new.previous_sum
+                    ),
                     (
                         known.state,
                         known.first_offset,
@@ -215,49 +222,49 @@ fn the_first_segment_of_a_trimmed_log_begins_anew_where_the_log_does() {
 }
 
 #[test]
-fn nothing_that_is_served_is_left_out() {
-    // The peer has trimmed more than this node knows of, or does not say where it begins.
-    let mut story = Story::new();
-    let first = story.first();
-    let places = places(story.bench.segment(LOG, 2));
-    story.bench.segment(LOG, 2)[places[3] + 80] ^= 1;
-    for (kept, head) in [(first + 1, story.head(first + 1)), (first, Vec::new())] {
-        story.bench.peers.log_start = (kept, head);
-        story.bench.restart();
-        story.scrub();
-        let alarm = story.bench.alarms().concat();
+fn a_rebuild_never_drops_untrimmed_records() {
+    // The peer has trimmed beyond this node's start, or sends no segment head.
+    let mut fixture = Fixture::new();
+    let first = fixture.first();
+    let positions = positions(fixture.bench.segment(LOG, 2));
+    fixture.bench.segment(LOG, 2)[positions[3] + 80] ^= 1;
+    for (kept, head) in [(first + 1, fixture.head(first + 1)), (first, Vec::new())] {
+        fixture.bench.peers.log_start = (kept, head);
+        fixture.bench.restart();
+        fixture.scrub();
+        let alarm = fixture.bench.alarms().concat();
         assert!(alarm.contains("node-2 has trimmed it"), "{alarm}");
-        let header = SegmentHeader::check(story.bench.segment(LOG, 2)).expect("a header");
+        let header = SegmentHeader::check(fixture.bench.segment(LOG, 2)).expect("a header");
         assert!(header.first_index.0 < first);
     }
-    // As soon as somebody says something of use, it is mended.
-    story.trim_peer(first);
-    story.scrub();
-    story.assert_mended(story.start, "in the end");
+    // The rebuild succeeds once the peer offers a usable start.
+    fixture.trim_peer(first);
+    fixture.scrub();
+    fixture.assert_repaired(fixture.start, "after the peer's start changed");
 }
 
 #[test]
-fn a_peer_is_told_where_a_trimmed_log_begins() {
-    let mut story = Story::new();
-    let last = story.block(story.first());
-    let own = story.bench.segment(LOG, 2).clone();
-    let first = story.header.first_index.0;
+fn a_request_for_trimmed_blocks_returns_the_first_segment_head() {
+    let mut fixture = Fixture::new();
+    let last = fixture.block(fixture.first());
+    let own = fixture.bench.segment(LOG, 2).clone();
+    let first = fixture.header.first_index.0;
     for below in [0, 1, first - 1] {
-        let answer = request_blocks(&mut story.bench, below, last.index.0, last.sum);
-        let head = own[..story.header.state.copy_size()].to_vec();
-        assert!(answer == (BlockOutcome::Trimmed, head), "from {below}");
+        let reply = request_blocks(&mut fixture.bench, below, last.index.0, last.sum);
+        let head = own[..fixture.header.state.copy_size()].to_vec();
+        assert!(reply == (BlockOutcome::Trimmed, head), "from {below}");
     }
-    let (outcome, blocks) = request_blocks(&mut story.bench, first, last.index.0, last.sum);
+    let (outcome, blocks) = request_blocks(&mut fixture.bench, first, last.index.0, last.sum);
     assert_eq!(outcome, BlockOutcome::Found);
-    assert!(blocks.starts_with(&story.bench.sent(LOG, first)));
-    // Whose history is another one is told nothing.
-    let end = story.bench.last_sent(LOG);
-    let (outcome, head) = request_blocks(&mut story.bench, 0, end, 0);
+    assert!(blocks.starts_with(&fixture.bench.sent(LOG, first)));
+    // A peer whose checksum does not match gets no head.
+    let end = fixture.bench.last_sent(LOG);
+    let (outcome, head) = request_blocks(&mut fixture.bench, 0, end, 0);
     assert!(head.is_empty() && outcome == BlockOutcome::Absent);
 }
 
 #[test]
-fn neighbours_that_are_gone_are_written_anew() {
+fn adjacent_missing_segments_are_rebuilt() {
     let all: [&[u32]; 6] = [
         &[0, 1],
         &[1, 2],
@@ -266,72 +273,72 @@ fn neighbours_that_are_gone_are_written_anew() {
         &[1, 2, 3],
         &[0, 1, 2, 3],
     ];
-    for gone in all {
-        let mut story = Story::untrimmed();
-        let what = format!("{gone:?}");
-        story.bench.restart();
-        for number in gone {
-            story.bench.delete_segment(LOG, *number);
+    for deleted in all {
+        let mut fixture = Fixture::untrimmed();
+        let what = format!("{deleted:?}");
+        fixture.bench.restart();
+        for number in deleted {
+            fixture.bench.delete_segment(LOG, *number);
         }
-        story.bench.restart();
-        story.assert_mended(0, &what);
-        assert_eq!(story.bench.segments(LOG), [0, 1, 2, 3], "{what}");
-        // It goes on, and is trimmed as ever.
-        story.count = story
+        fixture.bench.restart();
+        fixture.assert_repaired(0, &what);
+        assert_eq!(fixture.bench.segments(LOG), [0, 1, 2, 3], "{what}");
+        // Appends and trims work afterwards.
+        fixture.count = fixture
             .bench
-            .fill_to_segment(LOG, 4, story.count, RECORD_SIZE);
-        story.read_from(0);
-        let end = story.bench.end_offset(LOG);
-        story.bench.send_trim(LOG, end);
-        story.wait();
-        assert_eq!(story.bench.segments(LOG), [0; 0], "{what}");
+            .fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
+        fixture.read_from(0);
+        let end = fixture.bench.end_offset(LOG);
+        fixture.bench.send_trim(LOG, end);
+        fixture.wait();
+        assert_eq!(fixture.bench.segments(LOG), [0; 0], "{what}");
     }
 }
 
 #[test]
-fn all_of_a_trimmed_log_may_be_gone() {
-    let mut story = Story::new();
-    let first = story.first();
-    story.bench.restart();
-    story.bench.delete_segment(LOG, 2);
-    story.bench.delete_segment(LOG, 3);
-    // Until somebody says where it begins, nothing of it is read, and new records are taken.
-    story.bench.peers.log_start = (first, Vec::new());
-    story.bench.restart();
-    story.wait();
-    assert!(story.bench.fetch(LOG, story.start).is_empty());
-    assert_eq!(story.bench.fetch_outcome(), FetchOutcome::Damaged);
+fn a_trimmed_log_recovers_from_the_loss_of_all_segments() {
+    let mut fixture = Fixture::new();
+    let first = fixture.first();
+    fixture.bench.restart();
+    fixture.bench.delete_segment(LOG, 2);
+    fixture.bench.delete_segment(LOG, 3);
+    // Until a peer sends a segment head, reads fail but appends succeed.
+    fixture.bench.peers.log_start = (first, Vec::new());
+    fixture.bench.restart();
+    fixture.wait();
+    assert!(fixture.bench.fetch(LOG, fixture.start).is_empty());
+    assert_eq!(fixture.bench.fetch_outcome(), FetchOutcome::Damaged);
     assert!(
-        story
+        fixture
             .bench
             .alarms()
             .concat()
             .contains("are lost in segment 2")
     );
-    story.count = story
+    fixture.count = fixture
         .bench
-        .fill_to_segment(LOG, 4, story.count, RECORD_SIZE);
-    story.bench.restart();
-    story.trim_peer(first - 3);
-    story.scrub();
-    story.assert_mended(story.start, "all segments are lost");
-    assert_eq!(story.bench.segments(LOG), [2, 3, 4]);
+        .fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
+    fixture.bench.restart();
+    fixture.trim_peer(first - 3);
+    fixture.scrub();
+    fixture.assert_repaired(fixture.start, "all segments are lost");
+    assert_eq!(fixture.bench.segments(LOG), [2, 3, 4]);
 }
 
 #[test]
-fn a_header_is_found_beside_what_cannot_be_read() {
-    let mut story = Story::new();
-    // Nothing but its own head tells where the only segment begins.
-    let header = SegmentHeader::check(story.bench.segment(LOG, 3)).expect("a header");
-    story.bench.send_trim(LOG, header.first_offset.0);
-    story.wait();
-    assert_eq!(story.bench.segments(LOG), [3]);
+fn a_header_copy_is_found_next_to_unreadable_sectors() {
+    let mut fixture = Fixture::new();
+    // With only one segment left, its head is the only record of where it starts.
+    let header = SegmentHeader::check(fixture.bench.segment(LOG, 3)).expect("a header");
+    fixture.bench.send_trim(LOG, header.first_offset.0);
+    fixture.wait();
+    assert_eq!(fixture.bench.segments(LOG), [3]);
     let size = header.state.copy_size();
-    story.bench.peers.block_outcome = Some(BlockOutcome::Absent);
+    fixture.bench.peers.block_outcome = Some(BlockOutcome::Absent);
     for bad in [vec![0], vec![0, SECTOR_SIZE], vec![0, size + SECTOR_SIZE]] {
         let sector = |at: &usize| (File::Segment(GroupId(LOG), 3), at / SECTOR_SIZE);
-        story.bench.disk.unreadable = bad.iter().map(sector).collect();
-        story.bench.restart();
-        story.read_from(header.first_offset.0);
+        fixture.bench.disk.unreadable = bad.iter().map(sector).collect();
+        fixture.bench.restart();
+        fixture.read_from(header.first_offset.0);
     }
 }

@@ -1,11 +1,11 @@
-//! Chunks of the past while the disk is slow: one read at a time, and nobody else waits for it.
+//! Catch-up from a slow disk: the leader reads one chunk at a time, without delaying appends.
 
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::ANSWER_COUNT_MAX;
 
-use super::forged::sum_of;
+use super::forged::checksum_of;
 use crate::support::Bench;
 use crate::support::peer::BULK;
 use crate::support::wire::record;
@@ -14,8 +14,8 @@ const LOGS: [u32; 2] = [1, 2];
 const RECORD_SIZE: usize = 40_000;
 const COUNT: u64 = 60;
 
-/// A leader of two logs that are not in its memory any more, and a node that lacks both and is back; the
-/// read for one of them does not end.
+/// A leader of two logs whose blocks have left its cache. Node 2 lacks both logs and has just
+/// returned. The first catch-up read is held back.
 fn leader() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
@@ -30,19 +30,19 @@ fn leader() -> Bench {
     bench.disk.segment_read_size = 0;
     bench.peers.offline = None;
     bench.turns(60);
-    assert_eq!(bench.hold_read_after, None, "a read is under way");
+    assert_eq!(bench.hold_read_after, None, "no read was started");
     bench
 }
 
 #[test]
-fn one_chunk_is_read_at_a_time_and_appends_go_on() {
+fn appends_continue_while_one_chunk_is_read_at_a_time() {
     let mut bench = leader();
     for at in COUNT..COUNT + 20 {
         for log in LOGS {
             assert!(bench.commits(log, at, &record(100, 1)));
         }
     }
-    // What is new waits behind what the peer lacks; and for the other log nothing is read.
+    // Node 2 gets no new blocks before the old ones, and no read starts for the other log.
     assert_eq!(
         (bench.disk.segment_read_size, bench.peers.chunks.len()),
         (0, 0)
@@ -56,10 +56,10 @@ fn one_chunk_is_read_at_a_time_and_appends_go_on() {
 }
 
 #[test]
-fn who_asks_too_much_is_told_that_the_node_is_busy() {
+fn block_requests_beyond_the_limit_are_refused_as_busy() {
     let mut bench = leader();
     let last = bench.sent(1, 40);
-    let sum = sum_of(&last);
+    let sum = checksum_of(&last);
     let count = ANSWER_COUNT_MAX as u64 + 9;
     for number in 0..count {
         let request = BlockRequest {
@@ -74,7 +74,11 @@ fn who_asks_too_much_is_told_that_the_node_is_busy() {
     }
     bench.turns(60);
     let outcomes = |bench: &Bench| Vec::from_iter(bench.peers.block_replies.iter().map(|it| it.0));
-    assert_eq!(outcomes(&bench), [BlockOutcome::Busy; 9], "the others wait");
+    assert_eq!(
+        outcomes(&bench),
+        [BlockOutcome::Busy; 9],
+        "the other requests should wait"
+    );
     bench.release_read();
     bench.turns(60);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Connections that end within a block: what came of it is not sent again.
+//! Connections that close in the middle of a block. The received fragment is not sent again.
 
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
@@ -9,16 +9,16 @@ use ringwood_core::frame::writer::padding;
 use ringwood_core::id::{ConnectionId, NodeId};
 use ringwood_core::shard::Input;
 
-use super::forged::sum_of;
-use super::pulled::{LAST, LOG, TERM, asked, follower, has, reply, turns};
+use super::forged::checksum_of;
+use super::pulled::{LAST, LOG, TERM, acked, follower, refer, reply, turns};
 use crate::support::Bench;
 use crate::support::peer::{BULK, THIRD_BULK};
 use crate::support::wire::{assemble, encode, record};
 
-/// More than memory keeps.
+/// More records than the cache holds.
 const COUNT: u64 = 60;
 
-/// What the leader's frame with blocks 2 to 5 says.
+/// The leader's `AppendEntries` for blocks 2 to 5, without the first `skip` bytes.
 fn frame(skip: u32) -> AppendEntries {
     AppendEntries {
         term: TERM,
@@ -67,7 +67,8 @@ fn blocks(bench: &Bench, first: u64, last: u64) -> Vec<Bytes> {
     (first..=last).map(|at| bench.sent(LOG, at)).collect()
 }
 
-/// A follower whose leader's connection ended 5,000 bytes into block 4, and what it says of that.
+/// A follower whose leader's connection closed 5,000 bytes into block 4, and the fragment that it
+/// should report.
 fn cut_in_fourth() -> (Bench, Fragment) {
     let mut bench = follower();
     let payload = blocks(&bench, 2, 5).concat();
@@ -75,17 +76,17 @@ fn cut_in_fourth() -> (Bench, Fragment) {
     send_cut(&mut bench, BULK, &frame(0), &payload, size);
     bench.connect(BULK, 2, Lane::Bulk);
     turns(&mut bench, 1);
-    let told = Fragment {
+    let fragment = Fragment {
         index: 4,
         group: LOG,
         size: 5_000,
-        sum: sum_of(&bench.sent(LOG, 4)),
+        sum: checksum_of(&bench.sent(LOG, 4)),
     };
-    (bench, told)
+    (bench, fragment)
 }
 
-/// The leader sends block 4 without its beginning.
-fn send_on(bench: &mut Bench, skip: u32, block: &[u8]) {
+/// The leader sends block 4 without its first `skip` bytes.
+fn send_rest(bench: &mut Bench, skip: u32, block: &[u8]) {
     let body = AppendEntries {
         prev_index: 3,
         count: 1,
@@ -96,14 +97,14 @@ fn send_on(bench: &mut Bench, skip: u32, block: &[u8]) {
 }
 
 #[test]
-fn whole_blocks_of_a_cut_frame_count_and_the_rest_is_sent_on() {
-    let (mut bench, told) = cut_in_fourth();
-    assert_eq!(has(&bench), 3, "two came whole");
-    assert_eq!(bench.peers.reported_fragments, [told]);
+fn whole_blocks_of_a_partial_frame_are_stored_and_the_fragment_is_resumed() {
+    let (mut bench, fragment) = cut_in_fourth();
+    assert_eq!(acked(&bench), 3, "blocks 2 and 3 arrived whole");
+    assert_eq!(bench.peers.reported_fragments, [fragment]);
     let block = bench.sent(LOG, 4);
-    send_on(&mut bench, told.size, &block);
-    assert_eq!(has(&bench), 4);
-    assert_eq!(bench.peers.reported_fragments, [], "it is whole");
+    send_rest(&mut bench, fragment.size, &block);
+    assert_eq!(acked(&bench), 4);
+    assert_eq!(bench.peers.reported_fragments, [], "the block is complete");
     assert!(bench.alarms().is_empty());
 }
 
@@ -116,7 +117,7 @@ fn blocks_that_span_receive_buffers_are_stored_up_to_the_first_corrupt_one() {
         payload[2 * block_size + 500] ^= 1;
         send_scattered(&mut bench, &frame(0), &payload, size);
         turns(&mut bench, 1);
-        assert_eq!(has(&bench), 3, "buffers of {size}");
+        assert_eq!(acked(&bench), 3, "buffers of {size}");
 
         let body = AppendEntries {
             prev_index: 3,
@@ -126,7 +127,7 @@ fn blocks_that_span_receive_buffers_are_stored_up_to_the_first_corrupt_one() {
         let payload = blocks(&bench, 4, 5).concat();
         send_scattered(&mut bench, &body, &payload, size);
         turns(&mut bench, 1);
-        assert_eq!(has(&bench), 5, "buffers of {size}");
+        assert_eq!(acked(&bench), 5, "buffers of {size}");
     }
 }
 
@@ -143,65 +144,71 @@ fn no_corrupt_header_of_a_block_that_spans_receive_buffers_is_stored() {
         send_scattered(&mut bench, &body, &block, 4_096);
     }
     turns(&mut bench, 1);
-    assert_eq!(has(&bench), 1);
+    assert_eq!(acked(&bench), 1);
     let block = bench.sent(LOG, 2);
     send_scattered(&mut bench, &body, &block, 4_096);
     turns(&mut bench, 1);
-    assert_eq!(has(&bench), 2);
+    assert_eq!(acked(&bench), 2);
 }
 
 #[test]
-fn a_block_comes_through_however_often_it_is_cut() {
+fn a_block_is_completed_across_many_broken_connections() {
     let mut bench = follower();
     let block = bench.sent(LOG, 2);
-    let mut here = 0;
-    while here + 3_000 < block.len() {
+    let mut received = 0;
+    while received + 3_000 < block.len() {
         let body = AppendEntries {
             count: 1,
-            ..frame(here as u32)
+            ..frame(received as u32)
         };
-        send_cut(&mut bench, BULK, &body, &block[here..], 3_000);
+        send_cut(&mut bench, BULK, &body, &block[received..], 3_000);
         bench.connect(BULK, 2, Lane::Bulk);
         turns(&mut bench, 1);
-        here += 3_000;
-        assert_eq!(bench.peers.reported_fragments[0].size as usize, here);
+        received += 3_000;
+        assert_eq!(bench.peers.reported_fragments[0].size as usize, received);
     }
-    // Less of it again, from the beginning, takes nothing away.
+    // A shorter fragment of the same block does not replace the longer one.
     send_cut(&mut bench, BULK, &frame(0), &block, 100);
     turns(&mut bench, 1);
-    assert_eq!(bench.peers.reported_fragments[0].size as usize, here);
-    assert_eq!(has(&bench), 1);
+    assert_eq!(bench.peers.reported_fragments[0].size as usize, received);
+    assert_eq!(acked(&bench), 1);
     let rest = AppendEntries {
         count: 1,
-        ..frame(here as u32)
+        ..frame(received as u32)
     };
     bench.connect(BULK, 2, Lane::Bulk);
-    bench.send(BULK, &rest, &block[here..]);
+    bench.send(BULK, &rest, &block[received..]);
     turns(&mut bench, 1);
-    assert_eq!(has(&bench), 2);
+    assert_eq!(acked(&bench), 2);
 }
 
 #[test]
-fn what_does_not_go_together_is_dropped_and_sent_whole() {
-    let (mut bench, told) = cut_in_fourth();
+fn a_continuation_that_does_not_fit_the_fragment_is_dropped() {
+    let (mut bench, fragment) = cut_in_fourth();
     let block = bench.sent(LOG, 4);
-    // Bytes that are not here are not made up.
-    send_on(&mut bench, told.size + 16, &block);
+    // The continuation starts after the end of the fragment.
+    send_rest(&mut bench, fragment.size + 16, &block);
     assert_eq!(
-        (has(&bench), &bench.peers.reported_fragments[..]),
-        (3, &[told][..])
+        (acked(&bench), &bench.peers.reported_fragments[..]),
+        (3, &[fragment][..])
     );
-    // Another block's end.
+    // The continuation belongs to another block.
     let other = bench.sent(LOG, 5);
-    send_on(&mut bench, told.size, &other);
-    assert_eq!((has(&bench), bench.peers.reported_fragments.len()), (3, 0));
-    send_on(&mut bench, 0, &block);
-    assert_eq!(has(&bench), 4);
-    assert!(bench.alarms().is_empty(), "nobody is to blame");
+    send_rest(&mut bench, fragment.size, &other);
+    assert_eq!(
+        (acked(&bench), bench.peers.reported_fragments.len()),
+        (3, 0)
+    );
+    send_rest(&mut bench, 0, &block);
+    assert_eq!(acked(&bench), 4);
+    assert!(
+        bench.alarms().is_empty(),
+        "a mismatch should not raise an alarm"
+    );
 }
 
 #[test]
-fn a_block_that_a_link_has_spoilt_is_no_beginning() {
+fn a_corrupt_block_in_a_partial_frame_is_not_kept_as_a_fragment() {
     let mut bench = follower();
     let mut payload = blocks(&bench, 2, 5).concat();
     payload[9_000] ^= 1;
@@ -209,15 +216,15 @@ fn a_block_that_a_link_has_spoilt_is_no_beginning() {
     send_cut(&mut bench, BULK, &frame(0), &payload, size);
     turns(&mut bench, 1);
     assert_eq!(
-        (has(&bench), &bench.peers.reported_fragments[..]),
+        (acked(&bench), &bench.peers.reported_fragments[..]),
         (1, &[][..])
     );
 }
 
 #[test]
-fn a_replica_that_gives_blocks_goes_on_where_it_was_cut() {
+fn catch_up_from_a_follower_resumes_at_the_fragment() {
     let mut bench = follower();
-    let request = asked(&mut bench);
+    let request = refer(&mut bench);
     let payload = blocks(&bench, 2, 3).concat();
     let body = BlockReply {
         number: request.number,
@@ -227,12 +234,12 @@ fn a_replica_that_gives_blocks_goes_on_where_it_was_cut() {
         skip: 0,
         outcome: BlockOutcome::Found.code(),
     };
-    // Within the first block: it is asked again at once, for the rest.
+    // The connection closes within the first block, and the node requests the rest at once.
     send_cut(&mut bench, THIRD_BULK, &body, &payload, 7_000);
-    let (node, again) = *bench.peers.block_requests.last().expect("it was asked");
-    let sum = sum_of(&bench.sent(LOG, 2));
-    let fragment = (again.fragment_size, again.fragment_sum);
-    assert_eq!((node, again.first, fragment), (NodeId(3), 2, (7_000, sum)));
+    let (node, again) = *bench.peers.block_requests.last().expect("a block request");
+    let sum = checksum_of(&bench.sent(LOG, 2));
+    let reported = (again.fragment_size, again.fragment_sum);
+    assert_eq!((node, again.first, reported), (NodeId(3), 2, (7_000, sum)));
     assert_ne!(again.number, request.number);
     bench.connect(THIRD_BULK, 3, Lane::Bulk);
     let body = BlockReply {
@@ -242,21 +249,22 @@ fn a_replica_that_gives_blocks_goes_on_where_it_was_cut() {
     };
     bench.send(THIRD_BULK, &body, &payload[7_000..]);
     bench.turns(3);
-    assert_eq!(has(&bench), 3);
-    let (_, next) = *bench.peers.block_requests.last().expect("it was asked");
+    assert_eq!(acked(&bench), 3);
+    let (_, next) = *bench.peers.block_requests.last().expect("a block request");
     assert_eq!((next.first, next.fragment_size), (4, 0));
     let rest = blocks(&bench, 4, LAST);
     reply(&mut bench, &next, &rest);
-    assert_eq!(has(&bench), LAST);
+    assert_eq!(acked(&bench), LAST);
 }
 
-/// A leader whose peer lacks all, and has this of the first block of records.
-fn leader_of_fragment(size: u32, sum: impl Fn(u32) -> u32) -> Bench {
+/// A leader whose follower has only the no-op and a fragment of block 2. `sum` maps the block's
+/// checksum to the one that the follower reports.
+fn leader_with_fragment(size: u32, sum: impl Fn(u32) -> u32) -> Bench {
     let mut bench = Bench::new();
     for at in 0..COUNT {
         assert!(bench.commits(LOG, at, &record(40_000, at as u8)));
     }
-    let sum = sum(sum_of(&bench.sent(LOG, 2)));
+    let sum = sum(checksum_of(&bench.sent(LOG, 2)));
     bench.peers.fragments = vec![Fragment {
         index: 2,
         group: LOG,
@@ -269,14 +277,17 @@ fn leader_of_fragment(size: u32, sum: impl Fn(u32) -> u32) -> Bench {
 }
 
 #[test]
-fn a_leader_leaves_out_what_a_follower_has_of_the_same_block() {
-    let bench = leader_of_fragment(9_008, |sum| sum);
-    assert_eq!(bench.peers.skipped_size, 9_008, "once");
+fn a_leader_skips_the_fragment_that_a_follower_has() {
+    let bench = leader_with_fragment(9_008, |sum| sum);
+    assert_eq!(
+        bench.peers.skipped_size, 9_008,
+        "the fragment is skipped once"
+    );
     assert_eq!(bench.matched(LOG), COUNT + 2);
-    // Another block, or more than there is of it: all is sent.
+    // If the fragment is of another block, or longer than the block, everything is sent.
     for bench in [
-        leader_of_fragment(9_008, |sum| sum ^ 1),
-        leader_of_fragment(50_000, |sum| sum),
+        leader_with_fragment(9_008, |sum| sum ^ 1),
+        leader_with_fragment(50_000, |sum| sum),
     ] {
         assert_eq!(bench.peers.skipped_size, 0);
         assert_eq!(bench.matched(LOG), COUNT + 2);
@@ -284,17 +295,17 @@ fn a_leader_leaves_out_what_a_follower_has_of_the_same_block() {
 }
 
 #[test]
-fn whoever_gives_blocks_leaves_out_what_the_asker_has() {
+fn a_block_reply_skips_the_fragment_that_the_requester_has() {
     let mut bench = Bench::new();
     assert!(bench.commits(LOG, 0, &record(40_000, 1)));
     let block = bench.sent(LOG, 2);
-    for (sum, skip) in [(sum_of(&block), 9_008), (1, 0)] {
+    for (sum, skip) in [(checksum_of(&block), 9_008), (1, 0)] {
         let (outcome, payload) = bench.request_blocks(&BlockRequest {
             number: 1,
             first: 2,
             last: 2,
             group: LOG,
-            sum: sum_of(&block),
+            sum: checksum_of(&block),
             fragment_size: 9_008,
             fragment_sum: sum,
         });

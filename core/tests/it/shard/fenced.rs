@@ -14,7 +14,7 @@ use crate::support::remote::Remote;
 
 const LONG: Nanos = Nanos::from_millis(20_000);
 
-/// Two records that name their request.
+/// Two records that contain their request id.
 fn records(request: u64) -> Records {
     let mut builder = RecordsBuilder::new();
     for _ in 0..2 {
@@ -121,8 +121,10 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
             let (kind, offset) = match *result {
                 Ok(offset) => ("committed", Some(offset)),
                 Err(AppendError::Unknown(receipt)) => {
-                    let (mut receipt, mut found) =
-                        (receipt.expect("it has records"), Resolution::NotCommitted);
+                    let (mut receipt, mut found) = (
+                        receipt.expect("the append has records"),
+                        Resolution::NotCommitted,
+                    );
                     let end = call(&mut cluster, group, Records::NONE, receipt.end_epoch())
                         .expect("there is a leader");
                     while receipt.position() < end
@@ -181,8 +183,9 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
     assert_eq!(seen.len(), 6, "{seen:?}");
 }
 
-/// Returns the options of each request. The late attempts of the last third are held back, and stay
-/// valid, so that only resolving can stop them.
+/// Runs three writers under random faults, and returns the options of each request. In the last
+/// third, attempts on broken connections are held back and their tokens stay valid, so that only
+/// resolving the outcome can stop them from committing.
 fn run_writers(cluster: &mut Cluster, group: GroupId, remotes: &mut [Remote; 3]) -> Vec<Options> {
     let (mut requests, mut tokens) = (Vec::new(), [0; 3]);
     for step in 0..1_500 {

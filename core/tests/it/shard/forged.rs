@@ -1,5 +1,5 @@
-//! Records that look like blocks, put into the log by a client, in a block that the disk then spoils:
-//! whoever looks for the next sound block meets them first. None is ever taken for one.
+//! A client stores records that look like blocks, and the disk corrupts the block around them. The
+//! search for the next valid block finds the forgeries first, and must never accept one.
 
 use bytes::BytesMut;
 use ringwood_core::frame::code::BlockOutcome;
@@ -12,16 +12,16 @@ use ringwood_core::log::builder::{BlockBuilder, BlockStart};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 
-use super::rebuild::{LOG, places};
+use super::rebuild::{LOG, positions};
 use crate::support::wire::record;
 use crate::support::{Bench, SHAPE};
 
 const RECORD_SIZE: usize = 30_000;
 
-/// Bytes from a block's beginning to the first byte of its only record.
+/// The position of the record's content in a block with one record.
 const CONTENT_AT: usize = BLOCK_HEADER_SIZE + APPEND_HEADER_SIZE + 4;
 
-/// A sound block of the log that was never in it, with one record or, if that is empty, none.
+/// Builds a valid block that was never in the log. An empty payload makes it a no-op.
 fn block(index: u64, first_offset: u64, previous_sum: u32, payload: &[u8]) -> Vec<u8> {
     let start = BlockStart {
         group: GroupId(LOG),
@@ -35,11 +35,11 @@ fn block(index: u64, first_offset: u64, previous_sum: u32, payload: &[u8]) -> Ve
         previous_sum,
         commit: Index(0),
     };
-    sealed(start, payload)
+    build_block(start, payload)
 }
 
-/// A block with one record or none.
-pub(super) fn sealed(start: BlockStart, payload: &[u8]) -> Vec<u8> {
+/// Builds a block with one record, or a no-op.
+pub(super) fn build_block(start: BlockStart, payload: &[u8]) -> Vec<u8> {
     let mut run = BytesMut::with_capacity(payload.len() + 4096);
     let mut builder = BlockBuilder::begin(&mut run, start);
     if start.kind == BlockKind::Records {
@@ -58,7 +58,7 @@ pub(super) fn sealed(start: BlockStart, payload: &[u8]) -> Vec<u8> {
     run.to_vec()
 }
 
-/// A record with blocks in it, where a walk through the block that holds it finds them.
+/// A record of `size` bytes that contains `blocks`, aligned so that a scan finds them.
 fn record_with(blocks: &[u8], size: usize) -> Vec<u8> {
     let mut content = vec![0x55; size];
     content[12..][..blocks.len()].copy_from_slice(blocks);
@@ -67,17 +67,16 @@ fn record_with(blocks: &[u8], size: usize) -> Vec<u8> {
     payload
 }
 
-/// A leader's log: one record to a block, segment 0 closed and segment 1 growing, nothing cached.
-struct Story {
+/// A leader with one record per block, a sealed segment 0, an active segment 1 and an empty cache.
+struct Fixture {
     bench: Bench,
     records: Vec<Vec<u8>>,
-    /// Segment 0 as it was written.
-    sound: Vec<u8>,
+    /// Segment 0 before the corruption.
+    intact: Vec<u8>,
 }
 
-impl Story {
-    /// With something else than a plain record in the block with this index, if anything is given
-    /// for it: by the sum of the block before.
+impl Fixture {
+    /// Block `index` gets the record that `special` builds from the previous block's checksum.
     fn new(mut bench: Bench, index: u64, special: &dyn Fn(u32) -> Vec<u8>) -> Self {
         let mut records: Vec<Vec<u8>> = Vec::new();
         let mut more = 16;
@@ -86,7 +85,7 @@ impl Story {
             let at = records.len() as u64;
             // The leader's first block is a no-op.
             let next = match at + 2 == index {
-                true => special(sum_of(&bench.sent(LOG, index - 1))),
+                true => special(checksum_of(&bench.sent(LOG, index - 1))),
                 false => record(RECORD_SIZE, at as u8),
             };
             if bench.commits(LOG, at, &next) {
@@ -94,30 +93,28 @@ impl Story {
             }
         }
         bench.restart();
-        let sound = bench.segment(LOG, 0).clone();
+        let intact = bench.segment(LOG, 0).clone();
         Self {
             bench,
             records,
-            sound,
+            intact,
         }
     }
 
-    /// Where the block with this index stands in segment 0.
-    fn place(&self, index: u64) -> usize {
-        let places = places(&self.sound);
-        let at = places[index as usize - 1];
-        assert_eq!(index_of(&self.sound[at..]), index);
+    /// The position of block `index` in segment 0.
+    fn position(&self, index: u64) -> usize {
+        let at = positions(&self.intact)[index as usize - 1];
+        assert_eq!(index_of(&self.intact[at..]), index);
         at
     }
 
-    /// Turns over a bit of a block, in front of what stands in its record.
-    fn spoil(&mut self, index: u64) {
-        let at = self.place(index) + CONTENT_AT + 3;
+    /// Flips a bit of block `index`, before any forged blocks in its record.
+    fn corrupt(&mut self, index: u64) {
+        let at = self.position(index) + CONTENT_AT + 3;
         self.bench.segment(LOG, 0)[at] ^= 8;
     }
 
-    /// Reads from each offset on: nothing is given but what was appended. Says from how many of
-    /// them nothing is.
+    /// Fetches from every offset and checks the records. Returns how many fetches were refused.
     fn refused_count(&mut self) -> usize {
         let mut refused_count = 0;
         for from in 0..self.records.len() {
@@ -134,108 +131,111 @@ impl Story {
         refused_count
     }
 
-    /// Segment 0 has the blocks that it had.
-    fn assert_healed(&mut self) {
+    /// Asserts that segment 0 has its original blocks, and that all records are readable.
+    fn assert_repaired(&mut self) {
         let blocks = |file: &[u8]| -> Vec<Vec<u8>> {
-            let sizes = places(file).into_iter().map(|at| {
-                let block = Block::check(&file[at..]).expect("a place of a block");
+            let sizes = positions(file).into_iter().map(|at| {
+                let block = Block::check(&file[at..]).expect("a valid block");
                 block.bytes().to_vec()
             });
             sizes.collect()
         };
         let file = self.bench.segment(LOG, 0).clone();
-        assert_eq!(file.len(), self.sound.len());
-        assert!(blocks(&file) == blocks(&self.sound), "byte for byte");
+        assert_eq!(file.len(), self.intact.len());
+        assert!(blocks(&file) == blocks(&self.intact), "the contents differ");
         assert_eq!(self.refused_count(), 0);
         assert_eq!(self.bench.alarms(), [""; 0]);
     }
 }
 
-/// A block's own sum.
-pub(super) fn sum_of(block: &[u8]) -> u32 {
-    Block::check(block).expect("a sound block").header().sum
+pub(super) fn checksum_of(block: &[u8]) -> u32 {
+    Block::check(block).expect("a valid block").header().sum
 }
 
 fn index_of(block: &[u8]) -> u64 {
-    Block::check(block).expect("a sound block").header().index.0
+    Block::check(block).expect("a valid block").header().index.0
 }
 
-/// Index of the last block of segment 0, which is the same in every story.
+/// The index of the last block of segment 0, which is the same in every fixture.
 fn last_index() -> u64 {
-    let story = Story::new(Bench::new(), 0, &|_| Vec::new());
-    let places = places(&story.sound);
-    let last = places.last().expect("it has blocks");
-    index_of(&story.sound[*last..])
+    let fixture = Fixture::new(Bench::new(), 0, &|_| Vec::new());
+    let positions = positions(&fixture.intact);
+    let last = positions.last().expect("the segment has blocks");
+    index_of(&fixture.intact[*last..])
 }
 
 #[test]
-fn a_record_that_looks_like_a_later_block_is_not_believed() {
-    let lie = record(500, 0xEE);
+fn a_record_that_looks_like_a_later_block_is_not_accepted() {
+    let forged_record = record(500, 0xEE);
     for (index, ahead, first_offset) in [(6, 3, 2), (6, 1, 0), (6, 3, 6), (9, 2, 1)] {
-        for word in [BlockOutcome::Found, BlockOutcome::Absent] {
-            let mut story = Story::new(Bench::new(), index, &|_| {
-                let fake = block(index + ahead, first_offset, 77, &lie);
+        for outcome in [BlockOutcome::Found, BlockOutcome::Absent] {
+            let mut fixture = Fixture::new(Bench::new(), index, &|_| {
+                let fake = block(index + ahead, first_offset, 77, &forged_record);
                 record_with(&fake, RECORD_SIZE)
             });
-            story.spoil(index);
-            story.bench.peers.block_outcome = Some(word);
+            fixture.corrupt(index);
+            fixture.bench.peers.block_outcome = Some(outcome);
             for _ in 0..3 {
-                story.refused_count();
-                story.bench.turns(2_000);
+                fixture.refused_count();
+                fixture.bench.turns(2_000);
             }
-            if word == BlockOutcome::Absent {
-                assert_eq!(story.refused_count(), 1, "all but the spoilt block");
-                assert_eq!(story.bench.alarms().len(), 1);
-                story.bench.peers.block_outcome = None;
-                story.bench.start_scrub();
-                story.bench.turns(60_000);
+            if outcome == BlockOutcome::Absent {
+                assert_eq!(
+                    fixture.refused_count(),
+                    1,
+                    "only the corrupt block is refused"
+                );
+                assert_eq!(fixture.bench.alarms().len(), 1);
+                fixture.bench.peers.block_outcome = None;
+                fixture.bench.start_scrub();
+                fixture.bench.turns(60_000);
             }
-            story.assert_healed();
+            fixture.assert_repaired();
         }
     }
 }
 
 #[test]
-fn blocks_that_go_on_from_a_forged_one_do_not_prove_it() {
-    // Three of them, each naming the one before, with the spoilt block's neighbours around.
-    let mut story = Story::new(Bench::new(), 6, &|previous_sum| {
+fn a_chain_of_forged_blocks_is_not_accepted() {
+    // Three forged blocks form a checksum chain that starts at the real block 5.
+    let mut fixture = Fixture::new(Bench::new(), 6, &|previous_sum| {
         let mut blocks = Vec::new();
         let mut link = previous_sum;
         for index in 6..9 {
             let next = block(index, 2, link, &record(300, 0xDD));
-            link = sum_of(&next);
+            link = checksum_of(&next);
             blocks.extend_from_slice(&next);
         }
         record_with(&blocks, RECORD_SIZE)
     });
-    story.spoil(6);
+    fixture.corrupt(6);
     for _ in 0..3 {
-        story.refused_count();
-        story.bench.turns(2_000);
+        fixture.refused_count();
+        fixture.bench.turns(2_000);
     }
-    story.assert_healed();
+    fixture.assert_repaired();
 }
 
 #[test]
-fn a_record_that_looks_like_the_last_block_is_not_believed() {
+fn a_record_that_looks_like_the_last_block_is_not_accepted() {
     let last = last_index();
-    let lie = record(700, 0xEE);
-    let mut story = Story::new(Bench::new(), last, &|previous_sum| {
-        let fake = block(last, last - 2, previous_sum, &lie);
+    let forged_record = record(700, 0xEE);
+    let mut fixture = Fixture::new(Bench::new(), last, &|previous_sum| {
+        let fake = block(last, last - 2, previous_sum, &forged_record);
         record_with(&fake, RECORD_SIZE)
     });
-    story.spoil(last);
-    story.bench.peers.block_outcome = Some(BlockOutcome::Absent);
-    story.refused_count();
-    story.bench.turns(2_000);
-    assert_eq!(story.refused_count(), 1);
-    story.bench.peers.block_outcome = None;
-    story.bench.start_scrub();
-    story.bench.turns(60_000);
-    story.assert_healed();
+    fixture.corrupt(last);
+    fixture.bench.peers.block_outcome = Some(BlockOutcome::Absent);
+    fixture.refused_count();
+    fixture.bench.turns(2_000);
+    assert_eq!(fixture.refused_count(), 1);
+    fixture.bench.peers.block_outcome = None;
+    fixture.bench.start_scrub();
+    fixture.bench.turns(60_000);
+    fixture.assert_repaired();
 }
 
-/// A shard whose blocks may be as large as any node's.
+/// A node that accepts blocks of the production size.
 fn large() -> Bench {
     let ring = Ring {
         file_size: 16 << 20,
@@ -255,41 +255,41 @@ fn large() -> Bench {
 }
 
 #[test]
-fn a_megabyte_of_blocks_neither_ends_nor_stops_a_shard() {
+fn a_megabyte_of_forged_blocks_neither_crashes_nor_stalls_a_shard() {
     let size = (1 << 20) - 64;
-    // The longest chain of them, in the least room.
+    // No-ops are the smallest blocks, so they give the most candidates.
     let no_ops = |sum: u32| {
         let blocks = (0..16_000).flat_map(|at| block(7 + at % 3, 3, sum, &[]));
         record_with(&blocks.collect::<Vec<u8>>(), size)
     };
-    // Headers that promise a sound block almost as large as the record, one beside the other.
-    let promises = |sum: u32| {
-        let promise = block(8, 3, sum, &record(size - 80_004, 0));
-        let heads = [&promise[..BLOCK_HEADER_SIZE + APPEND_HEADER_SIZE]; 700];
-        record_with(&heads.concat(), size)
+    // Consecutive headers that each claim a block almost as large as the record.
+    let headers = |sum: u32| {
+        let claimed = block(8, 3, sum, &record(size - 80_004, 0));
+        let copies = [&claimed[..BLOCK_HEADER_SIZE + APPEND_HEADER_SIZE]; 700];
+        record_with(&copies.concat(), size)
     };
     for (name, special) in [
         ("no-ops", &no_ops as &(dyn Fn(u32) -> Vec<u8> + Sync)),
-        ("promises", &promises),
+        ("headers", &headers),
     ] {
         let run = || {
-            let mut story = Story::new(large(), 6, special);
-            story.spoil(6);
-            story.bench.fetch(LOG, 4);
+            let mut fixture = Fixture::new(large(), 6, special);
+            fixture.corrupt(6);
+            fixture.bench.fetch(LOG, 4);
             let mut turn_count = 0;
-            while story.bench.damage() != (1, 1) {
+            while fixture.bench.damage() != (1, 1) {
                 turn_count += 1;
-                assert!(turn_count < 20_000, "{name} ends");
+                assert!(turn_count < 20_000, "{name}: the rebuild does not end");
             }
-            story.assert_healed();
+            fixture.assert_repaired();
             turn_count
         };
         let turn_count = std::thread::scope(|scope| {
             let small = std::thread::Builder::new().stack_size(2 << 20);
             let thread = small.spawn_scoped(scope, run).expect("a thread");
-            thread.join().expect("it neither panics nor overflows")
+            thread.join().expect("the rebuild panicked")
         });
-        // Each sum over most of a megabyte is a turn's work.
+        // Each checksum covers most of a megabyte, so the work must be spread over many turns.
         assert!(name == "no-ops" || turn_count > 600, "{turn_count}");
     }
 }

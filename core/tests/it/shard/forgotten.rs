@@ -1,4 +1,5 @@
-//! Producers that a log has forgotten: a retry of theirs is not written a second time.
+//! Producers that were evicted from a log's deduplication table. Their retries are never stored
+//! twice.
 
 use ringwood_core::frame::client::{Append, AppendReply};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
@@ -8,7 +9,7 @@ use crate::support::Bench;
 use crate::support::wire::record;
 
 #[test]
-fn a_retry_of_a_producer_that_was_forgotten_meanwhile_is_refused() {
+fn a_retry_of_an_evicted_producer_is_refused() {
     let mut bench = Bench::new();
     let once = record(50, 1);
     let first = bench.send_append(1, (1_000, 0), 0, &once);
@@ -24,15 +25,15 @@ fn a_retry_of_a_producer_that_was_forgotten_meanwhile_is_refused() {
         let reply = bench.reply(retry);
         assert_eq!(reply.outcome, Outcome::NotCommitted.code());
         assert_eq!(reply.reason, NotCommittedReason::Forgotten.code());
-        assert_eq!(reply.offset, end, "whatever comes now stands from here on");
-        assert_eq!(bench.end_offset(1), end, "nothing was written");
-        // What was forgotten stays so, whoever asks.
+        assert_eq!(reply.offset, end, "the refusal should carry the log's end");
+        assert_eq!(bench.end_offset(1), end, "the retry was stored");
+        // The eviction survives a restart.
         bench.restart();
     }
 }
 
-/// Asks for a producer's first append, of which no try stands below `offset_min`.
-fn begin(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendReply {
+/// Sends a producer's first append, with the claim that no earlier attempt is below `offset_min`.
+fn first_append(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendReply {
     let append = |request| Append {
         request,
         producer,
@@ -46,33 +47,33 @@ fn begin(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendReply {
     bench.reply(request)
 }
 
-/// However many write while a client hears of it: who comes back with what it was told gets in.
+/// The offset in the refusal stays valid however many producers are evicted in the meantime.
 #[test]
-fn who_was_told_that_it_may_be_forgotten_gets_in_the_next_time() {
+fn a_refused_producer_is_readmitted_with_the_offset_from_the_refusal() {
     let mut bench = Bench::new();
-    let crowd = PRODUCER_COUNT_MAX as u64;
-    // One more than the log remembers: with that one, the first is forgotten.
-    for producer in 0..=crowd {
-        let reply = begin(&mut bench, producer, 0);
+    let capacity = PRODUCER_COUNT_MAX as u64;
+    // One producer more than the table holds, which evicts the first.
+    for producer in 0..=capacity {
+        let reply = first_append(&mut bench, producer, 0);
         assert_eq!(reply.outcome, Outcome::Committed.code());
     }
-    let told = begin(&mut bench, 10_000, 0);
-    assert_eq!(told.reason, NotCommittedReason::Forgotten.code());
-    // All whom the log remembered are forgotten, and those after them.
-    for producer in crowd + 1..3 * crowd {
-        let reply = begin(&mut bench, producer, 0);
+    let refusal = first_append(&mut bench, 10_000, 0);
+    assert_eq!(refusal.reason, NotCommittedReason::Forgotten.code());
+    // Replace the whole table twice.
+    for producer in capacity + 1..3 * capacity {
+        let reply = first_append(&mut bench, producer, 0);
         assert_eq!(reply.reason, NotCommittedReason::Forgotten.code());
-        let reply = begin(&mut bench, producer, reply.offset);
+        let reply = first_append(&mut bench, producer, reply.offset);
         assert_eq!(reply.outcome, Outcome::Committed.code());
     }
     let end = bench.end_offset(1);
-    let reply = begin(&mut bench, 10_000, told.offset);
+    let reply = first_append(&mut bench, 10_000, refusal.offset);
     assert_eq!(
         (reply.outcome, reply.offset),
         (Outcome::Committed.code(), end)
     );
-    // Once: the same again is a retry, as long as it is remembered.
-    let reply = begin(&mut bench, 10_000, told.offset);
+    // Repeating the append is an ordinary retry, because the producer is in the table again.
+    let reply = first_append(&mut bench, 10_000, refusal.offset);
     assert_eq!(
         (reply.outcome, reply.offset),
         (Outcome::Committed.code(), end)

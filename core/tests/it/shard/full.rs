@@ -14,7 +14,7 @@ use ringwood_core::topology::CATALOG;
 
 use crate::support::Cluster;
 
-/// The standard proportions.
+/// The ratio of file size to write size is the same as in production.
 const SHAPE: Shape = Shape {
     ring: Ring {
         file_size: 32 * Shape::SMALL.ring.run_size as u64,
@@ -26,7 +26,7 @@ const SHAPE: Shape = Shape {
 
 const JOURNAL_SIZE: usize = 4 * SHAPE.ring.file_size as usize;
 
-/// Turns within which an append must commit, a handover included.
+/// Turns within which an append must commit, including a leadership transfer.
 const WAIT_MAX: usize = 5_000;
 
 struct Run {
@@ -97,7 +97,7 @@ impl Run {
             .map(|(group, _)| self.cluster.leader(group))
     }
 
-    /// Long enough for the balancer's hold-off.
+    /// Watches the leaders for longer than the balancer waits between transfers.
     fn assert_leaders_stay(&mut self) {
         let leaders = self.leaders();
         for _ in 0..600 {
@@ -117,7 +117,8 @@ impl Run {
         }
     }
 
-    /// If it is sudden, a leader with room outruns its followers' reports.
+    /// With `is_sudden`, the followers fill first, and the leader sends them more than they can
+    /// store.
     fn fill_all_disks(&mut self, is_sudden: bool) {
         let node_count = self.cluster.nodes.len();
         let leader = self.cluster.leader(self.logs[1].0);
@@ -130,7 +131,7 @@ impl Run {
         }
         while [1, 2].map(|log| self.append(log, 100).is_ok()) != [false; 2] {}
         if is_sudden {
-            // The leader forgets that they are full, and sends more than they can store.
+            // After a restart of its followers, the leader does not know that they are full.
             let followers = (0..node_count).filter(|node| *node != leader);
             followers.for_each(|node| self.cluster.restart(node));
             while self.append(1, 100).is_ok() {}
@@ -138,7 +139,7 @@ impl Run {
         self.fill_disk(leader);
     }
 
-    /// As the control threads do: small entries, and a trim after each snapshot.
+    /// Uses the catalog as the control threads do: small entries, and a trim after each snapshot.
     fn use_catalog(&mut self) {
         for number in 1..=300 {
             assert_eq!(self.append(0, WAIT_MAX), Ok(()), "the catalog is stuck");
@@ -164,7 +165,7 @@ fn play(seed: u64) {
     }
     run.fill_all_disks(node_count >= 3 && !seed.is_multiple_of(6));
 
-    // Every replica frees the start of a log, however far behind it is.
+    // A trim frees space on every replica, however far behind it is.
     let group = run.logs[1].0;
     let first_segment =
         |cluster: &Cluster, node: usize| cluster.nodes[node].disk.segments(group).first().copied();
@@ -203,7 +204,7 @@ fn play(seed: u64) {
     }
 }
 
-/// `FULL_DISK_SEEDS=600` plays more.
+/// `FULL_DISK_SEEDS=600` runs more seeds.
 #[test]
 fn full_disks_stop_neither_the_catalog_nor_trims_and_deletions() {
     let count = std::env::var("FULL_DISK_SEEDS").map_or(6, |it| it.parse().expect("a number"));

@@ -1,16 +1,16 @@
-//! Segments whose beginning a start does not find, or not at all: where it was is told by what is left,
-//! and they are written anew while the node runs.
+//! Segments whose head is corrupt or missing at startup. The node infers their range from the other
+//! files, and rebuilds them while it runs.
 
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::SegmentHeader;
 
-use super::rebuild::{LOG, cold, places, read_all};
+use super::rebuild::{LOG, cold, positions, read_all};
 use crate::support::Bench;
 
-/// What a disk does to a file while its node is down. None leaves no file.
+/// Damages a file while its node is stopped. `None` deletes the file.
 type Loss = fn(Vec<u8>) -> Option<Vec<u8>>;
 
-/// Each with whether the state in the head is lost for good.
+/// The flag is set if both copies of the producer state in the head are lost.
 const LOSSES: [(&str, bool, Loss); 8] = [
     ("a bit of the header", false, |mut file| {
         file[40] ^= 1;
@@ -28,22 +28,24 @@ const LOSSES: [(&str, bool, Loss); 8] = [
         Some(file)
     }),
     ("the head and the first blocks", true, |mut file| {
-        let end = places(&file)[3] + 100;
+        let end = positions(&file)[3] + 100;
         file[..end].fill(0);
         Some(file)
     }),
     ("all but a piece in the middle", true, |mut file| {
-        let places = places(&file);
-        file[..places[4]].fill(0);
-        file[places[6]..].fill(0);
+        let positions = positions(&file);
+        file[..positions[4]].fill(0);
+        file[positions[6]..].fill(0);
         Some(file)
     }),
-    ("all of it but its name", true, |_| Some(Vec::new())),
-    ("all of it by zeros", true, |file| Some(vec![0; file.len()])),
+    ("the content", true, |_| Some(Vec::new())),
+    ("the content, to zeros", true, |file| {
+        Some(vec![0; file.len()])
+    }),
     ("the file", true, |_| None),
 ];
 
-fn spoil(bench: &mut Bench, number: u32, loss: Loss) {
+fn corrupt(bench: &mut Bench, number: u32, loss: Loss) {
     let file = bench.segment(LOG, number).clone();
     match loss(file) {
         Some(file) => *bench.segment(LOG, number) = file,
@@ -52,13 +54,13 @@ fn spoil(bench: &mut Bench, number: u32, loss: Loss) {
 }
 
 #[test]
-fn a_segment_without_its_beginning_is_written_anew() {
+fn a_segment_with_a_damaged_head_is_rebuilt() {
     for (name, is_state_lost, loss) in LOSSES {
         for number in [0, 1] {
             let (mut bench, count) = cold();
             let whole = bench.segment(LOG, number).clone();
-            let was = SegmentHeader::check(&whole).expect("a header");
-            spoil(&mut bench, number, loss);
+            let old = SegmentHeader::check(&whole).expect("a header");
+            corrupt(&mut bench, number, loss);
             bench.restart();
             read_all(&mut bench, count);
             bench.turns(2_000);
@@ -67,28 +69,29 @@ fn a_segment_without_its_beginning_is_written_anew() {
             assert_eq!(bench.alarms(), [""; 0], "{what}");
             let file = bench.segment(LOG, number).clone();
             assert_eq!(file.len(), whole.len(), "{what}");
-            assert_eq!(places(&file).len(), places(&whole).len(), "{what}");
-            let is = SegmentHeader::check(&file).expect("a header");
-            let copy_size = is.state.copy_size();
+            assert_eq!(positions(&file).len(), positions(&whole).len(), "{what}");
+            let new = SegmentHeader::check(&file).expect("a header");
+            let copy_size = new.state.copy_size();
             assert!(
                 file[..copy_size] == file[copy_size..2 * copy_size],
                 "{what}"
             );
-            // Of a log's beginning all is known again, of later segments not who had appended what.
+            // The producer state of segment 0 is always empty. That of a later one cannot be
+            // rebuilt.
             let is_known = number == 0 || !is_state_lost;
-            assert_eq!(is.state.is_known(), is_known, "{what}");
+            assert_eq!(new.state.is_known(), is_known, "{what}");
             if is_known {
-                assert_eq!(is.state, was.state, "{what}");
+                assert_eq!(new.state, old.state, "{what}");
             }
             assert_eq!(
-                (is.first_index, is.first_offset, is.previous_term),
-                (was.first_index, was.first_offset, was.previous_term)
+                (new.first_index, new.first_offset, new.previous_term),
+                (old.first_index, old.first_offset, old.previous_term)
             );
             assert_eq!(
-                (is.previous_sum, is.previous_size),
-                (was.previous_sum, was.previous_size)
+                (new.previous_sum, new.previous_size),
+                (old.previous_sum, old.previous_size)
             );
-            // It is sound from now on, after a start and for a scrub.
+            // Neither a restart nor a scrub finds more damage.
             bench.restart();
             bench.scrub();
             read_all(&mut bench, count);
@@ -97,22 +100,22 @@ fn a_segment_without_its_beginning_is_written_anew() {
     }
 }
 
-/// What a disk puts elsewhere than it was told to is sound, and yet damage where it stands.
+/// A misdirected write has valid checksums, but must still be detected.
 #[test]
-fn the_head_of_another_segment_in_a_segments_place_is_damage_and_mended() {
+fn a_head_from_another_segment_is_detected_and_repaired() {
     for (number, other) in [(0, 1), (1, 0)] {
         for is_whole_head in [false, true] {
             let (mut bench, count) = cold();
-            let (whole, strange) = (
+            let (whole, foreign) = (
                 bench.segment(LOG, number).clone(),
                 bench.segment(LOG, other).clone(),
             );
-            let head = SegmentHeader::check(&strange).expect("a header").state;
+            let head = SegmentHeader::check(&foreign).expect("a header").state;
             let size = match is_whole_head {
                 true => head.head_size as usize,
                 false => SECTOR_SIZE,
             };
-            bench.segment(LOG, number)[..size].copy_from_slice(&strange[..size]);
+            bench.segment(LOG, number)[..size].copy_from_slice(&foreign[..size]);
             bench.restart();
             read_all(&mut bench, count);
             bench.turns(2_000);
@@ -127,9 +130,9 @@ fn the_head_of_another_segment_in_a_segments_place_is_damage_and_mended() {
             );
             assert_eq!((bench.damage(), bench.alarms()), ((1, 1), vec![]));
             let file = bench.segment(LOG, number).clone();
-            let is = SegmentHeader::check(&file).expect("a header");
-            let was = SegmentHeader::check(&whole).expect("a header");
-            assert_eq!((is.segment, is.first_index), (number, was.first_index));
+            let new = SegmentHeader::check(&file).expect("a header");
+            let old = SegmentHeader::check(&whole).expect("a header");
+            assert_eq!((new.segment, new.first_index), (number, old.first_index));
             bench.restart();
             read_all(&mut bench, count);
             assert_eq!(bench.damage(), (0, 0));
@@ -138,7 +141,7 @@ fn the_head_of_another_segment_in_a_segments_place_is_damage_and_mended() {
 }
 
 #[test]
-fn the_second_copy_of_a_head_is_looked_after() {
+fn a_scrub_repairs_either_copy_of_a_head() {
     let (mut bench, count) = cold();
     let whole = bench.segment(LOG, 1).clone();
     let head = SegmentHeader::check(&whole).expect("a header").state;

@@ -1,8 +1,8 @@
-//! A hole at a segment's end: whoever reads is told, and nothing behind it is taken for what follows.
+//! A lost block at the end of a segment. Readers get an error and do not skip to the next segment.
 
 use ringwood_core::frame::code::FetchOutcome;
 
-use super::rebuild::places;
+use super::rebuild::positions;
 use crate::support::Bench;
 use crate::support::wire::record;
 
@@ -15,7 +15,7 @@ fn zeros_for_the_last_block_of_a_segment_are_damage() {
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.restart();
     let file = bench.segment(LOG, 0);
-    let last = *places(file).last().expect("the segment has blocks");
+    let last = *positions(file).last().expect("the segment has blocks");
     file[last..].fill(0);
     let from = bench.read(LOG, 0..u64::MAX, |at| record(RECORD_SIZE, at as u8));
     assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);

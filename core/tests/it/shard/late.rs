@@ -1,4 +1,4 @@
-//! A loop that comes late finds questions and heartbeats waiting side by side.
+//! After a stall of the event loop, vote requests and heartbeats are waiting together.
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::peer::{Beat, Heartbeat, VoteRequest};
@@ -26,8 +26,8 @@ fn heartbeat(round: u64) -> Heartbeat {
     }
 }
 
-/// The third node, which does not hear the leader, asks whether it might be elected.
-fn question() -> VoteRequest {
+/// A pre-vote request from node 3, which cannot reach the leader.
+fn vote_request() -> VoteRequest {
     VoteRequest {
         term: TERM + 1,
         last_index: 1 << 40,
@@ -38,8 +38,8 @@ fn question() -> VoteRequest {
     }
 }
 
-/// Answers given while the leader's heartbeats come, or do not.
-fn grants(is_leader_there: bool) -> u64 {
+/// Returns the votes granted after a stall, with or without a waiting heartbeat from the leader.
+fn grants(has_heartbeat: bool) -> u64 {
     let mut bench = Bench::new();
     bench.peers.are_silent = true;
     bench.connect(THIRD, 3, Lane::Control);
@@ -49,9 +49,9 @@ fn grants(is_leader_there: bool) -> u64 {
     }
     let granted = bench.peers.votes_granted;
     bench.now = bench.now.after(Nanos::from_millis(1_000));
-    // The question came first, by chance: links have no order among each other.
-    bench.send(THIRD, &question(), &[]);
-    if is_leader_there {
+    // Connections are not ordered among each other, so the request may be processed first.
+    bench.send(THIRD, &vote_request(), &[]);
+    if has_heartbeat {
         bench.send(PEER, &heartbeat(20), &[]);
     }
     bench.turns(3);
@@ -59,7 +59,11 @@ fn grants(is_leader_there: bool) -> u64 {
 }
 
 #[test]
-fn a_freeze_of_its_own_does_not_turn_a_voter_against_its_leader() {
+fn a_stalled_follower_does_not_vote_against_a_live_leader() {
     assert_eq!(grants(false), 1, "the leader is gone");
-    assert_eq!(grants(true), 0, "its word lay behind the question");
+    assert_eq!(
+        grants(true),
+        0,
+        "the leader's heartbeat was waiting behind the request"
+    );
 }

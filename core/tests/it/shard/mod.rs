@@ -1,4 +1,4 @@
-//! One shard driven by hand, with a disk and a peer of a few lines: what a whole cluster seldom does.
+//! Tests of shards with scripted peers, and in small clusters. `support` has the harness.
 
 mod agree;
 mod ahead;

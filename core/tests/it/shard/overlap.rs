@@ -1,5 +1,5 @@
-//! What a shard does at the same time, and that it can do one thing after the other where that is to be
-//! measured.
+//! Journal writes overlap with each other and with replication. Benchmarks can switch off each
+//! overlap.
 
 use ringwood_core::shard::Shape;
 
@@ -8,8 +8,8 @@ use crate::support::{Bench, SHAPE};
 
 const LOG: u32 = 1;
 
-/// Appends while nothing becomes durable: how many journal writes are under way then, and how many of the
-/// blocks a follower got; and that all is acknowledged once the disk goes on.
+/// Makes three appends while the journal is stalled. Returns the number of pending journal writes,
+/// and of blocks sent to the follower. Checks that all appends get a reply afterwards.
 fn while_stuck(shape: Shape) -> (usize, u64) {
     let mut bench = Bench::with_logs(2, shape);
     bench.append(LOG, 0, &record(100, 1));
@@ -29,17 +29,17 @@ fn while_stuck(shape: Shape) -> (usize, u64) {
             .iter()
             .all(|request| bench.client.appends.contains_key(request))
     );
-    assert_eq!(bench.last_sent(LOG) - before, 3, "each is sent");
+    assert_eq!(bench.last_sent(LOG) - before, 3, "a block was not sent");
     seen
 }
 
 #[test]
-fn blocks_leave_while_two_writes_are_under_way() {
+fn blocks_are_sent_while_two_journal_writes_are_pending() {
     assert_eq!(while_stuck(SHAPE), (2, 3));
 }
 
 #[test]
-fn one_write_may_be_all() {
+fn journal_writes_can_be_limited_to_one() {
     let journal_writes_max = 1;
     let shape = Shape {
         journal_writes_max,
@@ -49,7 +49,7 @@ fn one_write_may_be_all() {
 }
 
 #[test]
-fn blocks_may_wait_for_the_leaders_disk() {
+fn sending_can_wait_for_the_leaders_disk() {
     let shape = Shape {
         sends_early: false,
         ..SHAPE

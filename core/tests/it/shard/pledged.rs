@@ -1,5 +1,5 @@
-//! Logs that heartbeats leave out, since everybody knows all of them: what brings them back, and who
-//! still counts as there.
+//! Quiescence: heartbeats omit the logs that all replicas have fully acknowledged. These tests
+//! cover what wakes such a log, and how failures are still detected.
 
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::frame::peer::{Heartbeat, HeartbeatAck};
@@ -13,46 +13,57 @@ const LOG: u32 = 1;
 const OTHER: u32 = 2;
 const TERM: u64 = 1_000;
 
-/// A shard that leads both logs, and has said all of them.
+/// A leader whose two logs are both quiescent.
 fn bench() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
     bench.peers.quiescence_epoch = Some(7);
     bench.run_for(TIMEOUT);
-    assert_eq!(bench.peers.beat_count, 0, "nothing is left to be said");
+    assert_eq!(bench.peers.beat_count, 0, "the logs did not quiesce");
     bench
 }
 
 #[test]
-fn a_leader_says_what_is_new_and_leads_on() {
+fn an_append_wakes_only_its_own_log() {
     let mut bench = bench();
     bench.run_for(Nanos(10 * TIMEOUT.0));
-    assert!(bench.commits(LOG, 0, &record(100, 1)), "it still leads");
-    let mut said = Vec::new();
+    assert!(
+        bench.commits(LOG, 0, &record(100, 1)),
+        "the node lost leadership"
+    );
+    let mut beat_counts = Vec::new();
     for _ in 0..60 {
         bench.turn();
-        said.push(bench.peers.beat_count);
+        beat_counts.push(bench.peers.beat_count);
     }
-    assert_eq!(said.iter().max(), Some(&1), "one log has news");
-    assert_eq!(said.last(), Some(&0));
+    assert_eq!(
+        beat_counts.iter().max(),
+        Some(&1),
+        "only one log should wake"
+    );
+    assert_eq!(beat_counts.last(), Some(&0));
 }
 
 #[test]
-fn whoever_may_have_left_is_asked_about_every_log() {
+fn a_new_follower_epoch_wakes_every_log() {
     let mut bench = bench();
-    // One of its groups has another leader, or another term. Which one it does not say.
+    // A new epoch means that some group on the peer has changed its leader or term, but not which.
     bench.peers.quiescence_epoch = Some(8);
-    let mut said = Vec::new();
+    let mut beat_counts = Vec::new();
     for _ in 0..60 {
         bench.turn();
-        said.push(bench.peers.beat_count);
+        beat_counts.push(bench.peers.beat_count);
     }
-    assert!(said.contains(&2), "{said:?}");
-    assert_eq!(said.last(), Some(&0), "and pledges anew");
+    assert!(beat_counts.contains(&2), "{beat_counts:?}");
+    assert_eq!(
+        beat_counts.last(),
+        Some(&0),
+        "the logs did not quiesce again"
+    );
 }
 
 #[test]
-fn a_leader_whose_followers_fall_silent_leads_no_more() {
+fn a_quiescent_leader_steps_down_when_its_followers_fall_silent() {
     let mut bench = bench();
     bench.peers.are_silent = true;
     bench.run_for(Nanos(TIMEOUT.0 / 2));
@@ -62,7 +73,7 @@ fn a_leader_whose_followers_fall_silent_leads_no_more() {
     bench.turns(1);
     assert_eq!(
         bench.peers.vote_requests, before,
-        "nobody hears whether it stands for election"
+        "silent peers should record no vote requests"
     );
     let request = bench.append(LOG, 0, &record(100, 1));
     let outcome = bench.reply(request).outcome;
@@ -70,7 +81,7 @@ fn a_leader_whose_followers_fall_silent_leads_no_more() {
 }
 
 #[test]
-fn a_follower_is_patient_while_its_leader_says_nothing_new() {
+fn a_quiescent_follower_campaigns_only_after_its_leaders_epoch_changes() {
     let mut bench = Bench::new();
 
     let mut heartbeat = Heartbeat {
@@ -81,7 +92,7 @@ fn a_follower_is_patient_while_its_leader_says_nothing_new() {
     bench.turn();
     let before = bench.peers.vote_requests;
     heartbeat.beats.clear();
-    let mut play = |bench: &mut Bench, epoch| {
+    let mut run_with_epoch = |bench: &mut Bench, epoch| {
         let end = bench.now.after(Nanos(10 * TIMEOUT.0));
         while bench.now < end {
             heartbeat.epoch = epoch;
@@ -90,14 +101,21 @@ fn a_follower_is_patient_while_its_leader_says_nothing_new() {
         }
         bench.peers.vote_requests
     };
-    assert_eq!(play(&mut bench, 5), before, "its leader lives");
-    assert!(play(&mut bench, 6) > before, "it lives, and may not lead");
+    assert_eq!(
+        run_with_epoch(&mut bench, 5),
+        before,
+        "the node campaigned against a live leader"
+    );
+    assert!(
+        run_with_epoch(&mut bench, 6) > before,
+        "the leader may have stepped down"
+    );
     assert_eq!(bench.peers.beat_count, 2);
 }
 
-/// A peer's word about one log says nothing against the others, whenever it comes.
+/// A heartbeat for one log must not affect the others, whenever it arrives.
 #[test]
-fn an_election_in_one_log_moves_no_other() {
+fn an_election_in_one_log_does_not_disturb_another() {
     for phase in 0..40 {
         let mut bench = bench();
         bench.turns(phase);
@@ -114,9 +132,10 @@ fn an_election_in_one_log_moves_no_other() {
     }
 }
 
-/// The leader's epoch may be heard from its answer first, and what it leads a while later.
+/// The leader's new epoch may arrive in an acknowledgement, before the heartbeat that lists its
+/// logs.
 #[test]
-fn a_follower_waits_until_its_leader_has_said_everything_again() {
+fn a_follower_waits_for_the_first_heartbeat_of_a_new_epoch() {
     for phase in 0..40 {
         let mut bench = Bench::new();
 
@@ -132,11 +151,11 @@ fn a_follower_waits_until_its_leader_has_said_everything_again() {
             bench.turn();
         }
         let before = bench.peers.vote_requests;
-        let answer = HeartbeatAck {
+        let ack = HeartbeatAck {
             epoch: 6,
             ..HeartbeatAck::default()
         };
-        bench.send(PEER, &answer, &[]);
+        bench.send(PEER, &ack, &[]);
         bench.turns(5);
         heartbeat.epoch = 6;
         heartbeat.beats = beats;

@@ -1,4 +1,4 @@
-//! A follower that its leader refers to another replica: what it takes from there, and what not.
+//! Catch-up from another follower, as the lagging replica sees it: which blocks it accepts.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::frame::peer::{AppendEntries, BlockReply, BlockRequest, Referral};
 use ringwood_core::id::NodeId;
 
-use super::forged::sum_of;
+use super::forged::checksum_of;
 use crate::support::Bench;
 use crate::support::peer::{BULK, THIRD, THIRD_BULK, beat, heartbeat};
 use crate::support::wire::record;
@@ -15,12 +15,12 @@ use crate::support::wire::record;
 pub(super) const LOG: u32 = 1;
 const RECORD_SIZE: usize = 20_000;
 const COUNT: u64 = 12;
-/// The log's last index: before the records stands a no-op.
+/// The log's last index. A no-op precedes the records.
 pub(super) const LAST: u64 = COUNT + 1;
-/// Of the node that leads now.
+/// The term of the current leader, node 2.
 pub(super) const TERM: u64 = 100;
 
-/// The blocks of a log, by some leader of the first term.
+/// Builds the blocks of a log in term 1. `fill` selects the records' contents.
 fn history(fill: u8) -> BTreeMap<(u32, u64), Bytes> {
     let mut bench = Bench::new();
     for at in 0..COUNT {
@@ -29,7 +29,7 @@ fn history(fill: u8) -> BTreeMap<(u32, u64), Bytes> {
     bench.peers.blocks
 }
 
-/// A node that follows the second, whose log it shares through the no-op; the third has all blocks.
+/// A follower of node 2 that has only the no-op. Node 3 has all blocks.
 pub(super) fn follower() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
@@ -38,8 +38,8 @@ pub(super) fn follower() -> Bench {
     bench
 }
 
-/// The leader sends these blocks, which follow the first.
-fn send_behind_first(bench: &mut Bench, blocks: &[Bytes]) {
+/// The leader sends these blocks, starting at index 2.
+fn send_after_no_op(bench: &mut Bench, blocks: &[Bytes]) {
     let body = AppendEntries {
         term: TERM,
         prev_index: 1,
@@ -52,10 +52,10 @@ fn send_behind_first(bench: &mut Bench, blocks: &[Bytes]) {
     bench.send(BULK, &body, &blocks.concat());
 }
 
-/// The second node shows that it leads, and where the logs match.
+/// Makes node 2 the leader, with a match at index 1.
 fn follow(bench: &mut Bench) {
     bench.send_heartbeat(TERM, LOG, 1);
-    send_behind_first(bench, &[]);
+    send_after_no_op(bench, &[]);
     bench.turns(4);
 }
 
@@ -66,11 +66,11 @@ fn referral(bench: &Bench) -> Referral {
         last: LAST,
         source: 3,
         group: LOG,
-        sum: sum_of(&bench.peers.blocks[&(LOG, LAST)]),
+        sum: checksum_of(&bench.peers.blocks[&(LOG, LAST)]),
     }
 }
 
-/// Goes on for a while under a leader that lives.
+/// Runs `count` periods of 10 ms, each with a heartbeat from the leader.
 pub(super) fn turns(bench: &mut Bench, count: usize) {
     for _ in 0..count {
         bench.send_heartbeat(TERM, LOG, 1);
@@ -78,17 +78,17 @@ pub(super) fn turns(bench: &mut Bench, count: usize) {
     }
 }
 
-pub(super) fn has(bench: &Bench) -> u64 {
+pub(super) fn acked(bench: &Bench) -> u64 {
     bench.peers.acked.get(&LOG).copied().unwrap_or_default()
 }
 
-/// The answer that the third node is to give by itself: it is asked, and says nothing.
-pub(super) fn asked(bench: &mut Bench) -> BlockRequest {
+/// Refers the node to node 3, and returns its block request, which the test must answer.
+pub(super) fn refer(bench: &mut Bench) -> BlockRequest {
     bench.peers.ignore_block_requests = true;
     let body = referral(bench);
     bench.send(BULK, &body, &[]);
     bench.turns(2);
-    let (node, request) = *bench.peers.block_requests.last().expect("it was asked");
+    let (node, request) = *bench.peers.block_requests.last().expect("a block request");
     assert_eq!(node, NodeId(3));
     request
 }
@@ -107,14 +107,14 @@ pub(super) fn reply(bench: &mut Bench, request: &BlockRequest, blocks: &[Bytes])
 }
 
 #[test]
-fn what_another_replica_gives_is_acknowledged_to_the_leader() {
+fn blocks_from_another_follower_are_acknowledged_to_the_leader() {
     let mut bench = follower();
     let body = referral(&bench);
     bench.send(BULK, &body, &[]);
     turns(&mut bench, 10);
-    assert_eq!(has(&bench), LAST);
+    assert_eq!(acked(&bench), LAST);
     assert!(bench.peers.referral_ends.is_empty());
-    // Each block was asked for once, from one node, each chunk behind the one before.
+    // Each block is requested once, in order, from node 3.
     let firsts: Vec<u64> = bench
         .peers
         .block_requests
@@ -126,7 +126,7 @@ fn what_another_replica_gives_is_acknowledged_to_the_leader() {
         assert_eq!(*node, NodeId(3));
         assert_eq!((request.last, request.sum), (LAST, body.sum));
     }
-    // Told again, late or twice, it has them.
+    // A late or duplicate referral causes no more requests.
     bench.send(BULK, &body, &[]);
     turns(&mut bench, 2);
     assert_eq!(bench.peers.block_requests.len(), 3);
@@ -142,17 +142,17 @@ fn the_next_chunk_waits_for_the_disk() {
     assert_eq!(bench.peers.block_requests.len(), 1);
     bench.stall_journal(false);
     turns(&mut bench, 4);
-    assert_eq!(has(&bench), LAST);
+    assert_eq!(acked(&bench), LAST);
 }
 
 #[test]
-fn what_is_here_is_not_asked_for_again() {
-    // Source, leader or link are lost after a chunk: the next source gives the rest.
+fn a_second_referral_does_not_request_stored_blocks_again() {
+    // The transfer breaks off after one chunk.
     let mut bench = follower();
-    let request = asked(&mut bench);
+    let request = refer(&mut bench);
     let first: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &first);
-    assert_eq!(has(&bench), 5);
+    assert_eq!(acked(&bench), 5);
     assert_eq!(
         bench
             .peers
@@ -163,12 +163,12 @@ fn what_is_here_is_not_asked_for_again() {
             .first,
         6
     );
-    // Nobody answers that. The leader refers it anew, by what it knows; the follower knows more.
+    // The second request gets no reply. The leader repeats its referral, with a stale first index.
     bench.peers.ignore_block_requests = false;
     let body = referral(&bench);
     bench.send(BULK, &body, &[]);
     turns(&mut bench, 6);
-    assert_eq!(has(&bench), LAST);
+    assert_eq!(acked(&bench), LAST);
     let firsts: Vec<u64> = bench
         .peers
         .block_requests
@@ -178,45 +178,45 @@ fn what_is_here_is_not_asked_for_again() {
     assert_eq!(
         firsts,
         [2, 6, 6, 10],
-        "what was on its way comes twice, nothing else"
+        "only the unanswered request should be repeated"
     );
 }
 
 #[test]
-fn a_source_without_the_blocks_is_told_of() {
-    let words = [
+fn a_source_without_the_blocks_ends_the_referral() {
+    let outcomes = [
         BlockOutcome::Absent,
         BlockOutcome::Lost,
         BlockOutcome::Trimmed,
         BlockOutcome::Busy,
     ];
-    for word in words {
+    for outcome in outcomes {
         let mut bench = follower();
-        bench.peers.block_outcome = Some(word);
+        bench.peers.block_outcome = Some(outcome);
         let body = referral(&bench);
         bench.send(BULK, &body, &[]);
         bench.turns(4);
         let [end] = bench.peers.referral_ends[..] else {
-            panic!("told once: {:?}", bench.peers.referral_ends)
+            panic!("expected exactly one: {:?}", bench.peers.referral_ends)
         };
         assert_eq!((end.term, end.source, end.group), (TERM, 3, LOG));
-        assert_eq!(has(&bench), 1);
+        assert_eq!(acked(&bench), 1);
     }
 }
 
 #[test]
-fn a_silent_source_is_told_of_after_a_second() {
+fn a_silent_source_ends_the_referral_after_a_second() {
     let mut bench = follower();
-    asked(&mut bench);
+    refer(&mut bench);
     turns(&mut bench, 98);
     assert!(bench.peers.referral_ends.is_empty());
     turns(&mut bench, 4);
     assert_eq!(bench.peers.referral_ends.len(), 1);
-    // Its answer comes too late.
+    // A late reply is ignored.
     let (_, request) = bench.peers.block_requests[0];
     let late: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &late);
-    assert_eq!(has(&bench), 1);
+    assert_eq!(acked(&bench), 1);
 }
 
 #[test]
@@ -228,14 +228,18 @@ fn blocks_that_are_not_the_leaders_are_refused() {
             .collect::<Vec<_>>()
     };
     let own = history(1);
-    assert_eq!(own[&(LOG, 1)], other[&(LOG, 1)], "they begin alike");
+    assert_eq!(
+        own[&(LOG, 1)],
+        other[&(LOG, 1)],
+        "the logs should share the no-op"
+    );
     let mut damaged = at(&own, 2..=5);
     let mut bytes = damaged[2].to_vec();
     bytes[700] ^= 1;
     damaged[2] = bytes.into();
-    let stories: [(&str, Vec<Bytes>); 7] = [
+    let cases: [(&str, Vec<Bytes>); 7] = [
         ("another log, to its end", at(&other, 2..=LAST)),
-        ("its middle", at(&other, 3..=5)),
+        ("the middle of another log", at(&other, 3..=5)),
         (
             "another log behind the first block",
             [at(&own, 2..=2), at(&other, 3..=6)].concat(),
@@ -245,24 +249,24 @@ fn blocks_that_are_not_the_leaders_are_refused() {
         ("damaged", damaged),
         ("another order", [at(&own, 3..=3), at(&own, 2..=2)].concat()),
     ];
-    for (name, given) in stories {
+    for (name, blocks_sent) in cases {
         let mut bench = follower();
-        let request = asked(&mut bench);
-        reply(&mut bench, &request, &given);
-        assert_eq!(has(&bench), 1, "{name}: nothing is taken");
+        let request = refer(&mut bench);
+        reply(&mut bench, &request, &blocks_sent);
+        assert_eq!(acked(&bench), 1, "{name}: blocks were accepted");
         assert_eq!(bench.peers.referral_ends.len(), 1, "{name}");
-        // The leader's own are.
+        // The leader's own blocks are still accepted.
         let blocks = at(&own, 2..=5);
-        send_behind_first(&mut bench, &blocks);
+        send_after_no_op(&mut bench, &blocks);
         bench.turns(3);
-        assert_eq!(has(&bench), 5, "{name}");
+        assert_eq!(acked(&bench), 5, "{name}");
     }
 }
 
 #[test]
-fn an_answer_counts_from_whom_was_asked_under_its_number() {
+fn a_block_reply_must_match_the_source_and_number_of_the_request() {
     let mut bench = follower();
-    let request = asked(&mut bench);
+    let request = refer(&mut bench);
     let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     let right = BlockReply {
         number: request.number,
@@ -281,18 +285,18 @@ fn an_answer_counts_from_whom_was_asked_under_its_number() {
         );
     }
     bench.turns(3);
-    assert_eq!(has(&bench), 1);
+    assert_eq!(acked(&bench), 1);
     bench.send(THIRD_BULK, &right, &blocks.concat());
     bench.send(THIRD_BULK, &right, &blocks.concat());
     bench.turns(3);
-    assert_eq!(has(&bench), 5);
+    assert_eq!(acked(&bench), 5);
 }
 
 #[test]
-fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
+fn an_unusable_referral_is_ended_or_ignored() {
     let good = referral(&follower());
-    // Not the leader's word, or not of this term; or not sound.
-    let nothing = [
+    // Referrals that are stale, invalid or already satisfied are ignored.
+    let ignored = [
         Referral {
             term: TERM - 1,
             ..good
@@ -317,7 +321,7 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
             ..good
         },
     ];
-    for body in nothing {
+    for body in ignored {
         let mut bench = follower();
         bench.send(BULK, &body, &[]);
         turns(&mut bench, 3);
@@ -329,7 +333,7 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
             (0, 0),
             "{body:?}"
         );
-        assert_eq!(has(&bench), 1);
+        assert_eq!(acked(&bench), 1);
     }
     let mut bench = follower();
     bench.send(THIRD_BULK, &good, &[]);
@@ -337,9 +341,9 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
     assert_eq!(
         bench.peers.block_requests.len(),
         0,
-        "the third does not lead"
+        "node 3 is not the leader"
     );
-    // What it follows is not here, so the leader is to find out where the logs part.
+    // These would leave a gap. The node ends them, so that the leader finds the match index again.
     bench.send(BULK, &Referral { first: 3, ..good }, &[]);
     bench.send(
         BULK,
@@ -358,7 +362,7 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
         ),
         (0, 2)
     );
-    // More than anybody has, by a sum that is nobody's: what comes is the leader's log all the same.
+    // An unreachable end with an arbitrary checksum is harmless, so this referral is followed.
     bench.send(
         BULK,
         &Referral {
@@ -372,9 +376,9 @@ fn a_referral_that_cannot_be_followed_is_ended_or_nothing() {
     assert_eq!(bench.peers.block_requests.len(), 1);
 }
 
-/// Lanes race: the leader would wait two seconds for somebody who has not heard yet that it leads.
+/// Lanes are not ordered. If the follower ignored the referral, the leader would wait two seconds.
 #[test]
-fn a_referral_that_overtakes_its_leaders_word_is_ended() {
+fn a_referral_that_overtakes_its_leaders_first_heartbeat_is_ended() {
     let mut bench = follower();
     let early = Referral {
         term: TERM + 1,
@@ -393,22 +397,22 @@ fn a_referral_that_overtakes_its_leaders_word_is_ended() {
 }
 
 #[test]
-fn another_leaders_word_ends_it() {
+fn a_new_leader_cancels_the_catch_up() {
     let mut bench = follower();
-    let request = asked(&mut bench);
+    let request = refer(&mut bench);
     bench.send(THIRD, &heartbeat(vec![beat(LOG, TERM + 1, 1)]), &[]);
     bench.turns(3);
     let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
     reply(&mut bench, &request, &blocks);
-    assert_eq!(has(&bench), 1, "the new leader says what is here");
+    assert_eq!(acked(&bench), 1, "blocks of the old referral were accepted");
     assert!(bench.peers.referral_ends.is_empty());
 }
 
 #[test]
-fn blocks_from_elsewhere_do_not_keep_a_silent_leader_in_office() {
+fn blocks_from_another_follower_do_not_reset_the_election_timer() {
     let mut bench = follower();
     let before = bench.peers.vote_requests;
-    let request = asked(&mut bench);
+    let request = refer(&mut bench);
     bench.peers.offline = Some(NodeId(2));
     let mut next = request;
     for at in 2..LAST {
@@ -422,18 +426,18 @@ fn blocks_from_elsewhere_do_not_keep_a_silent_leader_in_office() {
     }
     assert!(
         bench.peers.vote_requests > before,
-        "it stands for election meanwhile"
+        "the node did not campaign"
     );
 }
 
 #[test]
-fn the_leaders_own_blocks_take_over() {
+fn blocks_from_the_leader_cancel_the_catch_up() {
     let mut bench = follower();
-    asked(&mut bench);
+    refer(&mut bench);
     let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
-    send_behind_first(&mut bench, &blocks);
+    send_after_no_op(&mut bench, &blocks);
     turns(&mut bench, 120);
-    assert_eq!(has(&bench), 5);
+    assert_eq!(acked(&bench), 5);
     assert_eq!(
         (
             bench.peers.block_requests.len(),

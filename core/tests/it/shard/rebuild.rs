@@ -1,5 +1,5 @@
-//! Segments that a disk has spoilt, under a node that runs: they are written anew beside, from what is
-//! sound in them and what a peer gives, and take the old ones' place.
+//! Segments that become corrupt while the node runs. It builds a new file from the valid blocks and
+//! from a peer's copies, and then replaces the old file.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome};
 use ringwood_core::id::GroupId;
@@ -13,8 +13,8 @@ use crate::support::{Bench, File};
 pub(super) const LOG: u32 = 1;
 const RECORD_SIZE: usize = 30_000;
 
-/// A leader with a segment 0 that is closed and a segment 1 that grows, and nothing in its cache; and
-/// how many records there are.
+/// Returns a leader with a sealed segment 0, an active segment 1 and an empty cache, and its number
+/// of records.
 pub(super) fn cold() -> (Bench, u64) {
     let mut bench = Bench::new();
     let (mut count, mut more) = (0, 16);
@@ -26,12 +26,12 @@ pub(super) fn cold() -> (Bench, u64) {
     (bench, count)
 }
 
-/// Reads records from `from` on, up to the end or a refusal, and says up to where.
+/// Reads until offset `count` or a refusal, and returns the offset reached.
 pub(super) fn read_on(bench: &mut Bench, from: u64, count: u64) -> u64 {
     bench.read(LOG, from..count, |at| record(RECORD_SIZE, at as u8))
 }
 
-/// Reads all, as a client does that comes again when it is told that blocks are damaged.
+/// Reads the whole log, and retries when a fetch reports damage.
 pub(super) fn read_all(bench: &mut Bench, count: u64) {
     let mut at = 0;
     for _ in 0..40 {
@@ -45,81 +45,85 @@ pub(super) fn read_all(bench: &mut Bench, count: u64) {
     panic!("{at} of {count} records were read");
 }
 
-/// Where the blocks of a segment begin.
-pub(super) fn places(file: &[u8]) -> Vec<usize> {
-    let (mut at, mut places) = (SECTOR_SIZE, Vec::new());
+/// The positions of a segment's valid blocks.
+pub(super) fn positions(file: &[u8]) -> Vec<usize> {
+    let (mut at, mut positions) = (SECTOR_SIZE, Vec::new());
     while at < file.len() {
         match blocks(&file[at..]).next() {
             Some(Ok(block)) => {
-                places.push(at);
+                positions.push(at);
                 at += block.bytes().len();
             }
             _ => at = (at / SECTOR_SIZE + 1) * SECTOR_SIZE,
         }
     }
-    places
+    positions
 }
 
-/// What a disk does to a file that holds these blocks.
-type Spoil = fn(&mut Vec<u8>, &[usize]);
+/// Damages a file, given the positions of its blocks.
+type Damage = fn(&mut Vec<u8>, &[usize]);
 
-const SPOILS: [(&str, Spoil); 9] = [
-    ("a bit of a payload", |file, places| {
-        file[places[2] + 500] ^= 4
+const DAMAGES: [(&str, Damage); 9] = [
+    ("a bit of a payload", |file, positions| {
+        file[positions[2] + 500] ^= 4
     }),
-    ("a bit of a block's header", |file, places| {
-        file[places[3] + 17] ^= 1
+    ("a bit of a block's header", |file, positions| {
+        file[positions[3] + 17] ^= 1
     }),
-    ("a bit of a size", |file, places| {
-        file[places[1] + 1] ^= 0x40
+    ("a bit of a size", |file, positions| {
+        file[positions[1] + 1] ^= 0x40
     }),
-    ("a sector of zeros", |file, places| {
-        let at = places[4] / SECTOR_SIZE * SECTOR_SIZE;
+    ("a sector of zeros", |file, positions| {
+        let at = positions[4] / SECTOR_SIZE * SECTOR_SIZE;
         file[at..at + SECTOR_SIZE].fill(0);
     }),
-    ("garbage over several blocks", |file, places| {
-        for (at, byte) in file[places[2]..places[6] + 77].iter_mut().enumerate() {
+    ("garbage over several blocks", |file, positions| {
+        for (at, byte) in file[positions[2]..positions[6] + 77].iter_mut().enumerate() {
             *byte = (at * 31 % 251) as u8;
         }
     }),
-    ("two holes", |file, places| {
-        file[places[1] + 90] ^= 1;
-        file[places[5] + 90] ^= 1;
+    ("two separate blocks", |file, positions| {
+        file[positions[1] + 90] ^= 1;
+        file[positions[5] + 90] ^= 1;
     }),
-    ("a write in another's place", |file, places| {
-        let (from, to) = (places[6], places[2]);
-        let size = (places[7] - from).min(places[3] - to);
+    ("a misdirected write", |file, positions| {
+        let (from, to) = (positions[6], positions[2]);
+        let size = (positions[7] - from).min(positions[3] - to);
         file.copy_within(from..from + size, to);
     }),
-    ("the end cut off", |file, places| {
-        file.truncate(places[places.len() / 2] / SECTOR_SIZE * SECTOR_SIZE);
+    ("truncation", |file, positions| {
+        file.truncate(positions[positions.len() / 2] / SECTOR_SIZE * SECTOR_SIZE);
     }),
-    ("all of it zeros but the head", |file, _| {
+    ("zeros after the first sector", |file, _| {
         file[SECTOR_SIZE..].fill(0)
     }),
 ];
 
 #[test]
-fn a_spoilt_segment_is_written_anew_with_what_a_peer_has() {
-    for (name, spoil) in SPOILS {
+fn a_corrupt_segment_is_rebuilt_with_blocks_from_a_peer() {
+    for (name, corrupt) in DAMAGES {
         for number in [0, 1] {
             let (mut bench, count) = cold();
             let file = bench.segment(LOG, number);
             let size = file.len();
-            let sound = places(file);
-            spoil(file, &sound);
+            let intact = positions(file);
+            corrupt(file, &intact);
             read_all(&mut bench, count);
             let file = bench.segment(LOG, number);
-            assert_eq!(file.len(), size, "{name}: the next segment names the size");
             assert_eq!(
-                places(file).len(),
-                sound.len(),
-                "{name}: all blocks are there"
+                file.len(),
+                size,
+                "{name}: the next segment records this size"
+            );
+            assert_eq!(
+                positions(file).len(),
+                intact.len(),
+                "{name}: blocks are missing"
             );
             assert_eq!(bench.alarms(), [""; 0], "{name}");
             assert_eq!(bench.notices.len(), 2, "{name}: {:?}", bench.notices);
             assert!(bench.notices[1].contains("was rebuilt with"), "{name}");
-            let asked = bench.peers.block_requests.len();
+            let request_count = bench.peers.block_requests.len();
             bench.restart();
             assert_eq!(
                 read_on(&mut bench, 0, count),
@@ -128,10 +132,10 @@ fn a_spoilt_segment_is_written_anew_with_what_a_peer_has() {
             );
             assert_eq!(
                 bench.peers.block_requests.len(),
-                asked,
-                "{name}: once and for all"
+                request_count,
+                "{name}: the repair was repeated"
             );
-            // What grows goes on growing.
+            // The active segment can still grow.
             let sequence = bench.fill_to_segment(LOG, 2, count, RECORD_SIZE);
             read_all(&mut bench, sequence);
         }
@@ -139,7 +143,7 @@ fn a_spoilt_segment_is_written_anew_with_what_a_peer_has() {
 }
 
 #[test]
-fn a_segment_that_is_gone_comes_back_from_a_peer() {
+fn a_deleted_segment_is_rebuilt_from_a_peer() {
     let (mut bench, count) = cold();
     bench.delete_segment(LOG, 0);
     read_all(&mut bench, count);
@@ -148,18 +152,22 @@ fn a_segment_that_is_gone_comes_back_from_a_peer() {
 }
 
 #[test]
-fn a_full_disk_puts_a_mend_off() {
+fn a_full_disk_postpones_a_rebuild() {
     let (mut bench, count) = cold();
-    let sound = places(bench.segment(LOG, 0));
-    bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
+    let intact = positions(bench.segment(LOG, 0));
+    bench.segment(LOG, 0)[intact[3] + 100] ^= 1;
     bench.disk.shortage = Some(Shortage::Space);
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(60_000);
-    assert_eq!(read_on(&mut bench, read, count), read, "not mended yet");
-    let complaints = bench.alarms();
-    assert!(complaints[0].ends_with("cannot be rebuilt: the disk is full"));
-    // At 0, 5, 15 and 35 s; and nothing of it stays where room is short.
+    assert_eq!(
+        read_on(&mut bench, read, count),
+        read,
+        "the rebuild should have failed"
+    );
+    let alarms = bench.alarms();
+    assert!(alarms[0].ends_with("cannot be rebuilt: the disk is full"));
+    // The attempts are at 0, 5, 15 and 35 s. Each deletes its partial file.
     assert_eq!(
         (bench.disk.rebuild_count, bench.disk.replacement.len()),
         (4, 0)
@@ -174,11 +182,11 @@ fn a_full_disk_puts_a_mend_off() {
 }
 
 #[test]
-fn nothing_is_written_before_all_of_it_is_there() {
+fn a_rebuild_writes_nothing_until_it_has_all_blocks() {
     let (mut bench, count) = cold();
     bench.peers.block_outcome = Some(BlockOutcome::Absent);
-    let sound = places(bench.segment(LOG, 0));
-    bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
+    let intact = positions(bench.segment(LOG, 0));
+    bench.segment(LOG, 0)[intact[3] + 100] ^= 1;
     assert!(read_on(&mut bench, 0, count) < count);
     let before = bench.disk.segment_read_size;
     bench.turns(60_000);
@@ -189,9 +197,9 @@ fn nothing_is_written_before_all_of_it_is_there() {
     let size = bench.segment(LOG, 0).len() as u64;
     assert!(
         bench.disk.segment_read_size - before <= 4 * size,
-        "once for each try"
+        "each attempt should read the segment once"
     );
-    // Who asks for a scrub does not wait for the next.
+    // A scrub triggers the next attempt at once.
     bench.peers.block_outcome = None;
     bench.start_scrub();
     bench.turns(100);
@@ -200,11 +208,11 @@ fn nothing_is_written_before_all_of_it_is_there() {
 }
 
 #[test]
-fn a_trim_ends_the_mend_of_what_it_lets_go() {
+fn a_trim_cancels_the_rebuild_of_a_deleted_segment() {
     let (mut bench, count) = cold();
     bench.peers.block_outcome = Some(BlockOutcome::Absent);
-    let sound = places(bench.segment(LOG, 0));
-    bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
+    let intact = positions(bench.segment(LOG, 0));
+    bench.segment(LOG, 0)[intact[3] + 100] ^= 1;
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.send_trim(LOG, count);
@@ -212,29 +220,33 @@ fn a_trim_ends_the_mend_of_what_it_lets_go() {
     assert!(!bench.has_segment(LOG, 0));
     assert_eq!(bench.alarms(), [""; 0]);
     assert_eq!(bench.disk.rebuild_count, 0);
-    assert_eq!(bench.damage(), (1, 1), "nothing is damaged any more");
+    assert_eq!(bench.damage(), (1, 1), "trimmed damage counts as repaired");
 }
 
 #[test]
-fn what_nobody_has_is_named_and_the_rest_is_read() {
+fn a_block_lost_on_all_replicas_is_reported_and_the_rest_is_readable() {
     let (mut bench, count) = cold();
     bench.peers.block_outcome = Some(BlockOutcome::Lost);
-    let sound = places(bench.segment(LOG, 0));
-    bench.segment(LOG, 0)[sound[3] + 100] ^= 1;
+    let intact = positions(bench.segment(LOG, 0));
+    bench.segment(LOG, 0)[intact[3] + 100] ^= 1;
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(100);
-    let complaints = bench.alarms();
-    assert_eq!(complaints.len(), 1, "{complaints:?}");
-    assert!(complaints[0].contains("are lost in segment 0, damaged at byte "));
+    let alarms = bench.alarms();
+    assert_eq!(alarms.len(), 1, "{alarms:?}");
+    assert!(alarms[0].contains("are lost in segment 0, damaged at byte "));
     let behind = format!("; readable records resume at offset {}; ", read + 1);
-    assert!(complaints[0].contains(&behind), "{complaints:?}");
-    assert!(complaints[0].contains("; node-2 has lost it too"));
-    assert_eq!(read_on(&mut bench, 0, count), read, "refused, not skipped");
+    assert!(alarms[0].contains(&behind), "{alarms:?}");
+    assert!(alarms[0].contains("; node-2 has lost it too"));
+    assert_eq!(
+        read_on(&mut bench, 0, count),
+        read,
+        "the lost block was skipped"
+    );
     assert_eq!(
         read_on(&mut bench, read + 1, count),
         count,
-        "all behind it reads"
+        "later records should be readable"
     );
     bench.peers.block_outcome = None;
     bench.turns(6_000);
@@ -243,24 +255,24 @@ fn what_nobody_has_is_named_and_the_rest_is_read() {
 }
 
 #[test]
-fn what_stands_far_behind_a_bad_stretch_is_not_asked_of_peers() {
+fn valid_blocks_after_a_short_read_are_not_requested_from_peers() {
     let (mut bench, count) = cold();
-    let sound = places(bench.segment(LOG, 0));
+    let intact = positions(bench.segment(LOG, 0));
     let file = File::Segment(GroupId(LOG), 0);
-    bench.disk.short_read_at = Some((file, sound[1].next_multiple_of(SECTOR_SIZE)));
+    bench.disk.short_read_at = Some((file, intact[1].next_multiple_of(SECTOR_SIZE)));
     assert!(read_on(&mut bench, 0, count) < count);
     bench.turns(100);
-    let mended = bench.notices.iter();
-    let mut given = mended.filter_map(|notice| {
-        let (_, given) = notice.split_once("was rebuilt with ")?;
-        given.split_once(' ')?.0.parse::<usize>().ok()
+    let notices = bench.notices.iter();
+    let mut fetched = notices.filter_map(|notice| {
+        let (_, fetched) = notice.split_once("was rebuilt with ")?;
+        fetched.split_once(' ')?.0.parse::<usize>().ok()
     });
-    let given = given.next().expect("it is mended");
-    assert!(given < sound.len() / 2, "{given} of {}", sound.len());
+    let fetched = fetched.next().expect("the segment was rebuilt");
+    assert!(fetched < intact.len() / 2, "{fetched} of {}", intact.len());
 }
 
 #[test]
-fn what_is_read_of_an_old_file_is_no_place_in_the_new_one() {
+fn a_late_read_of_a_replaced_file_does_not_affect_reads_of_the_new_one() {
     // The first read of a sealed segment is of its footer, the next of its blocks.
     for (reads, number) in [(0, 0), (1, 0), (2, 0), (0, 1)] {
         let (mut bench, count) = cold();
@@ -268,13 +280,13 @@ fn what_is_read_of_an_old_file_is_no_place_in_the_new_one() {
         let from = if number == 0 { 60 } else { first_of_last };
         let file = bench.segment(LOG, number);
         let at = file.len() - 3 * SECTOR_SIZE;
-        let near = places(file);
-        let at = near.iter().rfind(|place| **place < at).expect("a block") + 200;
+        let near = positions(file);
+        let at = near.iter().rfind(|suffix| **suffix < at).expect("a block") + 200;
         file[at] ^= 2;
         bench.hold_read_after = Some(reads);
         let early = bench.fetch(LOG, from);
-        assert!(early.is_empty(), "it waits for the disk");
-        // Meanwhile somebody else meets the damage.
+        assert!(early.is_empty(), "the fetch should wait for the disk");
+        // Meanwhile another reader finds the damage.
         for from in (0..count).rev() {
             read_on(&mut bench, from, from + 1);
         }
@@ -295,11 +307,11 @@ fn what_is_read_of_an_old_file_is_no_place_in_the_new_one() {
 }
 
 #[test]
-fn a_scrub_that_reads_an_old_file_finds_nothing_in_the_new_one() {
+fn a_late_scrub_read_of_a_replaced_file_reports_no_new_damage() {
     for reads in [0, 1, 2, 20] {
         let (mut bench, count) = cold();
-        let sound = places(bench.segment(LOG, 0));
-        bench.segment(LOG, 0)[sound[sound.len() - 2] + 100] ^= 1;
+        let intact = positions(bench.segment(LOG, 0));
+        bench.segment(LOG, 0)[intact[intact.len() - 2] + 100] ^= 1;
         bench.hold_read_after = Some(reads);
         let passes = bench.start_scrub();
         bench.turns(200);
@@ -316,9 +328,9 @@ fn a_scrub_that_reads_an_old_file_finds_nothing_in_the_new_one() {
     }
 }
 
-/// Appends until segment 1 has grown by a write that no durable checkpoint names. Says how many
-/// records there are that were acknowledged.
-fn grow_unvouched(bench: &mut Bench, count: u64) -> u64 {
+/// Appends until segment 1 has grown, and stalls the journal before the checkpoint that covers the
+/// new blocks. Returns the number of acknowledged records.
+fn grow_without_checkpoint(bench: &mut Bench, count: u64) -> u64 {
     let mut count = count;
     let mut has_grown = false;
     bench.delay(move |operation| {
@@ -339,19 +351,19 @@ fn grow_unvouched(bench: &mut Bench, count: u64) -> u64 {
 }
 
 #[test]
-fn what_no_checkpoint_vouches_for_is_not_written_anew() {
+fn a_rebuild_waits_for_the_segments_checkpoint() {
     let (mut bench, count) = cold();
-    let count = grow_unvouched(&mut bench, count);
-    let places = places(bench.segment(LOG, 1));
-    bench.segment(LOG, 1)[places[1] + 100] ^= 1;
+    let count = grow_without_checkpoint(&mut bench, count);
+    let positions = positions(bench.segment(LOG, 1));
+    bench.segment(LOG, 1)[positions[1] + 100] ^= 1;
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(20);
     assert_eq!(
         bench.disk.rebuild_count, 0,
-        "a crash would end it before its blocks"
+        "after a crash, the checkpoint would not match the new file"
     );
-    // Once the checkpoint is durable.
+    // Let the checkpoint become durable.
 
     bench.stall_journal(false);
     bench.turns(300);
@@ -360,11 +372,11 @@ fn what_no_checkpoint_vouches_for_is_not_written_anew() {
 }
 
 #[test]
-fn a_crash_before_the_checkpoint_finds_a_segment_as_it_was() {
+fn a_crash_before_the_checkpoint_leaves_the_old_segment_in_place() {
     let (mut bench, count) = cold();
-    let mut count = grow_unvouched(&mut bench, count);
-    let places = places(bench.segment(LOG, 1));
-    bench.segment(LOG, 1)[places[1] + 100] ^= 1;
+    let mut count = grow_without_checkpoint(&mut bench, count);
+    let positions = positions(bench.segment(LOG, 1));
+    bench.segment(LOG, 1)[positions[1] + 100] ^= 1;
     read_on(&mut bench, 0, count);
     bench.turns(20);
     bench.restart();
@@ -376,8 +388,15 @@ fn a_crash_before_the_checkpoint_finds_a_segment_as_it_was() {
         .notices
         .iter()
         .filter(|text| text.contains("is damaged"));
-    let place = format!("segment 1 is damaged at byte {}", places[1]);
-    assert_eq!(found.clone().count(), 2, "before the crash, and after it");
-    assert!(found.clone().all(|text| text.ends_with(&place)), "{place}");
+    let suffix = format!("segment 1 is damaged at byte {}", positions[1]);
+    assert_eq!(
+        found.clone().count(),
+        2,
+        "expected one report before the crash and one after"
+    );
+    assert!(
+        found.clone().all(|text| text.ends_with(&suffix)),
+        "{suffix}"
+    );
     assert_eq!(bench.damage(), (1, 1));
 }

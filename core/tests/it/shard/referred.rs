@@ -1,5 +1,5 @@
-//! A leader and a follower that is far behind: whom it refers it to, and when it sends the blocks
-//! itself.
+//! Catch-up from another follower, as the leader sees it: when it refers a lagging follower to
+//! another, and when it sends the blocks itself.
 
 use ringwood_core::frame::peer::{Referral, ReferralEnd};
 use ringwood_core::id::{Nanos, NodeId};
@@ -11,38 +11,41 @@ use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
-/// More than memory keeps, and than the journal's ring holds.
+/// More records than the cache or the journal holds.
 const COUNT: u64 = 60;
 
-/// A leader, a node that has all that is decided and says so, and one that is away; and what that has
-/// through where.
-fn leader(says_so: bool) -> (Bench, u64) {
-    leader_at(says_so, Nanos(0))
+/// Returns a leader whose node 2 is offline and far behind, and that node's match index. Node 3 has
+/// all blocks. With `has_reported`, it has also sent their checksum.
+fn leader(has_reported: bool) -> (Bench, u64) {
+    leader_with_latency(has_reported, Nanos(0))
 }
 
-/// As `leader`, of nodes that are so far from one another.
-fn leader_at(says_so: bool, distance: Nanos) -> (Bench, u64) {
+/// Like `leader`, with added network latency.
+fn leader_with_latency(has_reported: bool, latency: Nanos) -> (Bench, u64) {
     let mut bench = Bench::new();
-    bench.peers.latency = distance;
+    bench.peers.latency = latency;
     bench.join_third();
     for at in 0..4 {
         assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
     }
     bench.turns(200);
-    let has = bench.matched(LOG);
+    let matched_before = bench.matched(LOG);
     bench.peers.offline = Some(NodeId(2));
     for at in 4..COUNT {
         assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
     }
-    if says_so {
+    if has_reported {
         bench.report_checksum(NodeId(3), LOG, COUNT + 1);
         bench.turns(2);
     }
-    assert!(bench.peers.chunks.is_empty(), "nobody asked");
-    (bench, has)
+    assert!(
+        bench.peers.chunks.is_empty(),
+        "blocks were sent to an offline node"
+    );
+    (bench, matched_before)
 }
 
-fn back(bench: &mut Bench) {
+fn reconnect(bench: &mut Bench) {
     bench.peers.offline = None;
     bench.turns(60);
 }
@@ -53,7 +56,7 @@ fn acknowledge(bench: &mut Bench, referral: &Referral, index: u64) {
     bench.inbox.push(ack);
 }
 
-fn ended(referral: &Referral) -> ReferralEnd {
+fn end_of(referral: &Referral) -> ReferralEnd {
     ReferralEnd {
         term: referral.term,
         source: referral.source,
@@ -63,15 +66,18 @@ fn ended(referral: &Referral) -> ReferralEnd {
 
 #[test]
 fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
-    let (mut bench, has) = leader(true);
-    back(&mut bench);
+    let (mut bench, matched_before) = leader(true);
+    reconnect(&mut bench);
     let [referral] = bench.peers.referrals[..] else {
-        panic!("told once: {:?}", bench.peers.referrals)
+        panic!("expected exactly one: {:?}", bench.peers.referrals)
     };
-    assert_eq!((referral.first, referral.last), (has + 1, COUNT + 1));
+    assert_eq!(
+        (referral.first, referral.last),
+        (matched_before + 1, COUNT + 1)
+    );
     assert_eq!((referral.source, referral.group), (3, LOG));
-    // While blocks come from there, the leader reads none and sends none.
-    let mut through = has;
+    // While the follower makes progress, the leader sends it no blocks.
+    let mut through = matched_before;
     while through < COUNT + 1 {
         through = (through + 3).min(COUNT + 1);
         acknowledge(&mut bench, &referral, through);
@@ -79,7 +85,7 @@ fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
         assert!(bench.peers.chunks.is_empty());
     }
     assert_eq!(bench.peers.referrals.len(), 1);
-    // Then it follows as any other.
+    // Then normal replication resumes.
     assert!(bench.commits(LOG, COUNT, &record(RECORD_SIZE, 1)));
     bench.turns(4);
     assert_eq!(bench.matched(LOG), COUNT + 2);
@@ -87,62 +93,65 @@ fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
 }
 
 #[test]
-fn who_gets_no_more_is_sent_the_rest_by_the_leader() {
-    let (mut bench, has) = leader(true);
-    back(&mut bench);
+fn the_leader_sends_the_rest_when_a_follower_ends_its_referral() {
+    let (mut bench, matched_before) = leader(true);
+    reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
-    acknowledge(&mut bench, &referral, has + 9);
-    bench.send(PEER, &ended(&referral), &[]);
+    acknowledge(&mut bench, &referral, matched_before + 9);
+    bench.send(PEER, &end_of(&referral), &[]);
     bench.turns(400);
     assert_eq!(
         bench.peers.chunks[0],
-        has + 10,
-        "what it has is not sent again"
+        matched_before + 10,
+        "acknowledged blocks were sent again"
     );
     assert!(
         bench.peers.chunks.is_sorted(),
-        "nor twice: {:?}",
+        "a chunk was sent twice: {:?}",
         bench.peers.chunks
     );
     assert_eq!(bench.matched(LOG), COUNT + 1);
     assert_eq!(
         bench.peers.referrals.len(),
         1,
-        "not to that one again so soon"
+        "the failed source was used again"
     );
 }
 
 #[test]
-fn who_gets_nothing_is_sent_all_by_the_leader_after_a_while() {
-    let (mut bench, has) = leader(true);
-    back(&mut bench);
+fn the_leader_sends_the_blocks_when_a_referral_makes_no_progress() {
+    let (mut bench, matched_before) = leader(true);
+    reconnect(&mut bench);
     bench.turns(1_900);
     assert_eq!(
         (bench.peers.referrals.len(), bench.peers.chunks.len()),
         (1, 0)
     );
     bench.turns(600);
-    assert_eq!(bench.peers.chunks[0], has + 1);
+    assert_eq!(bench.peers.chunks[0], matched_before + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
     assert_eq!(bench.peers.referrals.len(), 1);
 }
 
 #[test]
-fn nobody_is_referred_to_who_is_not_known_to_have_the_same() {
-    // It has said nothing; or it has said something else.
+fn a_source_must_have_reported_a_matching_checksum() {
+    // Node 3 has reported no checksum, or a different one.
     for differs in [false, true] {
-        let (mut bench, has) = leader(false);
+        let (mut bench, matched_before) = leader(false);
         if differs {
-            bench.peers.diverged.insert(NodeId(3), (has + 5, 1));
-            bench.report_checksum(NodeId(3), LOG, has + 1);
+            bench
+                .peers
+                .diverged
+                .insert(NodeId(3), (matched_before + 5, 1));
+            bench.report_checksum(NodeId(3), LOG, matched_before + 1);
             bench.turns(2);
             bench.report_checksum(NodeId(3), LOG, COUNT + 1);
             bench.turns(2);
         }
-        back(&mut bench);
+        reconnect(&mut bench);
         bench.turns(400);
         assert!(bench.peers.referrals.is_empty());
-        assert_eq!(bench.peers.chunks[0], has + 1);
+        assert_eq!(bench.peers.chunks[0], matched_before + 1);
         if !differs {
             assert_eq!(bench.matched(LOG), COUNT + 1);
         }
@@ -150,29 +159,29 @@ fn nobody_is_referred_to_who_is_not_known_to_have_the_same() {
 }
 
 #[test]
-fn nothing_is_read_for_who_is_not_there() {
+fn nothing_is_read_for_an_offline_follower() {
     let (mut bench, _) = leader(true);
     bench.turns(400);
     let read = bench.disk.segment_read_size;
     bench.turns(5_000);
     assert_eq!(bench.disk.segment_read_size, read);
-    // Nor is the wait for it long once it is.
-    back(&mut bench);
+    // The referral follows soon after the follower returns.
+    reconnect(&mut bench);
     assert_eq!(bench.peers.referrals.len(), 1);
 }
 
 #[test]
-fn nobody_is_referred_across_a_long_way() {
-    let (mut bench, has) = leader_at(true, Nanos::from_millis(30));
-    back(&mut bench);
+fn no_referral_is_made_over_a_high_latency_link() {
+    let (mut bench, matched_before) = leader_with_latency(true, Nanos::from_millis(30));
+    reconnect(&mut bench);
     bench.turns(400);
     assert!(bench.peers.referrals.is_empty());
-    assert_eq!(bench.peers.chunks[0], has + 1);
+    assert_eq!(bench.peers.chunks[0], matched_before + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
 }
 
 #[test]
-fn an_end_that_nobody_waits_for_changes_nothing() {
+fn an_unexpected_referral_end_is_ignored() {
     let (mut bench, _) = leader(true);
     let mut stray = ReferralEnd {
         term: 1,
@@ -182,14 +191,14 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
     bench.send(PEER, &stray, &[]);
     stray.group = 77;
     bench.send(PEER, &stray, &[]);
-    back(&mut bench);
+    reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
     for term in [referral.term - 1, referral.term + 1] {
         bench.send(
             PEER,
             &ReferralEnd {
                 term,
-                ..ended(&referral)
+                ..end_of(&referral)
             },
             &[],
         );
@@ -199,7 +208,7 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
             PEER,
             &ReferralEnd {
                 source,
-                ..ended(&referral)
+                ..end_of(&referral)
             },
             &[],
         );
@@ -212,16 +221,16 @@ fn an_end_that_nobody_waits_for_changes_nothing() {
 }
 
 #[test]
-fn a_new_link_to_the_follower_blames_nobody() {
-    let (mut bench, has) = leader(true);
-    back(&mut bench);
+fn a_reconnect_repeats_the_referral_with_the_same_source() {
+    let (mut bench, matched_before) = leader(true);
+    reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
-    acknowledge(&mut bench, &referral, has + 6);
+    acknowledge(&mut bench, &referral, matched_before + 6);
     bench.turns(2);
     bench.step(Input::PeerConnected(NodeId(2)));
     bench.turns(60);
     assert_eq!(bench.peers.referrals.len(), 2);
     let again = bench.peers.referrals[1];
-    assert_eq!((again.first, again.source), (has + 7, 3));
+    assert_eq!((again.first, again.source), (matched_before + 7, 3));
     assert!(bench.peers.chunks.is_empty());
 }

@@ -1,5 +1,5 @@
-//! A disk that gives back something else than was written, under a node that runs: the blocks come
-//! from whoever has them, and stand in the journal again.
+//! Journal blocks that become corrupt while the node runs. It fetches them from a peer and writes
+//! them to the journal again.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
 use ringwood_core::id::Nanos;
@@ -9,67 +9,71 @@ use super::journaled::{COUNT, LOG, corrupt, leader, read_on, record_at};
 use crate::support::wire::record;
 use crate::support::{Bench, RING};
 
-/// As `leader`, with nothing in its cache.
+/// Like `leader`, with an empty cache.
 pub(super) fn cold() -> Bench {
     let mut bench = leader();
     bench.restart();
-    assert!(!bench.has_segment(LOG, 0), "all is in the journal");
+    assert!(!bench.has_segment(LOG, 0), "the log has left the journal");
     bench
 }
 
 #[test]
-fn a_block_that_rots_in_the_journal_comes_back_from_a_peer() {
+fn a_corrupt_journal_block_is_fetched_from_a_peer() {
     for hit in 0..COUNT {
         let mut bench = cold();
         assert_eq!(corrupt(&mut bench, hit), 1);
-        assert_eq!(read_on(&mut bench, 0), hit, "nothing damaged is given");
+        assert_eq!(
+            read_on(&mut bench, 0),
+            hit,
+            "the read should stop at the corrupt block"
+        );
         assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
         bench.turns(10);
         assert_eq!(
             bench.peers.block_requests.len(),
             1,
-            "asked once, however often it is met"
+            "the block should be requested once"
         );
-        let said = format!("log log-1: blocks {} to ", hit + 2);
-        assert!(bench.notices[0].starts_with(&said), "{:?}", bench.notices);
+        let text = format!("log log-1: blocks {} to ", hit + 2);
+        assert!(bench.notices[0].starts_with(&text), "{:?}", bench.notices);
         assert_eq!(bench.notices.len(), 1);
         assert_eq!(read_on(&mut bench, 0), COUNT);
         assert_eq!(bench.alarms(), [""; 0]);
-        // The copy is on disk: nobody is asked for what can be read.
+        // The repaired copy is on disk, so no further request is needed.
         assert_eq!(bench.peers.block_requests.len(), 1);
     }
 }
 
 #[test]
-fn a_start_says_what_is_damaged() {
+fn journal_damage_is_logged_at_startup() {
     let mut bench = cold();
     assert_eq!(corrupt(&mut bench, 2), 1);
     assert_eq!(bench.notices, [""; 0]);
     bench.restart();
-    let said = "journal file 0 is damaged at ";
-    assert!(bench.notices[0].starts_with(said), "{:?}", bench.notices);
+    let text = "journal file 0 is damaged at ";
+    assert!(bench.notices[0].starts_with(text), "{:?}", bench.notices);
 }
 
 #[test]
-fn blocks_that_nobody_has_are_refused_until_somebody_does() {
-    for word in [BlockOutcome::Lost, BlockOutcome::Absent, BlockOutcome::Busy] {
+fn a_block_that_no_peer_serves_is_refused_until_one_does() {
+    for outcome in [BlockOutcome::Lost, BlockOutcome::Absent, BlockOutcome::Busy] {
         let mut bench = cold();
-        bench.peers.block_outcome = Some(word);
+        bench.peers.block_outcome = Some(outcome);
         assert_eq!(corrupt(&mut bench, 2), 1);
         for _ in 0..3 {
             assert_eq!(read_on(&mut bench, 0), 2);
             assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
         }
-        // One named, with what each of the others says of it; the third node was never there.
-        let complaints = bench.alarms();
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
+        // One alarm names the blocks and each peer's reply. Node 3 has not joined.
+        let alarms = bench.alarms();
+        assert_eq!(alarms.len(), 1, "{alarms:?}");
         let begin = "log log-1: blocks 4 to ";
-        assert!(complaints[0].starts_with(begin), "{complaints:?}");
-        assert!(complaints[0].contains("in journal file 0 at byte "));
-        assert!(complaints[0].contains("; readable records resume at offset 3; "));
-        assert!(complaints[0].contains("; node-2 "));
-        assert!(complaints[0].contains("; node-3 does not answer"));
-        // What stands behind the damage is read as ever.
+        assert!(alarms[0].starts_with(begin), "{alarms:?}");
+        assert!(alarms[0].contains("in journal file 0 at byte "));
+        assert!(alarms[0].contains("; readable records resume at offset 3; "));
+        assert!(alarms[0].contains("; node-2 "));
+        assert!(alarms[0].contains("; node-3 does not answer"));
+        // Records after the damage stay readable.
         assert_eq!(read_on(&mut bench, 3), COUNT);
         bench.peers.block_outcome = None;
         bench.turns(6_000);
@@ -79,8 +83,8 @@ fn blocks_that_nobody_has_are_refused_until_somebody_does() {
 }
 
 #[test]
-fn a_log_leaves_behind_a_block_that_nobody_has() {
-    // No other log moves the ring on, and this one is refused long before its end.
+fn the_journal_wraps_past_a_lost_block_of_its_only_busy_log() {
+    // No other log advances the ring, and this log's backlog limit is far below the ring's size.
     let mut bench = Bench::with_ring(Ring {
         file_count: 5,
         ..RING
@@ -100,12 +104,12 @@ fn a_log_leaves_behind_a_block_that_nobody_has() {
 }
 
 #[test]
-fn a_block_that_nobody_has_stops_no_other_log() {
+fn a_lost_block_does_not_stop_other_logs() {
     let mut bench = cold();
     bench.peers.block_outcome = Some(BlockOutcome::Absent);
     assert_eq!(corrupt(&mut bench, 2), 1);
     assert_eq!(read_on(&mut bench, 0), 2);
-    // The ring goes round several times.
+    // Wrap the ring three times.
     let ring_size = RING.file_size * u64::from(RING.file_count);
     let mut sequence = 0;
     while bench.disk.journal_file_count < 3 * u64::from(RING.file_count) {
@@ -113,15 +117,15 @@ fn a_block_that_nobody_has_stops_no_other_log() {
         assert!(bench.now < Nanos::from_millis(60_000), "{sequence} records");
     }
     assert!(sequence * 30_000 > 2 * ring_size);
-    // The block's place is in a segment, and what stands around it, too.
+    // The log has moved to a segment, with a gap for the lost block.
     assert!(bench.has_segment(LOG, 0));
     for _ in 0..2 {
-        assert_eq!(read_on(&mut bench, 0), 2, "refused, not skipped");
+        assert_eq!(read_on(&mut bench, 0), 2, "the lost block was skipped");
         assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
         assert_eq!(read_on(&mut bench, 3), COUNT);
-        let complaints = bench.alarms();
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
-        assert!(complaints[0].contains("blocks 4 to 4 are lost in segment 0"));
+        let alarms = bench.alarms();
+        assert_eq!(alarms.len(), 1, "{alarms:?}");
+        assert!(alarms[0].contains("blocks 4 to 4 are lost in segment 0"));
         bench.restart();
         read_on(&mut bench, 0);
         bench.turns(100);

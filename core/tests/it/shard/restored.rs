@@ -1,4 +1,5 @@
-//! A follower below its leader's start: it is told where the log begins, and goes on from there.
+//! InstallSnapshot (`Restore`): a follower behind the leader's first block gets a segment head, and
+//! continues from there.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome, ReadMode, TrimOutcome};
 use ringwood_core::frame::peer::{BlockRequest, Restore};
@@ -12,7 +13,7 @@ use crate::support::wire::record;
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
 
-/// A leader whose log begins in its third segment, and its peer that has nothing.
+/// Returns a leader whose log is trimmed to an offset in segment 2, and that offset.
 fn leader() -> (Bench, u64) {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
@@ -48,77 +49,72 @@ fn restore() -> (Restore, Vec<u8>, u64) {
     let (mut bench, start) = leader();
     bench.peers.matched.insert((NodeId(2), LOG), 0);
     bench.restart();
-    let (body, head) = bench
-        .peers
-        .snapshots
-        .first()
-        .expect("the peer was told")
-        .clone();
+    let (body, head) = bench.peers.snapshots.first().expect("a snapshot").clone();
     (body, head, start)
 }
 
 #[test]
-fn a_leader_tells_where_its_log_begins_and_sends_what_follows() {
+fn a_leader_sends_a_snapshot_and_then_the_remaining_blocks() {
     let (mut bench, start) = leader();
-    let has = bench.matched(LOG);
+    let matched_before = bench.matched(LOG);
     bench.peers.matched.insert((NodeId(2), LOG), 0);
     bench.restart();
-    assert_eq!(bench.peers.snapshots.len(), 1, "once is enough");
+    assert_eq!(bench.peers.snapshots.len(), 1, "expected one snapshot");
     let (body, head) = &bench.peers.snapshots[0];
     assert_eq!((body.start, body.group), (start, LOG));
     let header = SegmentHeader::check(head).expect("a header");
     assert_eq!(header.segment, 2);
     assert!(header.first_offset.0 <= start);
     assert!(
-        bench.matched(LOG) > has,
-        "it has all that is left, and what came since"
+        bench.matched(LOG) > matched_before,
+        "the follower did not catch up"
     );
 }
 
-/// Whoever began behind it would miss records, and lose what it has of them.
+/// A replica that started from a later head would discard records that are not trimmed.
 #[test]
-fn the_head_of_another_segment_in_the_firsts_place_is_told_to_nobody() {
+fn a_head_from_another_segment_is_never_sent() {
     let (mut bench, _) = leader();
     let (first, later) = (bench.segment(LOG, 2).clone(), bench.segment(LOG, 3).clone());
-    let told = |bench: &mut Bench| {
+    let sent_segment = |bench: &mut Bench| {
         let (outcome, head) = request_blocks(bench, 1, 3, 0);
         assert_eq!(outcome, BlockOutcome::Trimmed);
         let header = SegmentHeader::check(&head).ok();
         header.map(|header| header.segment)
     };
-    assert_eq!(told(&mut bench), Some(2));
+    assert_eq!(sent_segment(&mut bench), Some(2));
     let size = SegmentHeader::check(&later)
         .expect("a header")
         .state
         .copy_size();
     for copies in [1, 2] {
         bench.segment(LOG, 2)[..copies * size].copy_from_slice(&later[..copies * size]);
-        // The second copy says where the log begins, if it is its own.
-        assert_eq!(told(&mut bench), (copies == 1).then_some(2));
+        // The second copy is sent if it is still the segment's own.
+        assert_eq!(sent_segment(&mut bench), (copies == 1).then_some(2));
     }
     bench.segment(LOG, 2)[..2 * size].copy_from_slice(&first[..2 * size]);
-    assert_eq!(told(&mut bench), Some(2));
+    assert_eq!(sent_segment(&mut bench), Some(2));
 }
 
 #[test]
-fn a_follower_begins_anew_and_stays_so() {
+fn an_installed_snapshot_replaces_the_log_and_survives_restarts() {
     let (body, head, start) = restore();
     let header = SegmentHeader::check(&head).expect("a header");
     let base = header.first_index.0 - 1;
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
-    // It led in a term of its own; the other leads since.
+    // The snapshot comes from the leader of a later term.
     let body = Restore { term: 100, ..body };
     bench.read_mode = ReadMode::AnyReplica;
     assert!(!bench.fetch(LOG, 0).is_empty());
-    // Damaged, it is nothing.
+    // A corrupt snapshot is ignored.
     let mut damaged = head.clone();
     damaged[4096] ^= 1;
     bench.send(BULK, &body, &damaged);
     bench.turns(4);
     assert!(!bench.fetch(LOG, 0).is_empty());
     for _ in 0..2 {
-        // Twice, it is the same.
+        // Installing it twice has the same result.
         bench.send(BULK, &body, &head);
         bench.turns(4);
         assert_eq!(bench.peers.acked.get(&LOG), Some(&base));
@@ -131,7 +127,7 @@ fn a_follower_begins_anew_and_stays_so() {
         assert_eq!(bench.end_offset(LOG), header.first_offset.0);
         bench.restart();
     }
-    // It may lead again: its log goes on behind, and so do the numbers of its segments.
+    // The node can lead again. Its offsets and segment numbers continue after the snapshot.
     bench.read_mode = ReadMode::Committed;
     let mut count = header.first_offset.0;
     while bench.segments(LOG).len() < 2 {
@@ -158,9 +154,9 @@ fn a_follower_begins_anew_and_stays_so() {
 }
 
 #[test]
-fn what_a_follower_has_is_not_thrown_away() {
+fn a_snapshot_that_the_log_already_covers_discards_nothing() {
     let (body, head, _) = restore();
-    // The same log, further on than what is offered.
+    // This node has the same log, beyond the snapshot.
     let (mut bench, start) = leader();
     let numbers = bench.segments(LOG);
     let body = Restore { term: 100, ..body };
@@ -171,17 +167,17 @@ fn what_a_follower_has_is_not_thrown_away() {
     assert!(!bench.fetch(LOG, start).is_empty());
 }
 
-/// The block in question is gone, and with it whatever was the matter with it.
+/// The snapshot discards the diverged block.
 #[test]
-fn a_follower_that_began_anew_is_not_stopped_for_what_it_held_before() {
+fn a_snapshot_clears_an_earlier_divergence() {
     let (body, head, start) = restore();
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
-    // Somebody holds something else there; the third, who could tell who is right, is away.
+    // Node 2 has a different block 5, and node 3 is not there to break the tie.
     bench.peers.diverged.insert(NodeId(2), (5, 1));
     bench.report_checksum(NodeId(2), LOG, 5);
     bench.turns(2);
-    assert_eq!(bench.alarms().len(), 1, "they differ");
+    assert_eq!(bench.alarms().len(), 1, "the divergence was not detected");
     let body = Restore { term: 100, ..body };
     bench.send(BULK, &body, &head);
     bench.turns(1_000);

@@ -1,4 +1,4 @@
-//! An append that comes again when another term has begun.
+//! Appends that reuse a sequence number.
 
 use ringwood_core::frame::client::AppendReply;
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
@@ -15,16 +15,16 @@ fn appended(bench: &mut Bench, sequence: u64) -> AppendReply {
     reply
 }
 
-/// A client believes a refusal only of who leads in the highest term in which it had an answer, or
-/// later. A leader between the block's term and that one may lack the block, which was not decided
-/// then: were the block's term answered, that one's word would count.
+/// A client trusts a refusal only from a leader whose term is at least the highest in any reply. A
+/// leader between the block's term and the current one may lack the block, which was uncommitted
+/// then. If the reply carried the block's term, the client would trust that leader's refusal.
 #[test]
-fn a_retry_is_answered_in_the_term_of_who_answers() {
+fn the_reply_to_a_retry_carries_the_current_term() {
     let mut bench = Bench::new();
     let before = appended(&mut bench, 0);
     bench.restart();
     let after = appended(&mut bench, 0);
-    assert_eq!(after.offset, before.offset, "it is in the log once");
+    assert_eq!(after.offset, before.offset, "the retry was stored again");
     assert!(after.term > before.term, "{after:?}");
     assert_eq!(appended(&mut bench, 1).term, after.term);
 }

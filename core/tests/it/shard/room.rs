@@ -1,4 +1,5 @@
-//! Two logs that others lead come to one journal, and one of them comes faster than segments take it.
+//! Fair sharing of a follower's journal between two logs, one of which arrives faster than its
+//! segments can be written.
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::peer::{AppendEntries, Beat, Heartbeat};
@@ -12,15 +13,15 @@ use crate::support::peer::{BULK, PEER, TIMEOUT};
 use crate::support::wire::record;
 
 const BUSY: u32 = 1;
-const SELDOM: u32 = 2;
+const QUIET: u32 = 2;
 const TERM: u64 = 1_000;
 
-/// Blocks that the busy log's leader has under way at most.
+/// Maximum number of blocks that the busy log's leader has in flight.
 const WINDOW: u64 = 8;
-/// Turns until a leader asks again where it was turned away.
-const AGAIN: usize = 20;
+/// Turns until a leader resends a rejected block.
+const RESEND_TURNS: usize = 20;
 
-/// A log as its leader has it: what the shard had when it led, and what comes behind that.
+/// A leader's log: `base` is the last block that the follower already has, and `blocks` follow it.
 struct Log {
     group: u32,
     base: BlockHeader,
@@ -31,7 +32,11 @@ struct Log {
 impl Log {
     fn of(bench: &Bench, group: u32) -> Self {
         let block = bench.sent(group, bench.last_sent(group));
-        let base = *blocks(&block).next().expect("one").expect("whole").header();
+        let base = *blocks(&block)
+            .next()
+            .expect("a block")
+            .expect("valid")
+            .header();
         Self {
             group,
             base,
@@ -62,12 +67,14 @@ impl Log {
         };
         let mut block = BlockBuilder::begin(&mut run, start);
         let pieces = [&payload[..]].into_iter();
-        block.push(&mut run, &header, pieces).expect("well made");
-        self.last = block.finish(&mut run).expect("it has an append");
+        block
+            .push(&mut run, &header, pieces)
+            .expect("a valid append");
+        self.last = block.finish(&mut run).expect("the block has an append");
         self.blocks.push(run.freeze());
     }
 
-    /// What the shard has acknowledged.
+    /// The last index that the follower has acknowledged.
     fn acked(&self, bench: &Bench) -> Index {
         let acked = bench
             .peers
@@ -78,7 +85,7 @@ impl Log {
         self.base.index.max(Index(acked))
     }
 
-    /// Sends what comes behind the acknowledged, which is decided by then.
+    /// Sends `count` blocks after the acknowledged index, which is also the commit index.
     fn send(&mut self, bench: &mut Bench, count: u64) {
         let acked = self.acked(bench);
         for prev in acked.0..acked.0 + count {
@@ -101,8 +108,8 @@ impl Log {
     }
 }
 
-/// A turn in which both leaders are heard, and the busy log's leader sends what it may.
-fn turn(bench: &mut Bench, busy: &mut Log, seldom: &Log) {
+/// Runs a turn with a heartbeat for both logs, and a full window of the busy log's blocks.
+fn turn(bench: &mut Bench, busy: &mut Log, quiet: &Log) {
     let beat = |log: &Log| Beat {
         term: TERM,
         commit: log.acked(bench).0,
@@ -113,7 +120,7 @@ fn turn(bench: &mut Bench, busy: &mut Log, seldom: &Log) {
     let heartbeat = Heartbeat {
         sent_at: bench.now.0,
         timeout: TIMEOUT.0,
-        beats: vec![beat(busy), beat(seldom)],
+        beats: vec![beat(busy), beat(quiet)],
         ..Heartbeat::default()
     };
     bench.send(PEER, &heartbeat, &[]);
@@ -121,35 +128,35 @@ fn turn(bench: &mut Bench, busy: &mut Log, seldom: &Log) {
     bench.turn();
 }
 
-/// Whatever room came free the busy log had taken by the time at which the other one asked again.
+/// Without priority, the busy log would take all free space before the other log's leader retries.
 #[test]
-fn a_log_that_was_turned_away_comes_before_one_that_was_not() {
+fn a_log_that_was_refused_journal_space_gets_priority() {
     let mut bench = Bench::new();
-    let (mut busy, mut seldom) = (Log::of(&bench, BUSY), Log::of(&bench, SELDOM));
+    let (mut busy, mut quiet) = (Log::of(&bench, BUSY), Log::of(&bench, QUIET));
     for _ in 0..600 {
-        turn(&mut bench, &mut busy, &seldom);
+        turn(&mut bench, &mut busy, &quiet);
     }
-    assert!(bench.disk.journal_file_count > 6, "the ring goes round");
-    // Again and again; else it might only have had luck.
+    assert!(bench.disk.journal_file_count > 6, "the ring did not wrap");
+    // Repeat, so that a lucky success cannot pass the test.
     for round in 0..30 {
-        let before = seldom.acked(&bench);
+        let before = quiet.acked(&bench);
         let mut tries = 0;
-        while seldom.acked(&bench) == before {
+        while quiet.acked(&bench) == before {
             tries += 1;
-            assert!(tries <= 6, "turned away in vain, in round {round}");
+            assert!(tries <= 6, "the quiet log is starved in round {round}");
             busy.send(&mut bench, WINDOW);
-            seldom.send(&mut bench, 1);
-            for _ in 0..AGAIN {
-                turn(&mut bench, &mut busy, &seldom);
+            quiet.send(&mut bench, 1);
+            for _ in 0..RESEND_TURNS {
+                turn(&mut bench, &mut busy, &quiet);
             }
         }
     }
-    let begun = busy.acked(&bench);
+    let before = busy.acked(&bench);
     for _ in 0..600 {
-        turn(&mut bench, &mut busy, &seldom);
+        turn(&mut bench, &mut busy, &quiet);
     }
     assert!(
-        busy.acked(&bench).0 > begun.0 + 100,
-        "nobody waits for nobody"
+        busy.acked(&bench).0 > before.0 + 100,
+        "the busy log is starved"
     );
 }

@@ -1,46 +1,46 @@
-//! A scrub finds what nobody reads, and has it mended before the last sound copy is gone.
+//! A scrub finds and repairs damage in data that no client reads.
 
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::limits::SECTOR_SIZE;
 
 use super::journaled::corrupt;
-use super::rebuild::{LOG, cold, places, read_on};
+use super::rebuild::{LOG, cold, positions, read_on};
 
-/// Which byte of a segment is hit, by its bytes and where its blocks begin.
+/// Selects the byte to corrupt, given a segment's bytes and the positions of its blocks.
 type Hit = fn(&[u8], &[usize]) -> usize;
 
 #[test]
-fn damage_anywhere_is_found_and_mended() {
+fn damage_in_any_part_of_a_segment_is_found_and_repaired() {
     let hits: [(u32, Hit); 6] = [
         (0, |_, _| 50),
-        (0, |_, places| places[0] + 70),
-        (0, |_, places| places[places.len() - 1] + 20_000),
+        (0, |_, positions| positions[0] + 70),
+        (0, |_, positions| positions[positions.len() - 1] + 20_000),
         (0, |file, _| file.len() - 2 * SECTOR_SIZE + 40),
         (0, |file, _| file.len() - SECTOR_SIZE + 40),
-        (1, |_, places| places[3] + 900),
+        (1, |_, positions| positions[3] + 900),
     ];
     for (number, hit) in hits {
         let (mut bench, count) = cold();
         let file = bench.segment(LOG, number);
         let whole = file.clone();
-        let at = hit(file, &places(file));
+        let at = hit(file, &positions(file));
         file[at] ^= 0x10;
         bench.scrub();
         bench.turns(1_000);
         assert_eq!(bench.damage(), (1, 1), "byte {at} of segment {number}");
         let file = bench.segment(LOG, number);
         assert_eq!(file.len(), whole.len());
-        assert_eq!(places(file).len(), places(&whole).len());
-        let asked = bench.peers.block_requests.len();
+        assert_eq!(positions(file).len(), positions(&whole).len());
+        let request_count = bench.peers.block_requests.len();
         bench.scrub();
-        assert_eq!(bench.damage(), (1, 1), "and is sound again");
+        assert_eq!(bench.damage(), (1, 1), "the second scrub found damage");
         assert_eq!(read_on(&mut bench, 0, count), count);
-        assert_eq!(bench.peers.block_requests.len(), asked);
+        assert_eq!(bench.peers.block_requests.len(), request_count);
     }
 }
 
 #[test]
-fn a_sound_disk_is_read_once_and_left_alone() {
+fn an_intact_disk_is_read_once_and_not_changed() {
     let (mut bench, _) = cold();
     let before = bench.disk.segment_read_size;
     bench.scrub();
@@ -49,9 +49,9 @@ fn a_sound_disk_is_read_once_and_left_alone() {
         .iter()
         .sum();
     let read = bench.disk.segment_read_size - before;
-    let most = size as u64 * 3 / 2;
+    let limit = size as u64 * 3 / 2;
     assert!(
-        (size as u64..most).contains(&read),
+        (size as u64..limit).contains(&read),
         "{read} bytes of {size}"
     );
     assert_eq!(bench.damage(), (0, 0));
@@ -62,21 +62,21 @@ fn a_sound_disk_is_read_once_and_left_alone() {
 }
 
 #[test]
-fn the_journal_is_looked_at_too() {
+fn the_journal_is_scrubbed_too() {
     let mut bench = super::repair::cold();
     assert_eq!(corrupt(&mut bench, 4), 1);
     bench.scrub();
     bench.turns(100);
     assert_eq!(bench.damage(), (1, 1));
     bench.scrub();
-    assert_eq!(bench.damage(), (1, 1), "the copy is sound");
+    assert_eq!(bench.damage(), (1, 1), "the repaired copy is damaged");
 }
 
 #[test]
-fn what_nobody_has_is_found_once() {
+fn unrepairable_damage_is_counted_once() {
     let (mut bench, _) = cold();
     bench.peers.block_outcome = Some(BlockOutcome::Absent);
-    let at = places(bench.segment(LOG, 0))[2] + 99;
+    let at = positions(bench.segment(LOG, 0))[2] + 99;
     bench.segment(LOG, 0)[at] ^= 1;
     for _ in 0..3 {
         bench.scrub();

@@ -1,4 +1,5 @@
-//! Sealed segments: what their footers say is so, readers enter by them, and nothing depends on them.
+//! Footers of sealed segments. They describe the blocks correctly and speed up seeks, but no data
+//! depends on them.
 
 use ringwood_core::frame::code::FetchOutcome;
 use ringwood_core::frame::sum::crc32c;
@@ -15,7 +16,7 @@ use crate::support::wire::record;
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
 
-/// Head and footer of a sealed segment, and its blocks with their positions, found by walking.
+/// A sealed segment, parsed by scanning it from the start. Each block comes with its position.
 struct Walked {
     header: SegmentHeader,
     state: SegmentState,
@@ -27,7 +28,7 @@ fn walk(file: &[u8]) -> Walked {
     let header = SegmentHeader::check(file).expect("a header");
     let head_size = header.state.head_size as usize;
     let (first, second) = file[..head_size].split_at(head_size / 2);
-    assert!(first == second, "a head stands twice");
+    assert!(first == second, "the two copies of the head differ");
     let state = SegmentState::check(&header, &first[SECTOR_SIZE..]).expect("a state");
     let end = file.len() - SEGMENT_FOOTER_SIZE;
     let footer = SegmentFooter::check(&file[end..]).expect("a footer");
@@ -49,15 +50,15 @@ fn walk(file: &[u8]) -> Walked {
     }
 }
 
-/// Reads to the end, and says how far it came.
+/// Reads to the log's end, and returns the offset reached.
 fn read_all(bench: &mut Bench) -> u64 {
     bench.read(LOG, 0..u64::MAX, |at| record(RECORD_SIZE, at as u8))
 }
 
 #[test]
-fn a_footer_says_what_a_walk_finds() {
+fn a_footer_matches_the_blocks_of_its_segment() {
     let mut bench = Bench::new();
-    // A restart within the second segment: its footer goes on with the sum that the checkpoint kept.
+    // Restart within segment 1, so that its footer's checksum must continue from the checkpoint.
     let count = bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
     bench.restart();
     bench.fill_to_segment(LOG, 2, count, RECORD_SIZE);
@@ -92,12 +93,12 @@ fn a_footer_says_what_a_walk_finds() {
                 .blocks
                 .iter()
                 .position(|(at, _)| *at == point.position);
-            let at = at.expect("a block stands there");
+            let at = at.expect("a block starts there");
             assert_eq!(point.index, walked.blocks[at].1.index);
             assert_eq!(point.first_offset, walked.blocks[at].1.first_offset);
             assert_eq!(point.previous_term, walked.blocks[at - 1].1.term);
         }
-        // The state is as of the block before.
+        // The head describes the log up to the previous segment's last block.
         assert_eq!(walked.state.voters.len(), 3);
         match &before {
             None => assert_eq!(
@@ -120,12 +121,12 @@ fn a_footer_says_what_a_walk_finds() {
 }
 
 #[test]
-fn a_reader_enters_by_the_footer_and_goes_on_where_it_was() {
+fn a_reader_seeks_with_the_footer_and_then_reads_sequentially() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
     bench.restart();
     bench.disk.segment_read_size = 0;
-    // Near the end of the first segment: it would take 30 reads to walk there.
+    // Without the footer, reaching this offset would take 30 reads.
     let from = count * 7 / 8;
     assert!(!bench.fetch(LOG, from).is_empty());
     assert!(
@@ -133,7 +134,7 @@ fn a_reader_enters_by_the_footer_and_goes_on_where_it_was() {
         "{} bytes were read",
         bench.disk.segment_read_size
     );
-    // From the beginning to the end each byte is read about once.
+    // A full scan reads each byte about once.
     bench.disk.segment_read_size = 0;
     assert!(read_all(&mut bench) >= count);
     let size = bench.segment(LOG, 0).len() as u64;
@@ -145,7 +146,7 @@ fn a_reader_enters_by_the_footer_and_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_damaged_footer_costs_nothing_but_time() {
+fn a_segment_is_readable_without_a_valid_footer() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 1, 0, RECORD_SIZE);
     bench.restart();
@@ -154,7 +155,7 @@ fn a_damaged_footer_costs_nothing_but_time() {
     file[end + 90] ^= 4;
     assert_eq!(bench.fetch(LOG, 90)[..40], record(RECORD_SIZE, 90)[..40]);
     assert!(read_all(&mut bench) >= count);
-    // Nor does a footer that is not there.
+    // The same holds for a missing footer.
     bench.restart();
     bench.segment(LOG, 0).truncate(end);
     assert_eq!(bench.fetch(LOG, 90)[..40], record(RECORD_SIZE, 90)[..40]);
@@ -163,7 +164,7 @@ fn a_damaged_footer_costs_nothing_but_time() {
 }
 
 #[test]
-fn a_crash_between_a_footer_and_what_follows_loses_nothing() {
+fn a_crash_after_writing_a_footer_loses_nothing() {
     let mut bench = Bench::new();
     let mut count = bench.fill_to_segment(LOG, 0, 0, RECORD_SIZE);
     bench.delay(|it| matches!(it, Effect::SegmentWrite { buffer, .. } if SegmentFooter::check(buffer).is_ok()));

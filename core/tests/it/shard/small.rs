@@ -1,5 +1,5 @@
-//! A log with few records: it goes round with the journal's ring, and has no segment of its own. Where there
-//! are too many of those, they are written before the ring stands still.
+//! Small logs are relocated within the journal and get no segment. If there are too many, they are
+//! written to segments before the journal fills up.
 
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
@@ -12,26 +12,26 @@ const SMALL: u32 = 2;
 const RECORD_SIZE: usize = 40_000;
 
 #[test]
-fn a_small_log_goes_round_with_the_ring() {
+fn a_small_log_is_relocated_when_the_ring_wraps() {
     let mut bench = Bench::new();
     let small = record(300, 7);
     bench.append(SMALL, 0, &small);
     bench.turns(4);
     let file_count = u64::from(RING.file_count);
-    let (mut entered, mut sequence) = (bench.disk.journal_file_count, 0);
+    let (mut started, mut sequence) = (bench.disk.journal_file_count, 0);
     for _ in 0..3 {
-        // Each of the ring's files is begun anew, and the log's record is in none of the old ones.
-        while bench.disk.journal_file_count < entered + file_count {
+        // Overwrite every file of the ring.
+        while bench.disk.journal_file_count < started + file_count {
             sequence += u64::from(bench.commits(LARGE, sequence, &record(RECORD_SIZE, 1)));
         }
-        entered = bench.disk.journal_file_count;
+        started = bench.disk.journal_file_count;
         assert!(bench.fetch(SMALL, 0) == small);
         bench.restart();
         assert!(bench.fetch(SMALL, 0) == small);
     }
     assert!(bench.has_segment(LARGE, 0));
     assert!(!bench.has_segment(SMALL, 0));
-    // Once it is worth a write, it gets one.
+    // The log gets a segment once it has enough data for a segment write.
     for sequence in 1..6 {
         bench.append(SMALL, sequence, &record(20_000, 7));
         bench.turns(4);
@@ -44,10 +44,10 @@ fn a_small_log_goes_round_with_the_ring() {
 fn many_small_logs_never_fill_the_ring() {
     const LOG_COUNT: u32 = 400;
     let mut bench = Bench::with_logs(LOG_COUNT, SHAPE);
-    let entered = bench.disk.journal_file_count;
-    // Each file of the ring holds something of every log, and all have an eighth of the ring at most.
+    let started = bench.disk.journal_file_count;
+    // Every journal file holds blocks of every log, but relocation may use only 1/8 of the ring.
     let mut round = 0;
-    while bench.disk.journal_file_count < entered + 3 * u64::from(RING.file_count) {
+    while bench.disk.journal_file_count < started + 3 * u64::from(RING.file_count) {
         for log in 1..=LOG_COUNT {
             let is_committed = bench.commits(log, round, &record(900, round as u8));
             assert!(
@@ -58,11 +58,11 @@ fn many_small_logs_never_fill_the_ring() {
         }
         round += 1;
     }
-    // So those have no segment, and the others do.
+    // The logs beyond that budget must have segments.
     let written = (1..=LOG_COUNT).filter(|log| bench.has_segment(*log, 0));
-    let (written, carried_size_max) = (written.count(), RING.file_size / 2);
+    let (written, relocated_size_max) = (written.count(), RING.file_size / 2);
     assert!(
-        written as u64 >= u64::from(LOG_COUNT) - carried_size_max / 900,
+        written as u64 >= u64::from(LOG_COUNT) - relocated_size_max / 900,
         "{written}"
     );
     bench.restart();
@@ -84,9 +84,9 @@ fn busy_logs_are_written_to_segments_while_their_blocks_are_cached() {
     let file_size = (SHAPE.arena_count * SHAPE.arena_size) as u64;
     let ring = Ring { file_size, ..RING };
     let mut bench = Bench::with_logs(LOG_COUNT, Shape { ring, ..SHAPE });
-    let (entered, read_count) = (bench.disk.journal_file_count, bench.disk.journal_read_count);
+    let (started, read_count) = (bench.disk.journal_file_count, bench.disk.journal_read_count);
     let mut round = 0;
-    while bench.disk.journal_file_count < entered + 2 * u64::from(ring.file_count) {
+    while bench.disk.journal_file_count < started + 2 * u64::from(ring.file_count) {
         for log in 1..=LOG_COUNT {
             bench.append(log, round, &record(1_000, round as u8));
         }

@@ -1,5 +1,5 @@
-//! A leader whose own journal writes do not end: it goes when the others can do without it, and only
-//! then.
+//! A leader whose journal writes stall. It transfers leadership only if the other nodes can commit
+//! without it.
 
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::id::{Nanos, NodeId};
@@ -11,7 +11,7 @@ use crate::support::wire::record;
 const LOG: u32 = 1;
 const OTHER: u32 = 2;
 
-/// A shard that leads both logs, of three nodes that are all there.
+/// The leader of two logs, with both followers connected.
 fn bench() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
@@ -19,23 +19,27 @@ fn bench() -> Bench {
     bench
 }
 
-/// How long the disk stands still until both logs are handed over; none if that takes a second.
-fn handed_over_after(bench: &mut Bench) -> Option<Nanos> {
-    let begun = bench.now;
+/// Stalls the journal, and returns the time until both logs are transferred. Gives up after a
+/// second.
+fn time_to_transfer(bench: &mut Bench) -> Option<Nanos> {
+    let start = bench.now;
     bench.peers.successors.clear();
     bench.stall_journal(true);
-    while bench.now.since(begun) < Nanos::from_millis(1_000) {
+    while bench.now.since(start) < Nanos::from_millis(1_000) {
         bench.turn();
         if bench.peers.successors.len() == 2 {
-            return Some(bench.now.since(begun));
+            return Some(bench.now.since(start));
         }
     }
-    assert!(bench.peers.successors.is_empty(), "all logs go, or none");
+    assert!(
+        bench.peers.successors.is_empty(),
+        "only one log was transferred"
+    );
     None
 }
 
 #[test]
-fn a_leader_whose_disk_stands_still_hands_all_over() {
+fn a_leader_with_a_stalled_disk_transfers_all_logs() {
     let mut bench = bench();
     let request = bench.append(LOG, 0, &record(100, 1));
     bench.stall_journal(true);
@@ -44,9 +48,12 @@ fn a_leader_whose_disk_stands_still_hands_all_over() {
         bench.client.appends[&request].outcome,
         Outcome::Committed.code()
     );
-    let span = handed_over_after(&mut bench).expect("the others can do without it");
-    let span = Nanos::from_millis(5).after(span);
-    assert!((TIMEOUT.0..2 * TIMEOUT.0).contains(&span.0), "after {span}");
+    let elapsed = time_to_transfer(&mut bench).expect("the logs are transferred");
+    let elapsed = Nanos::from_millis(5).after(elapsed);
+    assert!(
+        (TIMEOUT.0..2 * TIMEOUT.0).contains(&elapsed.0),
+        "after {elapsed}"
+    );
     let groups: Vec<u32> = bench
         .peers
         .successors
@@ -54,86 +61,86 @@ fn a_leader_whose_disk_stands_still_hands_all_over() {
         .map(|(_, group)| *group)
         .collect();
     assert_eq!(groups, [LOG, OTHER]);
-    let said = bench.notices.last().expect("whoever runs it is told");
-    assert!(said.ends_with("leadership was handed over"), "{said}");
+    let text = bench
+        .notices
+        .last()
+        .expect("the alarm should also be logged");
+    assert!(text.ends_with("leadership was handed over"), "{text}");
 }
 
 #[test]
-fn a_log_that_nobody_appends_to_finds_out_as_well() {
+fn an_idle_log_is_transferred_too() {
     let mut bench = bench();
     bench.stall_journal(true);
-    // Any write will do; here it is a vote, refused or not.
+    // A write of any log reveals the stall.
     bench.append(OTHER, 0, &record(100, 1));
     bench.run_for(Nanos::from_millis(5));
-    let span = handed_over_after(&mut bench).expect("the others were asked");
-    assert!(span.0 < 2 * TIMEOUT.0, "after {span}");
+    let elapsed = time_to_transfer(&mut bench).expect("the logs are transferred");
+    assert!(elapsed.0 < 2 * TIMEOUT.0, "after {elapsed}");
 }
 
 #[test]
-fn nothing_moves_while_the_others_cannot_do_without_it() {
-    // All disks stand still: nobody answers for any block.
+fn nothing_is_transferred_unless_the_followers_can_commit_alone() {
+    // All disks are stalled, so no follower acknowledges a block.
     let mut bench = bench();
     bench.peers.unacked = [LOG, OTHER].into();
     bench.append(LOG, 0, &record(100, 1));
-    assert_eq!(handed_over_after(&mut bench), None);
-    // All disks are as slow.
+    assert_eq!(time_to_transfer(&mut bench), None);
+    // The followers' disks are slow too.
     let mut bench = self::bench();
     bench.peers.write_time = Nanos::from_millis(300);
     bench.run_for(Nanos::from_millis(20));
     bench.append(LOG, 0, &record(100, 1));
-    assert_eq!(handed_over_after(&mut bench), None);
-    // The third is gone: two are no majority without this one's disk.
+    assert_eq!(time_to_transfer(&mut bench), None);
+    // Node 3 is down, and node 2 alone is not a majority.
     let mut bench = Bench::new();
     bench.append(LOG, 0, &record(100, 1));
-    assert_eq!(handed_over_after(&mut bench), None);
+    assert_eq!(time_to_transfer(&mut bench), None);
     assert_eq!(bench.peers.beat_count, 2);
 }
 
 #[test]
-fn whoever_nobody_relieves_steps_down_and_does_not_stand_again() {
+fn after_a_failed_transfer_a_stalled_leader_steps_down_and_does_not_campaign() {
     let mut bench = bench();
     bench.append(LOG, 0, &record(100, 1));
-    let asked = bench.peers.vote_requests;
-    let span = handed_over_after(&mut bench);
-    assert!(span.is_some());
-    // Both peers let it pass.
+    let vote_requests = bench.peers.vote_requests;
+    let elapsed = time_to_transfer(&mut bench);
+    assert!(elapsed.is_some());
+    // Both peers ignore `TimeoutNow`.
     bench.run_for(Nanos(2 * TIMEOUT.0));
     let request = bench.append(LOG, 1, &record(100, 2));
     bench.run_for(Nanos::from_millis(2_000));
     let reply = bench.client.appends[&request];
     assert_eq!(reply.reason, NotCommittedReason::NotLeader.code());
+    assert_eq!(bench.peers.beat_count, 0, "the node should lead no log");
     assert_eq!(
-        bench.peers.beat_count, 0,
-        "its heartbeats speak for nothing"
-    );
-    assert_eq!(
-        bench.peers.vote_requests, asked,
-        "its vote could not become durable"
+        bench.peers.vote_requests, vote_requests,
+        "the node campaigned without a durable vote"
     );
     bench.stall_journal(false);
     bench.run_for(Nanos::from_millis(1_000));
-    assert!(bench.peers.vote_requests > asked);
-    assert_eq!(bench.peers.beat_count, 2, "its disk is well again");
+    assert!(bench.peers.vote_requests > vote_requests);
+    assert_eq!(bench.peers.beat_count, 2, "the node should lead again");
 }
 
 #[test]
-fn a_disk_that_stalls_again_at_once_moves_nothing_for_a_while() {
+fn a_second_stall_soon_after_the_first_transfers_nothing() {
     let mut bench = bench();
     bench.append(LOG, 0, &record(100, 1));
-    assert!(handed_over_after(&mut bench).is_some());
+    assert!(time_to_transfer(&mut bench).is_some());
     bench.stall_journal(false);
     bench.run_for(Nanos::from_millis(3_000));
-    assert_eq!(bench.peers.beat_count, 2, "nobody took over");
+    assert_eq!(bench.peers.beat_count, 2, "the node should lead again");
     bench.append(LOG, 1, &record(100, 2));
-    assert_eq!(handed_over_after(&mut bench), None);
+    assert_eq!(time_to_transfer(&mut bench), None);
     bench.stall_journal(false);
     bench.run_for(Nanos::from_millis(9_000));
-    // Its first write ends a rest, in which it was patient with its disk, too.
+    // An idle node uses longer timeouts, also for its disk. This append ends the idle period.
     bench.append(LOG, 2, &record(100, 3));
     bench.run_for(Nanos::from_millis(1_000));
     bench.append(LOG, 3, &record(100, 4));
-    let span = handed_over_after(&mut bench).expect("a while has passed");
-    assert!(span.0 < 2 * TIMEOUT.0, "after {span}");
+    let elapsed = time_to_transfer(&mut bench).expect("the hold-off has expired");
+    assert!(elapsed.0 < 2 * TIMEOUT.0, "after {elapsed}");
     assert!(
         bench
             .peers

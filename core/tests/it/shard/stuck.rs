@@ -1,4 +1,4 @@
-//! A log that goes nowhere, beside one that goes on: the ring goes round all the same.
+//! One log cannot commit or cannot leave the journal. The ring must keep wrapping for the others.
 
 use ringwood_core::frame::code::{BlockOutcome, NotCommittedReason, Outcome};
 use ringwood_core::frame::peer::VoteRequest;
@@ -11,20 +11,20 @@ use crate::support::wire::record;
 use crate::support::{Bench, RING};
 
 const STUCK: u32 = 1;
-const WELL: u32 = 2;
+const HEALTHY: u32 = 2;
 const TURNS_MAX: usize = 20_000;
 
-/// Appends to the log that is well, one record after another, until `files` more files were begun.
-/// Every one of them must be committed.
-fn turn_the_ring(bench: &mut Bench, sequence: &mut u64, files: u64) {
+/// Appends to the healthy log until the journal has started `files` more files. Retries appends
+/// that are refused as overloaded.
+fn advance_ring(bench: &mut Bench, sequence: &mut u64, files: u64) {
     let end = bench.disk.journal_file_count + files;
     let mut turns = 0;
     while bench.disk.journal_file_count < end {
-        let request = bench.append(WELL, *sequence, &record(40_000, *sequence as u8));
+        let request = bench.append(HEALTHY, *sequence, &record(40_000, *sequence as u8));
         while !bench.client.appends.contains_key(&request) {
             bench.turn();
             turns += 1;
-            assert!(turns < TURNS_MAX, "the other log stands still");
+            assert!(turns < TURNS_MAX, "the healthy log is stalled");
         }
         let reply = bench.client.appends[&request];
         if reply.outcome == Outcome::Committed.code() {
@@ -37,8 +37,8 @@ fn turn_the_ring(bench: &mut Bench, sequence: &mut u64, files: u64) {
     }
 }
 
-/// As many records of the stuck log as these, which are of one size: some may be in segments by now, and
-/// no answer has both.
+/// Reads as many bytes of the stuck log as `records` has. This may take several fetches, because no
+/// reply spans segments and journal. The records must be of equal size.
 fn read(bench: &mut Bench, records: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < records.concat().len() {
@@ -54,7 +54,7 @@ fn read(bench: &mut Bench, records: &[Vec<u8>]) -> Vec<u8> {
 fn a_log_without_a_quorum_does_not_stop_its_shard() {
     let mut bench = Bench::new();
     let mut sequence = 0;
-    turn_the_ring(&mut bench, &mut sequence, 1);
+    advance_ring(&mut bench, &mut sequence, 1);
     bench.peers.unacked.insert(STUCK);
     let records: Vec<_> = (0..4).map(|at| record(30_000, 0xA0 + at)).collect();
     let mut requests = Vec::new();
@@ -62,19 +62,19 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
         requests.push(bench.append(STUCK, at, record));
         bench.turn();
     }
-    // Three times round, twice from what a restart found.
+    // Each round wraps the ring three times. The last two start from a recovered journal.
     for _ in 0..3 {
-        turn_the_ring(&mut bench, &mut sequence, 12);
+        advance_ring(&mut bench, &mut sequence, 12);
         assert!(
             requests
                 .iter()
                 .all(|request| !bench.client.appends.contains_key(request)),
-            "nobody else has these"
+            "an append was answered without a quorum"
         );
         bench.restart();
     }
     bench.peers.unacked.clear();
-    // The client tries again: each is there, once, at its offset.
+    // Retries find each record at its original offset.
     for (at, record) in (0..).zip(&records) {
         let request = bench.append(STUCK, at, record);
         bench.turns(2_000);
@@ -86,97 +86,97 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
     }
     assert!(
         read(&mut bench, &records) == records.concat(),
-        "byte for byte"
+        "the contents differ"
     );
-    // And now it leaves the journal like any other.
-    turn_the_ring(&mut bench, &mut sequence, 12);
+    // Once committed, the blocks move to a segment.
+    advance_ring(&mut bench, &mut sequence, 12);
     assert!(
         read(&mut bench, &records) == records.concat(),
-        "byte for byte"
+        "the contents differ"
     );
 }
 
-const UNDECIDED: u8 = 5;
+const UNCOMMITTED: u8 = 5;
 
-/// A log of a few blocks that no quorum has acknowledged, all in one run; nothing of it is in memory, and
-/// the peer says that it has none of it.
-fn undecided() -> (Bench, u64) {
+/// A log with a few uncommitted blocks in one journal write. The cache is empty, and the peer
+/// denies having the blocks. Also returns the healthy log's next sequence number.
+fn uncommitted() -> (Bench, u64) {
     let (mut bench, mut sequence) = (Bench::new(), 0);
     bench.peers.unacked.insert(STUCK);
-    for at in 0..UNDECIDED {
+    for at in 0..UNCOMMITTED {
         bench.append(STUCK, at.into(), &record_at(at.into()));
         bench.turn();
     }
-    // Once put again they stand side by side.
-    turn_the_ring(&mut bench, &mut sequence, 6);
+    // Relocation puts the blocks next to each other.
+    advance_ring(&mut bench, &mut sequence, 6);
     bench.peers.block_outcome = Some(BlockOutcome::Absent);
     bench.restart();
     (bench, sequence)
 }
 
-/// The peer has the blocks after all, and acknowledges them: all are there.
-fn assert_all_come_back(bench: &mut Bench) {
+/// Lets the peer serve and acknowledge the blocks, and asserts that all become readable.
+fn assert_all_recover(bench: &mut Bench) {
     bench.peers.block_outcome = None;
     bench.turns(8_000);
     bench.peers.unacked.clear();
     bench.turns(2_000);
-    let records = (0..UNDECIDED).map(|at| record_at(at.into()));
+    let records = (0..UNCOMMITTED).map(|at| record_at(at.into()));
     assert!(bench.fetch(STUCK, 0) == records.collect::<Vec<_>>().concat());
     assert_eq!(bench.alarms(), [""; 0]);
 }
 
-/// The disk loses those of them whose bit is set.
-fn rot(bench: &mut Bench, rotten: u8) {
-    for at in (0..UNDECIDED).filter(|at| rotten & 1 << at != 0) {
+/// Corrupts the records whose bits are set in `mask`.
+fn corrupt_set(bench: &mut Bench, mask: u8) {
+    for at in (0..UNCOMMITTED).filter(|at| mask & 1 << at != 0) {
         assert!(corrupt(bench, at.into()) > 0);
     }
 }
 
 #[test]
-fn undecided_blocks_that_rot_do_not_stop_their_shard() {
-    // Each set of them, the last one and all of them, too.
-    for rotten in 1..1 << UNDECIDED {
-        let (mut bench, mut sequence) = undecided();
-        rot(&mut bench, rotten);
-        turn_the_ring(&mut bench, &mut sequence, 12);
-        assert_all_come_back(&mut bench);
+fn corrupt_uncommitted_blocks_do_not_stop_their_shard() {
+    // Every non-empty subset of the blocks.
+    for mask in 1..1 << UNCOMMITTED {
+        let (mut bench, mut sequence) = uncommitted();
+        corrupt_set(&mut bench, mask);
+        advance_ring(&mut bench, &mut sequence, 12);
+        assert_all_recover(&mut bench);
     }
 }
 
 #[test]
-fn blocks_behind_a_hole_do_not_stop_their_shard() {
-    for rotten in 1..1 << UNDECIDED {
-        let (mut bench, mut sequence) = undecided();
-        rot(&mut bench, rotten);
+fn blocks_after_a_gap_do_not_stop_their_shard() {
+    for mask in 1..1 << UNCOMMITTED {
+        let (mut bench, mut sequence) = uncommitted();
+        corrupt_set(&mut bench, mask);
         for _ in 0..2 {
             bench.restart();
-            turn_the_ring(&mut bench, &mut sequence, 12);
+            advance_ring(&mut bench, &mut sequence, 12);
         }
-        assert_all_come_back(&mut bench);
+        assert_all_recover(&mut bench);
     }
 }
 
 #[test]
-fn whenever_a_crash_comes_the_voter_knows_that_it_lacks_blocks() {
-    for (rotten, files) in [(0b00100, 1), (0b10000, 1), (0b10101, 2), (0b01010, 6)] {
-        let (mut bench, mut sequence) = undecided();
-        rot(&mut bench, rotten);
+fn a_replica_with_lost_blocks_stays_unsure_across_crashes() {
+    for (mask, files) in [(0b00100, 1), (0b10000, 1), (0b10101, 2), (0b01010, 6)] {
+        let (mut bench, mut sequence) = uncommitted();
+        corrupt_set(&mut bench, mask);
         for _ in 0..12 {
-            turn_the_ring(&mut bench, &mut sequence, files);
-            // What is on its way then is lost.
+            advance_ring(&mut bench, &mut sequence, files);
+            // The crash loses the writes in flight.
             bench.stall_journal(true);
             bench.turns(50);
             bench.restart();
-            let complaints = bench.alarms();
+            let alarms = bench.alarms();
             let is_unsure = |text: &String| text.starts_with("log log-1: this replica is unsure");
-            assert!(complaints.iter().any(is_unsure), "{complaints:?}");
+            assert!(alarms.iter().any(is_unsure), "{alarms:?}");
         }
-        assert_all_come_back(&mut bench);
+        assert_all_recover(&mut bench);
     }
 }
 
 #[test]
-fn a_log_that_takes_too_much_is_refused_alone() {
+fn a_log_with_too_much_uncommitted_data_is_refused_without_affecting_others() {
     let mut bench = Bench::new();
     bench.peers.unacked.insert(STUCK);
     let mut taken = 0;
@@ -191,18 +191,18 @@ fn a_log_that_takes_too_much_is_refused_alone() {
                 break;
             }
         }
-        assert!(taken < 100, "what is undecided was to be bounded");
+        assert!(taken < 100, "uncommitted data is not bounded");
     }
-    assert!(taken >= 6, "{taken} blocks are far from the bound");
-    turn_the_ring(&mut bench, &mut 0, 12);
+    assert!(taken >= 6, "only {taken} blocks were accepted");
+    advance_ring(&mut bench, &mut 0, 12);
 }
 
-/// Appends to a log until that is refused, for want of something, and says by which reason.
-fn refused_for_want(bench: &mut Bench, sequence: &mut u64, shortage: Shortage) -> u8 {
-    turn_the_ring(bench, sequence, 5);
+/// Makes segment writes fail, appends until an append is refused, and returns the reason.
+fn refusal_reason(bench: &mut Bench, sequence: &mut u64, shortage: Shortage) -> u8 {
+    advance_ring(bench, sequence, 5);
     bench.disk.shortage = Some(shortage);
     loop {
-        let request = bench.append(WELL, *sequence, &record(40_000, 2));
+        let request = bench.append(HEALTHY, *sequence, &record(40_000, 2));
         let reply = bench.reply(request);
         if reply.outcome != Outcome::Committed.code() {
             return reply.reason;
@@ -212,11 +212,11 @@ fn refused_for_want(bench: &mut Bench, sequence: &mut u64, shortage: Shortage) -
 }
 
 #[test]
-fn a_full_disk_stops_appends_and_no_vote() {
+fn a_full_disk_stops_appends_but_not_votes() {
     let (mut bench, mut sequence) = (Bench::new(), 0);
-    let reason = refused_for_want(&mut bench, &mut sequence, Shortage::Space);
+    let reason = refusal_reason(&mut bench, &mut sequence, Shortage::Space);
     assert_eq!(reason, NotCommittedReason::DiskFull.code());
-    // Elections without end fill the ring several times with votes.
+    // Hold elections until the votes have wrapped the ring twice.
     let end = bench.disk.journal_file_count + 9;
     let mut term = 1_000;
     while bench.disk.journal_file_count < end {
@@ -239,27 +239,27 @@ fn a_full_disk_stops_appends_and_no_vote() {
     }
     bench.disk.shortage = None;
     bench.turns(2_000);
-    turn_the_ring(&mut bench, &mut sequence, 9);
+    advance_ring(&mut bench, &mut sequence, 9);
 }
 
 #[test]
-fn a_node_without_descriptors_goes_on_and_does_not_blame_its_disk() {
+fn running_out_of_file_descriptors_is_not_reported_as_a_full_disk() {
     let (mut bench, mut sequence) = (Bench::new(), 0);
-    let reason = refused_for_want(&mut bench, &mut sequence, Shortage::Descriptors);
+    let reason = refusal_reason(&mut bench, &mut sequence, Shortage::Descriptors);
     assert_eq!(reason, NotCommittedReason::Overloaded.code());
     let alarms = bench.alarms();
-    let is_said = |text: &str| alarms.iter().any(|alarm| alarm.starts_with(text));
-    assert!(is_said("no file descriptor left"), "{alarms:?}");
-    assert!(!is_said("disk full"), "{alarms:?}");
+    let has_alarm = |text: &str| alarms.iter().any(|alarm| alarm.starts_with(text));
+    assert!(has_alarm("no file descriptor left"), "{alarms:?}");
+    assert!(!has_alarm("disk full"), "{alarms:?}");
     bench.disk.shortage = None;
     bench.turns(2_000);
-    turn_the_ring(&mut bench, &mut sequence, 9);
+    advance_ring(&mut bench, &mut sequence, 9);
     let alarms = bench.alarms();
     assert!(alarms.is_empty(), "{alarms:?}");
 }
 
-/// A disk that takes no segment, and a ring that is full for that: of decided blocks, in files of as
-/// many runs as a node's have. And how many records were taken.
+/// Returns a leader whose disk is full and whose journal is full of committed blocks, and its
+/// number of records. The journal files hold as many writes as in production.
 fn full() -> (Bench, u64) {
     let mut bench = Bench::with_ring(Ring {
         file_size: 32 * RING.run_size as u64,
@@ -267,43 +267,45 @@ fn full() -> (Bench, u64) {
     });
     let mut sequence = 0;
     bench.disk.shortage = Some(Shortage::Space);
-    while bench.commits(WELL, sequence, &record(55_000, sequence as u8)) {
+    while bench.commits(HEALTHY, sequence, &record(55_000, sequence as u8)) {
         sequence += 1;
     }
     (bench, sequence)
 }
 
-/// A full disk, then a restart without the others: all that the ring holds is undecided by then, and
-/// no file of it can be made free by putting its blocks again. The loop did so all the same, as fast
-/// as the disk wrote.
+/// After a restart without peers, relocating blocks cannot free any journal file. The node must not
+/// keep relocating them at the disk's full speed.
 #[test]
-fn what_cannot_make_room_is_not_put_again_and_again() {
+fn relocation_stops_when_it_cannot_free_space() {
     let (mut bench, mut sequence) = full();
     bench.peers.are_silent = true;
     bench.restart();
-    let begun = bench.disk.journal_file_count;
+    let before = bench.disk.journal_file_count;
     bench.turns(20_000);
-    let entered = bench.disk.journal_file_count - begun;
+    let started = bench.disk.journal_file_count - before;
     assert!(
-        entered < 30,
-        "{entered} files were written in 20 s for nothing"
+        started < 30,
+        "{started} journal files were written in 20 idle seconds"
     );
     bench.peers.are_silent = false;
     bench.disk.shortage = None;
     bench.restart();
-    turn_the_ring(&mut bench, &mut sequence, 9);
+    advance_ring(&mut bench, &mut sequence, 9);
 }
 
-/// What is decided leaves the journal. A node whose ring is full of such blocks must know that they
-/// are though it has no room for others, and nobody is there to tell: each says it of those before.
+/// Only committed blocks can leave the journal. Without peers, the node must learn the commit index
+/// from the block headers, each of which records it.
 #[test]
-fn a_full_journal_tells_after_a_restart_what_is_decided() {
+fn a_full_journal_recovers_its_commit_index_without_peers() {
     let (mut bench, _) = full();
     bench.peers.are_silent = true;
     bench.restart();
     bench.disk.shortage = None;
     bench.turns(2_000);
-    assert!(bench.has_segment(WELL, 0), "what is decided has left");
+    assert!(
+        bench.has_segment(HEALTHY, 0),
+        "no block has left the journal"
+    );
 }
 
 #[test]
@@ -313,18 +315,21 @@ fn a_log_that_waits_for_its_segments_leaves_room_to_others() {
     let mut sequence = 0;
     while bench.commits(STUCK, sequence, &record(40_000, sequence as u8)) {
         sequence += 1;
-        assert!(sequence < 100, "more than the ring holds");
+        assert!(
+            sequence < 100,
+            "more records were accepted than the ring holds"
+        );
     }
     for at in 0..3 {
-        assert!(bench.commits(WELL, at, &record(40_000, at as u8)));
+        assert!(bench.commits(HEALTHY, at, &record(40_000, at as u8)));
     }
-    // What was acknowledged is told again to whoever asks.
+    // A retry of a committed append still succeeds.
     let last = sequence - 1;
     assert!(bench.commits(STUCK, last, &record(40_000, last as u8)));
     bench.disk.shortage = None;
     let mut turns = 0;
     while !bench.commits(STUCK, sequence, &record(40_000, sequence as u8)) {
         turns += 1;
-        assert!(turns < TURNS_MAX, "it does not go on with space");
+        assert!(turns < TURNS_MAX, "appends do not resume");
     }
 }

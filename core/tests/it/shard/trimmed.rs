@@ -1,5 +1,4 @@
-//! Logs that begin later than they did: who is told, what is deleted and when, and what a crash in
-//! between leaves.
+//! Trims and retention: what readers see, when segments are deleted, and what a crash leaves.
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, TrimOutcome};
 use ringwood_core::id::{GroupId, UnixSeconds};
@@ -34,15 +33,15 @@ fn assert_begins_at(bench: &mut Bench, start: u64) {
 }
 
 #[test]
-fn a_trim_is_obeyed_at_once_and_deletes_whole_segments() {
+fn a_trim_takes_effect_at_once_and_deletes_whole_segments() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
-    // In the middle of the third: the first two go, and nothing of the third.
+    // A trim within segment 2 deletes segments 0 and 1 only.
     let start = first_offset(&mut bench, 2) + 7;
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_begins_at(&mut bench, start);
     assert_eq!(bench.segments(LOG), [2, 3]);
-    // The same again, and less: it begins there already.
+    // A trim at or below the current start succeeds and changes nothing.
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_eq!(trim(&mut bench, 3), TrimOutcome::Done);
     assert_eq!(trim(&mut bench, count + 1000), TrimOutcome::BeyondEnd);
@@ -50,7 +49,7 @@ fn a_trim_is_obeyed_at_once_and_deletes_whole_segments() {
         assert_begins_at(&mut bench, start);
         bench.restart();
     }
-    // The log goes on as before, retries are recognised, and segments go on with their numbers.
+    // Retries are still recognised, and segment numbers continue.
     let again = bench.append(LOG, count - 1, &record(RECORD_SIZE, (count - 1) as u8));
     assert_eq!(bench.reply(again).outcome, Outcome::Committed.code());
     assert_eq!(bench.client.appends[&again].offset, count - 1);
@@ -77,7 +76,7 @@ fn trimming_a_whole_log_deletes_the_active_segment_too() {
 }
 
 #[test]
-fn a_trim_that_is_not_committed_moves_nothing() {
+fn an_uncommitted_trim_has_no_effect() {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.peers.unacked.insert(LOG);
@@ -86,11 +85,11 @@ fn a_trim_that_is_not_committed_moves_nothing() {
     bench.turns(8);
     assert!(
         !bench.client.trims.contains_key(&request),
-        "nobody was told"
+        "the trim was answered without a quorum"
     );
     assert!(!bench.fetch(LOG, 0).is_empty());
     assert_eq!(bench.segments(LOG), [0, 1, 2]);
-    // It is in the journal. Once a quorum has it, it holds, also after a restart before that.
+    // The trim survives a restart in the journal, and takes effect once it commits.
     bench.restart();
     assert!(!bench.fetch(LOG, 0).is_empty());
     bench.peers.unacked.clear();
@@ -119,7 +118,7 @@ fn a_full_disk_is_freed_by_a_trim() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.disk.shortage = Some(Shortage::Space);
-    // Until the journal takes nothing more.
+    // Append until the journal is full.
     let mut sequence = count;
     for _ in 0..200 {
         sequence += u64::from(bench.commits(LOG, sequence, &record(RECORD_SIZE, sequence as u8)));
@@ -136,7 +135,7 @@ fn a_full_disk_is_freed_by_a_trim() {
 }
 
 #[test]
-fn what_need_not_be_retained_goes_by_size_or_by_age() {
+fn retention_deletes_segments_by_size_or_by_age() {
     for (retention, date, kept) in [
         (
             Retention {
@@ -162,7 +161,7 @@ fn what_need_not_be_retained_goes_by_size_or_by_age() {
             2_002_000,
             3,
         ),
-        // Without a date nothing is old.
+        // Without a wall-clock date, nothing expires.
         (
             Retention {
                 bytes: None,
@@ -174,7 +173,7 @@ fn what_need_not_be_retained_goes_by_size_or_by_age() {
     ] {
         let mut bench = Bench::new();
         bench.config.retention.insert(GroupId(LOG), retention);
-        // Nothing goes while it is filled: the retention is taken up at the restart.
+        // The retention setting takes effect at the restart, so nothing is deleted before it.
         bench.step(Input::Date(UnixSeconds(2_000_000)));
         bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
         bench.restart();

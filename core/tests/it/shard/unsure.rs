@@ -1,5 +1,5 @@
-//! A journal that lost blocks while its node was down: what is missing comes from whoever has it
-//! before this node helps to elect anybody.
+//! A journal that lost blocks while its node was stopped. The replica is unsure, and takes no part
+//! in elections until it has fetched the blocks.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
 use ringwood_core::frame::peer::AppendEntries;
@@ -10,14 +10,14 @@ use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::forged::sealed;
+use super::forged::build_block;
 use super::journaled::{COUNT, LOG, corrupt, leader, read_on, record_at};
 use crate::support::peer::BULK;
 use crate::support::{Bench, CLUSTER};
 
 #[test]
-fn whatever_blocks_are_lost_come_back_and_the_node_leads_again() {
-    // Each set of the records but none and the last run, of which nothing bears witness.
+fn any_set_of_lost_blocks_is_fetched_and_the_node_leads_again() {
+    // Every non-empty subset of the records but the last, whose loss looks like a torn write.
     for lost in 1..1_u64 << (COUNT - 1) {
         let mut bench = leader();
         for at in (0..COUNT).filter(|at| lost & 1 << at != 0) {
@@ -27,32 +27,32 @@ fn whatever_blocks_are_lost_come_back_and_the_node_leads_again() {
         assert_eq!(read_on(&mut bench, 0), COUNT, "lost {lost:b}");
         assert!(!bench.peers.block_requests.is_empty());
         assert_eq!(bench.alarms(), [""; 0]);
-        // What came back stands in the journal: nothing is missed any more.
-        let asked = bench.peers.block_requests.len();
+        // The fetched blocks are durable, so the next start requests nothing.
+        let request_count = bench.peers.block_requests.len();
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), COUNT);
-        assert_eq!(bench.peers.block_requests.len(), asked);
+        assert_eq!(bench.peers.block_requests.len(), request_count);
     }
 }
 
 #[test]
-fn while_nobody_has_the_blocks_the_node_is_unsure_and_says_so() {
-    for word in [BlockOutcome::Lost, BlockOutcome::Absent, BlockOutcome::Busy] {
+fn a_replica_reports_that_it_is_unsure_until_a_peer_serves_the_blocks() {
+    for outcome in [BlockOutcome::Lost, BlockOutcome::Absent, BlockOutcome::Busy] {
         let mut bench = leader();
         assert_eq!(corrupt(&mut bench, 2), 1);
-        bench.peers.block_outcome = Some(word);
+        bench.peers.block_outcome = Some(outcome);
         bench.restart();
         assert_eq!(
             read_on(&mut bench, 0),
             0,
             "nothing is known to be committed"
         );
-        let complaints = bench.alarms();
+        let alarms = bench.alarms();
         let begin = "log log-1: this replica is unsure, blocks 4 to 4 are lost, from offset 2 on";
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
-        assert!(complaints[0].starts_with(begin), "{complaints:?}");
-        assert!(complaints[0].contains("; node-2 "), "{complaints:?}");
-        // The other log has lost nothing, and goes on.
+        assert_eq!(alarms.len(), 1, "{alarms:?}");
+        assert!(alarms[0].starts_with(begin), "{alarms:?}");
+        assert!(alarms[0].contains("; node-2 "), "{alarms:?}");
+        // The other log has lost nothing, and keeps working.
         assert!(bench.commits(2, 0, &record_at(0)));
         bench.peers.block_outcome = None;
         bench.turns(2_000);
@@ -61,23 +61,19 @@ fn while_nobody_has_the_blocks_the_node_is_unsure_and_says_so() {
     }
 }
 
-/// A leader that sends what is missing, and nothing yet of what stands behind it.
+/// The leader sends the missing block, but none of those after it.
 #[test]
-fn what_a_leader_puts_into_a_hole_gives_up_nothing_that_is_the_same() {
+fn filling_a_gap_keeps_the_matching_blocks_after_it() {
     for lost in 0..COUNT - 1 {
         let mut bench = leader();
         assert_eq!(corrupt(&mut bench, lost), 1);
         bench.peers.block_outcome = Some(BlockOutcome::Busy);
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), 0);
-        let hole = FIRST_INDEX + lost;
+        let gap = FIRST_INDEX + lost;
         let term_at = |index: u64| {
             let block = bench.sent(LOG, index);
-            Block::check(&block)
-                .expect("as it was sent")
-                .header()
-                .term
-                .0
+            Block::check(&block).expect("a valid block").header().term.0
         };
         let request = |prev: u64, prev_term: u64, count: u32| AppendEntries {
             term: 100,
@@ -89,25 +85,25 @@ fn what_a_leader_puts_into_a_hole_gives_up_nothing_that_is_the_same() {
             skip: 0,
         };
         let last = FIRST_INDEX + COUNT - 1;
-        let (first, behind) = (
-            request(hole - 1, term_at(hole - 1), 1),
+        let (first, after) = (
+            request(gap - 1, term_at(gap - 1), 1),
             request(last, term_at(last), 0),
         );
-        let block = bench.sent(LOG, hole);
+        let block = bench.sent(LOG, gap);
         for _ in 0..2 {
             bench.send(BULK, &first, &block);
         }
         bench.turns(4);
-        bench.send(BULK, &behind, &[]);
+        bench.send(BULK, &after, &[]);
         bench.turns(2);
         assert_eq!(bench.peers.acked.get(&LOG), Some(&last), "lost {lost}");
     }
 }
 
-/// One that writes over what stands behind a hole, and dies before it has come to its end: nothing is left
-/// then of which anybody could see that it is missing.
+/// The leader's block truncates those after the gap, and the leader dies before it has resent them.
+/// The log then has no visible gap, so the replica must remember that its end is missing.
 #[test]
-fn what_a_leader_writes_over_leaves_the_end_in_doubt() {
+fn a_partly_filled_gap_leaves_the_log_end_unsure() {
     let mut bench = leader();
     for lost in [1, 2] {
         assert_eq!(corrupt(&mut bench, lost), 1);
@@ -115,12 +111,12 @@ fn what_a_leader_writes_over_leaves_the_end_in_doubt() {
     bench.peers.block_outcome = Some(BlockOutcome::Busy);
     bench.restart();
     let is_unsure = |bench: &mut Bench, why: &str| {
-        let complaints = bench.alarms();
-        complaints.len() == 1 && complaints[0].contains(why)
+        let alarms = bench.alarms();
+        alarms.len() == 1 && alarms[0].contains(why)
     };
     assert!(is_unsure(&mut bench, "blocks 3 to 4 are lost"));
     let before = bench.sent(LOG, FIRST_INDEX);
-    let before = *Block::check(&before).expect("as it was sent").header();
+    let before = *Block::check(&before).expect("a valid block").header();
     let part = AppendEntries {
         term: 100,
         prev_index: before.index.0,
@@ -150,10 +146,11 @@ fn erase_flush_header(bench: &mut Bench, bytes: &[u8]) {
     found.expect("the bytes are in a flush").fill(0);
 }
 
-/// A deposed leader's last block, which the next one overruled with three of its own; the disk loses these,
-/// and not the block behind them. The first of them is missing, too, though another stands in its place.
+/// A new leader replaces the node's last block with three of its own, and adds a fourth. The disk
+/// loses the three. Recovery finds the old block at the first one's index, but must treat that
+/// index as missing too.
 #[test]
-fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
+fn a_truncated_block_does_not_hide_the_loss_of_its_replacement() {
     const NEXT_TERM: u64 = 100;
     let mut bench = leader();
     bench.peers.unacked.insert(LOG);
@@ -164,7 +161,7 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
     let mut previous = bench.sent(LOG, last);
     let mut blocks = Vec::new();
     for index in last + 1..=last + 4 {
-        let header = *Block::check(&previous).expect("a sound block").header();
+        let header = *Block::check(&previous).expect("a valid block").header();
         let start = BlockStart {
             group: GroupId(LOG),
             kind: BlockKind::NoOp,
@@ -174,7 +171,7 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
             previous_sum: header.sum,
             commit: Index(last),
         };
-        previous = sealed(start, &[]).into();
+        previous = build_block(start, &[]).into();
         bench.peers.blocks.insert((LOG, index), previous.clone());
         blocks.push(previous.clone());
     }
@@ -194,7 +191,7 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
         prev = (last + 3, NEXT_TERM);
     }
     assert_eq!(bench.peers.acked.get(&LOG), Some(&(last + 4)));
-    // Votes are in no doubt: a later term was written down.
+    // Store a later term, so that the lost flush cannot have held the latest vote.
     bench.send_heartbeat(NEXT_TERM + 1, LOG, last);
     bench.turns(2);
     erase_flush_header(&mut bench, &blocks[1]);
@@ -207,19 +204,19 @@ fn a_block_that_lost_ones_had_overruled_is_no_end_to_what_is_missing() {
     );
 }
 
-/// Records begin behind the leader's first block.
+/// The index of the first record's block, after the leader's no-op.
 const FIRST_INDEX: u64 = 2;
 
-/// The head of a peer's first segment, which begins with this record.
+/// Builds the head of a peer's segment that starts at offset `first`.
 fn head(bench: &Bench, first: u64) -> Vec<u8> {
     let base = Index(FIRST_INDEX + first - 1);
     let mut producers = Producers::default();
     for index in 1..=base.0 {
         let bytes = bench.sent(LOG, index);
-        producers.note_block(&Block::check(&bytes).expect("as it was sent"));
+        producers.note_block(&Block::check(&bytes).expect("a valid block"));
     }
     let bytes = bench.sent(LOG, base.0);
-    let last = *Block::check(&bytes).expect("as it was sent").header();
+    let last = *Block::check(&bytes).expect("a valid block").header();
     let state = SegmentState {
         voters: [1, 2, 3].map(NodeId).to_vec(),
         producers: producers.snapshot_at(base),
@@ -241,13 +238,13 @@ fn head(bench: &Bench, first: u64) -> Vec<u8> {
     [&header.encode()[..], &state].concat()
 }
 
-/// A leader whose log begins with this record by decision, of which it knows, and that has lost an
-/// earlier one; its peer keeps none of those before.
+/// A leader with a committed trim to `start`, and a corrupt record at `lost`, below it. Its peer
+/// has deleted the trimmed blocks.
 fn trimmed(start: u64, lost: u64) -> Bench {
     let mut bench = leader();
     bench.send_trim(LOG, start);
     bench.turns(8);
-    // This one says that the trim is committed.
+    // The next block's header records that the trim is committed.
     assert!(bench.commits(LOG, COUNT, &record_at(COUNT)));
     assert_eq!(corrupt(&mut bench, lost), 1);
     bench.peers.log_start = (FIRST_INDEX + start, head(&bench, start));
@@ -255,7 +252,7 @@ fn trimmed(start: u64, lost: u64) -> Bench {
 }
 
 #[test]
-fn what_the_others_have_trimmed_is_not_missed_though_nobody_leads() {
+fn lost_blocks_that_peers_have_trimmed_do_not_leave_a_replica_unsure() {
     for lost in 0..4 {
         let mut bench = trimmed(4, lost);
         for _ in 0..3 {
@@ -272,29 +269,33 @@ fn what_the_others_have_trimmed_is_not_missed_though_nobody_leads() {
             assert_eq!(bench.alarms(), [""; 0]);
         }
         let again = bench.append(LOG, COUNT, &record_at(COUNT));
-        assert_eq!(bench.reply(again).offset, COUNT, "a retry is recognised");
+        assert_eq!(
+            bench.reply(again).offset,
+            COUNT,
+            "the retry was stored again"
+        );
         assert!(bench.commits(LOG, COUNT + 1, &record_at(0)));
     }
 }
 
 #[test]
-fn where_another_log_begins_is_not_believed_against_or_beyond_the_own_blocks() {
-    let spoils: [fn(&mut Bench); 3] = [
-        // Behind the hole, and not behind the block that stands there.
+fn a_peers_log_start_is_ignored_unless_it_fits_the_local_log() {
+    let damages: [fn(&mut Bench); 3] = [
+        // The head's checksum does not match the local block after the gap.
         |bench| {
             let mut header = SegmentHeader::check(&bench.peers.log_start.1).expect("a header");
             header.previous_sum ^= 1;
             bench.peers.log_start.1[..4096].copy_from_slice(&header.encode());
         },
-        // Within what the log still serves.
+        // The peer starts after this node's first untrimmed offset.
         |bench| bench.peers.log_start = (FIRST_INDEX + 5, head(bench, 5)),
-        // Where it is not said.
+        // The peer sends no head.
         |bench| bench.peers.log_start.1.clear(),
     ];
-    for spoil in spoils {
+    for damage in damages {
         let mut bench = trimmed(4, 2);
-        let sound = bench.peers.log_start.clone();
-        spoil(&mut bench);
+        let intact = bench.peers.log_start.clone();
+        damage(&mut bench);
         bench.restart();
         assert_eq!(
             read_on(&mut bench, 4),
@@ -302,7 +303,7 @@ fn where_another_log_begins_is_not_believed_against_or_beyond_the_own_blocks() {
             "nothing is known to be committed"
         );
         assert_eq!(bench.alarms().len(), 1);
-        bench.peers.log_start = sound;
+        bench.peers.log_start = intact;
         bench.turns(2_000);
         assert_eq!(read_on(&mut bench, 4), COUNT);
         assert_eq!(bench.alarms(), [""; 0]);

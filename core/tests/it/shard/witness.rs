@@ -1,4 +1,5 @@
-//! A node that has just begun and is asked for its vote: somebody else may know that it has forgotten one.
+//! A restarted node delays its votes until it has heard from all peers, because any of them may
+//! know that its disk has lost acknowledged writes.
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::greeting::Hello;
@@ -9,30 +10,30 @@ use crate::support::peer::{PEER, THIRD, hello};
 
 const GROUP: u32 = 1;
 
-/// A node that comes back, and the third, which asks whether it might be elected; not the second yet.
-fn asked() -> Bench {
+/// A restarted node that gets vote requests from node 3, while node 2 has not connected yet.
+fn restarted() -> Bench {
     let mut bench = Bench::new();
     bench.peers.are_silent = true;
     bench.restart_unconnected();
     bench.peers.votes_granted = 0;
     bench.send(THIRD, &hello(3, Lane::Control), &[]);
-    ask(&mut bench, 20);
+    request_votes(&mut bench, 20);
     assert_eq!(
         bench.peers.votes_granted, 0,
-        "the second may have been told more"
+        "the node voted before hearing from node 2"
     );
     bench
 }
 
-/// Asks so many times, once in 10 ms.
-fn ask(bench: &mut Bench, count: usize) {
+/// Sends `count` vote requests, 10 ms apart.
+fn request_votes(bench: &mut Bench, count: usize) {
     for _ in 0..count {
-        bench.send(THIRD, &question(), &[]);
+        bench.send(THIRD, &vote_request(), &[]);
         bench.turns(10);
     }
 }
 
-fn question() -> VoteRequest {
+fn vote_request() -> VoteRequest {
     VoteRequest {
         term: 1_000,
         last_index: 1 << 40,
@@ -44,27 +45,33 @@ fn question() -> VoteRequest {
 }
 
 #[test]
-fn nobody_gets_a_vote_before_who_may_know_more_was_there() {
-    let mut bench = asked();
+fn a_restarted_node_votes_once_all_peers_have_connected_or_timed_out() {
+    let mut bench = restarted();
     bench.send(PEER, &hello(2, Lane::Control), &[]);
-    ask(&mut bench, 1);
-    assert!(bench.peers.votes_granted > 0, "nobody knows more");
-    let mut bench = asked();
-    ask(&mut bench, 35);
-    assert!(bench.peers.votes_granted > 0, "it does not come");
+    request_votes(&mut bench, 1);
+    assert!(bench.peers.votes_granted > 0, "all peers have connected");
+    let mut bench = restarted();
+    request_votes(&mut bench, 35);
+    assert!(
+        bench.peers.votes_granted > 0,
+        "the wait for node 2 should time out"
+    );
 }
 
 #[test]
-fn who_was_told_more_keeps_a_node_from_voting() {
-    let mut bench = asked();
-    let witness = Hello {
+fn a_peer_that_reports_a_higher_durable_lsn_stops_a_node_from_voting() {
+    let mut bench = restarted();
+    let report = Hello {
         heard_through: 1 << 30,
         heard_life: 1,
         ..hello(2, Lane::Control)
     };
-    bench.send(PEER, &witness, &[]);
-    ask(&mut bench, 100);
+    bench.send(PEER, &report, &[]);
+    request_votes(&mut bench, 100);
     assert_eq!(bench.peers.votes_granted, 0);
-    let is_told = |text: &String| text.contains("reported durable to node-2");
-    assert_eq!(bench.notices.iter().filter(|text| is_told(text)).count(), 1);
+    let is_report = |text: &String| text.contains("reported durable to node-2");
+    assert_eq!(
+        bench.notices.iter().filter(|text| is_report(text)).count(),
+        1
+    );
 }
