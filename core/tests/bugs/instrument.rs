@@ -46,7 +46,7 @@ impl Instrument {
             Bug::UncheckedAddressee | Bug::LeasePromiseBroken => None,
             // Caught by the model checker, in `core/tests/exhaustive/changes.rs`.
             Bug::UnsureSkipsLearners | Bug::UnsureTrustsOwnConfiguration => None,
-            // Caught by the seeded runs in `core/tests/it/shard/full.rs`.
+            // Caught by the seeded runs in `core/tests/it/shard/full_disk.rs`.
             Bug::CatalogWithoutReserve
             | Bug::FullFollowerMissesTrim
             | Bug::UnstorableRecordsBlockTrim => None,

@@ -3,7 +3,7 @@
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::limits::SECTOR_SIZE;
 
-use super::journaled::corrupt;
+use super::journal_fixture::corrupt;
 use super::rebuild::{LOG, cold, positions, read_on};
 
 /// Selects the byte to corrupt, given a segment's bytes and the positions of its blocks.
@@ -63,7 +63,7 @@ fn an_intact_disk_is_read_once_and_not_changed() {
 
 #[test]
 fn the_journal_is_scrubbed_too() {
-    let mut bench = super::repair::cold();
+    let mut bench = super::journal_repair::cold();
     assert_eq!(corrupt(&mut bench, 4), 1);
     bench.scrub();
     bench.turns(100);

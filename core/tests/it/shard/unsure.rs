@@ -10,8 +10,8 @@ use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::forged::build_block;
-use super::journaled::{COUNT, LOG, corrupt, leader, read_on, record_at};
+use super::forged_blocks::build_block;
+use super::journal_fixture::{COUNT, LOG, corrupt, leader, read_on, record_at};
 use crate::support::peer::BULK;
 use crate::support::{Bench, CLUSTER};
 

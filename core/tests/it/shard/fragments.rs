@@ -9,8 +9,8 @@ use ringwood_core::frame::writer::padding;
 use ringwood_core::id::{ConnectionId, NodeId};
 use ringwood_core::shard::Input;
 
-use super::forged::checksum_of;
-use super::pulled::{LAST, LOG, TERM, acked, follower, refer, reply, turns};
+use super::catch_up_follower::{LAST, LOG, TERM, acked, follower, refer, reply, turns};
+use super::forged_blocks::checksum_of;
 use crate::support::Bench;
 use crate::support::peer::{BULK, THIRD_BULK};
 use crate::support::wire::{assemble, encode, record};

@@ -5,7 +5,7 @@ use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
 use ringwood_core::id::Nanos;
 use ringwood_core::log::ring::Ring;
 
-use super::journaled::{COUNT, LOG, corrupt, leader, read_on, record_at};
+use super::journal_fixture::{COUNT, LOG, corrupt, leader, read_on, record_at};
 use crate::support::wire::record;
 use crate::support::{Bench, RING};
 

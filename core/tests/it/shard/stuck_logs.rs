@@ -5,7 +5,7 @@ use ringwood_core::frame::peer::VoteRequest;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shortage;
 
-use super::journaled::{corrupt, record_at};
+use super::journal_fixture::{corrupt, record_at};
 use crate::support::peer::PEER;
 use crate::support::wire::record;
 use crate::support::{Bench, RING};

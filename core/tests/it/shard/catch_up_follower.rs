@@ -7,7 +7,7 @@ use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::frame::peer::{AppendEntries, BlockReply, BlockRequest, Referral};
 use ringwood_core::id::NodeId;
 
-use super::forged::checksum_of;
+use super::forged_blocks::checksum_of;
 use crate::support::Bench;
 use crate::support::peer::{BULK, THIRD, THIRD_BULK, beat, heartbeat};
 use crate::support::wire::record;

@@ -9,7 +9,7 @@ use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
 use super::rebuild::positions;
-use super::restored::request_blocks;
+use super::snapshots::request_blocks;
 use crate::support::wire::record;
 use crate::support::{Bench, File};
 

@@ -5,7 +5,7 @@ use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::ANSWER_COUNT_MAX;
 
-use super::forged::checksum_of;
+use super::forged_blocks::checksum_of;
 use crate::support::Bench;
 use crate::support::peer::BULK;
 use crate::support::wire::record;
