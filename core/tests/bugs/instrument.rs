@@ -1,6 +1,6 @@
-//! What plays a seed with a bug: the tests' own simulators, as they are.
+//! The simulators that run a seed with an injected bug, and which of them catches each bug.
 //!
-//! Knows which switch is for which instrument. A failure is identified by its invariant: the
+//! A failure is identified by its invariant: the
 //! assertion's message up to the first colon, without numbers or source location.
 
 use std::cell::RefCell;
@@ -20,23 +20,23 @@ use crate::raft::world::World;
 pub(crate) enum Instrument {
     /// Whole nodes (`ringwood_core::sim`).
     Cluster,
-    /// Rafts without shards (`core/tests/it/raft/network.rs`).
+    /// Raft replicas without shards (`core/tests/it/raft/network.rs`).
     Raft,
-    /// The same with membership changes (`core/tests/it/raft/operator.rs`).
+    /// Raft replicas with membership changes (`core/tests/it/raft/operator.rs`).
     Members,
     /// One node with invalid connections (`connections.rs`).
     Connections,
 }
 
 impl Instrument {
-    /// The instrument of that name.
+    /// Parses a name from `seeds.txt`.
     pub(crate) fn named(name: &str) -> Self {
         match name {
             "cluster" => Self::Cluster,
             "raft" => Self::Raft,
             "members" => Self::Members,
             "connections" => Self::Connections,
-            _ => panic!("no instrument is named {name}"),
+            _ => panic!("no simulator is named {name}"),
         }
     }
 
@@ -70,9 +70,9 @@ impl Instrument {
         }
     }
 
-    /// Plays a seed to its end. The error is what was broken.
+    /// Runs one seed. The error names the invariant that was violated.
     pub(crate) fn play(self, seed: u64, switch: Option<Bug>) -> Result<(), String> {
-        quiet();
+        capture_panics();
         PLAYING.set(Some(String::new()));
         inject(switch);
         let played = catch_unwind(AssertUnwindSafe(|| match self {
@@ -93,28 +93,28 @@ impl Instrument {
             }
         }));
         inject(None);
-        let told = PLAYING.take().expect("set above");
+        let invariant = PLAYING.take().expect("set above");
         if matches!(played, Ok(true)) {
             Ok(())
         } else {
-            Err(told)
+            Err(invariant)
         }
     }
 }
 
-/// The switches that have an instrument here.
+/// The bugs that one of these simulators catches.
 pub(crate) fn simulated() -> impl Iterator<Item = Bug> {
     let all = Bug::ALL.iter().copied();
     all.filter(|switch| Instrument::of(*switch).is_some())
 }
 
 thread_local! {
-    /// What broke, while a seed is being played.
+    /// Set while a seed runs. The panic hook stores the violated invariant in it.
     static PLAYING: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Keeps failures of seeds to themselves: they are what is looked for.
-fn quiet() {
+/// Installs a panic hook that records the expected failures of seeds instead of printing them.
+fn capture_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let usual = take_hook();
@@ -122,7 +122,9 @@ fn quiet() {
             if !PLAYING.with_borrow(Option::is_some) {
                 return usual(panic);
             }
-            let text = panic.payload_as_str().unwrap_or("a panic without words");
+            let text = panic
+                .payload_as_str()
+                .unwrap_or("a panic without a message");
             let text = text.lines().next().unwrap_or_default();
             let text = text
                 .strip_prefix("assertion `left == right` failed: ")
@@ -133,7 +135,7 @@ fn quiet() {
     });
 }
 
-/// A sentence with `#` for each number, so that all that break the same say the same.
+/// Replaces each number with `#`, so that all violations of one invariant have the same text.
 fn without_numbers(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -146,9 +148,9 @@ fn without_numbers(text: &str) -> String {
     out
 }
 
-/// Time that this thread has spent on a processor.
+/// The CPU time of this thread.
 pub(crate) fn cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux tells");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux has schedstat");
     let nanos = text.split_whitespace().next().expect("three numbers");
     Duration::from_nanos(nanos.parse().expect("nanoseconds"))
 }

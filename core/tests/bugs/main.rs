@@ -1,6 +1,6 @@
 //! Mutation tests: each switch of `ringwood_core::bugs` injects a bug that a simulator must catch.
 //!
-//! A plain run plays one recorded seed per switch, with and without the bug. A change to the simulator
+//! A plain run tests one recorded seed per switch, with and without the bug. A change to the simulator
 //! or the product can make a seed stale; the test then searches a bounded number of other seeds for
 //! the same invariant.
 //!
@@ -118,12 +118,15 @@ fn a_stale_seed_falls_back_to_a_search_for_the_same_invariant() {
 }
 
 #[test]
-fn a_sound_seed_is_told_from_a_broken_one() {
+fn a_seed_passes_without_a_bug_and_fails_with_one() {
     assert_eq!(Instrument::Raft.play(1, None), Ok(()));
     let fails = |seed| {
         Instrument::Raft
             .play(seed, Some(Bug::AckBeforeSync))
             .is_err()
     };
-    assert!((0..20).any(fails), "acknowledging early breaks something");
+    assert!(
+        (0..20).any(fails),
+        "the early acknowledgement was not caught"
+    );
 }

@@ -1,4 +1,4 @@
-//! Raft's seeds, as its own tests play them: the same files.
+//! The Raft simulator, shared with the tests in `it/raft`.
 
 #![allow(dead_code, reason = "Raft's own tests use the rest")]
 

@@ -69,7 +69,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "rivals: three elections, answers twice",
+        name: "rivals: three elections, duplicate replies",
         start: Start::Fresh,
         bounds: Bounds {
             wires_max: 3,
@@ -128,7 +128,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "transfer: handed over, or given up",
+        name: "transfer: completed or abandoned",
         start: Start::Led,
         bounds: Bounds {
             budget: Budget {
@@ -142,7 +142,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "conflict: a deposed leader's blocks, sent again and twice",
+        name: "conflict: a deposed leader's blocks, resent and duplicated",
         start: Start::Parted,
         bounds: Bounds {
             budget: Budget {
@@ -156,7 +156,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "back-off: a deposed leader's blocks, and nobody runs",
+        name: "back-off: a deposed leader's blocks, without elections",
         start: Start::Parted,
         bounds: Bounds {
             budget: Budget {
@@ -184,7 +184,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "reads: two of a leader's, and the next leader",
+        name: "reads: two on one leader, and the next leader",
         start: Start::Led,
         bounds: Bounds {
             budget: Budget {
@@ -197,7 +197,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "late reads: a deposed leader's, answers twice",
+        name: "late reads: on a deposed leader, with duplicate replies",
         start: Start::Parted,
         bounds: Bounds {
             budget: Budget {
@@ -210,7 +210,7 @@ pub(crate) const CASES: [Case; 19] = [
         states_min: 600_000,
     },
     Case {
-        name: "shortage: blocks cut short for want of room",
+        name: "shortage: blocks partly stored for lack of space",
         start: Start::Parted,
         bounds: Bounds {
             budget: Budget {

@@ -170,7 +170,7 @@ fn is_vote(wire: &Wire) -> bool {
 /// Explores every state within the budget. The search must see `states_min` states and `mark`.
 fn check(start: Start, budget: Budget, mark: Mark, states_min: usize) {
     let walk = Walk::run(start, budget, None).unwrap_or_else(|path| panic!("{}", path.join("\n")));
-    super::say(&format!(
+    super::print_line(&format!(
         "bursts from {start:?}: all {} states",
         walk.seen.len()
     ));

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use ringwood_core::id::{Index, NodeId, Term};
 use ringwood_core::raft::Configuration;
 
-use super::breach::Breach;
 use super::node::{Node, configuration_in};
 use super::payload::is_quorum;
+use super::violation::Violation;
 use super::wire::{Block, NODE_COUNT, Wire, digest};
 
 /// All permutations of three nodes. Element `i` is the new position of node `i`.
@@ -102,7 +102,7 @@ pub(crate) struct History {
 
 /// The state outside the nodes that contains node ids. Breaks ties between permutations.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rest {
+struct OrderKey {
     wires: Vec<(NodeId, NodeId, u64)>,
     leaders: Vec<(Term, NodeId)>,
 }
@@ -114,7 +114,7 @@ pub(crate) struct Cluster {
     pub(crate) wires: Vec<Wire>,
     pub(crate) history: History,
     pub(crate) left: Budget,
-    pub(crate) breach: Option<Breach>,
+    pub(crate) violation: Option<Violation>,
 }
 
 impl Cluster {
@@ -128,7 +128,7 @@ impl Cluster {
             wires: Vec::new(),
             history: History::default(),
             left,
-            breach: None,
+            violation: None,
         }
     }
 
@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     pub(crate) fn take(&mut self, wire: &Wire) {
-        let place = self.place(wire).expect("it is on its way");
+        let place = self.place(wire).expect("the message is in flight");
         self.wires.remove(place);
     }
 
@@ -162,19 +162,21 @@ impl Cluster {
     /// node that has since voted in a later term is assumed to have voted for it.
     pub(crate) fn note_leader(&mut self, term: Term, id: NodeId) {
         let may_have_voted = |voter| {
-            let told = self.node(voter).promised;
-            voter == id || told.term > term || (told.term, told.vote) == (term, Some(id))
+            let is_reported = self.node(voter).promised;
+            voter == id
+                || is_reported.term > term
+                || (is_reported.term, is_reported.vote) == (term, Some(id))
         };
         if !is_quorum(
             &configuration_in(self.node(id).log().filter(|block| block.term < term)),
             may_have_voted,
         ) {
-            self.breach.get_or_insert(Breach::NoQuorum(term));
+            self.violation.get_or_insert(Violation::NoQuorum(term));
         }
         let leaders = &mut self.history.leaders;
         match leaders.binary_search_by_key(&term, |(term, _)| *term) {
             Ok(place) if leaders[place].1 != id => {
-                self.breach.get_or_insert(Breach::TwoLeaders(term));
+                self.violation.get_or_insert(Violation::TwoLeaders(term));
             }
             Ok(_) => {}
             Err(place) => leaders.insert(place, (term, id)),
@@ -186,11 +188,15 @@ impl Cluster {
         let node = self.node(id).clone();
         let known = self.history.committed.len();
         for i in known..node.raft.commit().0 as usize {
-            let block = node.log().nth(i).expect("what is committed is here");
+            let block = node
+                .log()
+                .nth(i)
+                .expect("the committed block is in the log");
             self.history.committed.push((block, node.raft.term()));
             if !self.is_on_quorum(i) {
                 let index = Index(i as u64 + 1);
-                self.breach.get_or_insert(Breach::CommitNotDurable(index));
+                self.violation
+                    .get_or_insert(Violation::CommitNotDurable(index));
             }
         }
     }
@@ -239,8 +245,8 @@ impl Cluster {
             .windows(2)
             .all(|pair| pair[0].raft.term() != pair[1].raft.term())
             && !matches!(
-                self.breach,
-                Some(Breach::TwoLeaders(_) | Breach::NoQuorum(_))
+                self.violation,
+                Some(Violation::TwoLeaders(_) | Violation::NoQuorum(_))
             )
     }
 
@@ -284,7 +290,7 @@ impl Cluster {
     pub(crate) fn has_durable_history(&self) -> bool {
         let last = self.history.committed.len().checked_sub(1);
         last.is_none_or(|last| self.is_on_quorum(last))
-            && !matches!(self.breach, Some(Breach::CommitNotDurable(_)))
+            && !matches!(self.violation, Some(Violation::CommitNotDurable(_)))
     }
 
     /// Each node's disk holds the last vote that it sent, or a later term.
@@ -300,8 +306,11 @@ impl Cluster {
                 || node.disk.doubt.vote
                 || is_barred
         };
-        let told = matches!(self.breach, Some(Breach::TwoVotes | Breach::VoteNotDurable));
-        self.nodes.iter().all(kept) && !told
+        let is_reported = matches!(
+            self.violation,
+            Some(Violation::TwoVotes | Violation::VoteNotDurable)
+        );
+        self.nodes.iter().all(kept) && !is_reported
     }
 
     // ---- symmetry
@@ -315,10 +324,10 @@ impl Cluster {
                 if a == b {
                     return Ordering::Equal;
                 }
-                self.rest(*a).cmp(&self.rest(*b))
+                self.order_key(*a).cmp(&self.order_key(*b))
             })
         })
-        .expect("there are orders")
+        .expect("there is a permutation")
     }
 
     fn digests(&self, order: usize) -> [u64; NODE_COUNT] {
@@ -329,7 +338,7 @@ impl Cluster {
         digests
     }
 
-    fn rest(&self, order: usize) -> Rest {
+    fn order_key(&self, order: usize) -> OrderKey {
         let name = |id| name(&ORDERS[order], id);
         let wires = self.wires.iter();
         let mut keys: Vec<_> = wires
@@ -337,7 +346,7 @@ impl Cluster {
             .collect();
         keys.sort_unstable();
         let leaders = self.history.leaders.iter();
-        Rest {
+        OrderKey {
             wires: keys,
             leaders: leaders.map(|(term, id)| (*term, name(*id))).collect(),
         }
@@ -368,7 +377,7 @@ impl Cluster {
             wires,
             history,
             left: self.left,
-            breach: self.breach.clone(),
+            violation: self.violation.clone(),
         }
     }
 }
@@ -384,7 +393,7 @@ impl Hash for Cluster {
         self.wires.len().hash(state);
         self.history.hash(state);
         self.left.hash(state);
-        self.breach.hash(state);
+        self.violation.hash(state);
     }
 }
 
@@ -395,7 +404,7 @@ impl PartialEq for Cluster {
             && self.wires == other.wires
             && self.history == other.history
             && self.left == other.left
-            && self.breach == other.breach
+            && self.violation == other.violation
     }
 }
 
@@ -408,8 +417,8 @@ impl fmt::Debug for Cluster {
             writeln!(f, "    {wire:?}")?;
         }
         writeln!(f, "  {:?}", self.history)?;
-        match &self.breach {
-            Some(breach) => writeln!(f, "  BROKEN: {breach}"),
+        match &self.violation {
+            Some(violation) => writeln!(f, "  BROKEN: {violation}"),
             None => Ok(()),
         }
     }

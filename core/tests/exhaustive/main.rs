@@ -13,7 +13,6 @@
 //! otherwise it has seen those nearest the start. States that differ only in node ids are merged, so ids can
 //! change between the steps of a counterexample. `RINGWOOD_NAMES=kept` turns that off.
 
-mod breach;
 mod cases;
 mod changes;
 mod cluster;
@@ -27,6 +26,7 @@ mod starts;
 mod symmetry;
 mod table;
 mod turn;
+mod violation;
 mod wire;
 
 use std::collections::BTreeSet;
@@ -68,23 +68,23 @@ fn no_state_within_bounds_breaks_a_rule() {
 }
 
 #[test]
-#[ignore = "five minutes: acceptance runs it, not every change"]
+#[ignore = "takes five minutes"]
 fn no_state_further_out_breaks_a_rule() {
     search_all(14_000_000, 20_000_000);
 }
 
 fn search_all(step_count: usize, states_min: usize) {
     let only = env::var("RINGWOOD_CASE").ok();
-    let is_asked = |case: &&Case| {
+    let is_selected = |case: &&Case| {
         only.as_deref()
             .is_none_or(|name| case.name.starts_with(name))
     };
     let mut sum = Sum::default();
     let begun = Instant::now();
-    for case in CASES.iter().filter(is_asked) {
+    for case in CASES.iter().filter(is_selected) {
         search(case, step_count, &mut sum);
     }
-    say(&format!(
+    print_line(&format!(
         "{} distinct states in {:.0} s",
         sum.state_count,
         begun.elapsed().as_secs_f64()
@@ -137,7 +137,7 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
             let length = steps.len() - 1;
             for (state, action) in steps {
                 let action = action.map_or("the end".into(), |action| format!("{action:?}"));
-                say(&format!("{state:?}{action}"));
+                print_line(&format!("{state:?}{action}"));
             }
             panic!(
                 "{}: broken after {length} steps: {}",
@@ -147,10 +147,10 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
         sum.reached.insert(property.name);
     }
     let is_whole = taken_count < step_count;
-    say(&format!(
+    print_line(&format!(
         "{}: {state_count} states{}, depth {}, {taken_count} steps, {} states of a node, {:.0} s",
         case.name,
-        if is_whole { ", all there are" } else { "" },
+        if is_whole { ", exhausted" } else { "" },
         checker.max_depth() - 1,
         checker.model().table.node_count(),
         begun.elapsed().as_secs_f64(),
@@ -166,6 +166,6 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
 }
 
 /// Prints directly to stderr, because the test harness hides the output of passing tests.
-fn say(line: &str) {
+fn print_line(line: &str) {
     writeln!(stderr(), "{line}").expect("standard error");
 }

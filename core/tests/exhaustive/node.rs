@@ -10,11 +10,11 @@ use ringwood_core::log::HardState;
 use ringwood_core::raft::essence::NOW;
 use ringwood_core::raft::{Bounds, Config, Configuration, Outbox, Raft, StoredReplica};
 
-use super::breach::Breach;
 use super::disk::{Disk, Item, Loss};
 use super::mark::Mark;
 use super::payload;
 use super::turn::{Host, Turn};
+use super::violation::Violation;
 use super::wire::{Block, Body, NODE_COUNT};
 
 /// An event at one node.
@@ -84,7 +84,7 @@ pub(crate) struct Did {
     /// The term in which the node became leader, if it did.
     pub(crate) leads: Option<Term>,
     pub(crate) marks: Vec<Mark>,
-    pub(crate) breach: Option<Breach>,
+    pub(crate) violation: Option<Violation>,
 }
 
 impl Node {
@@ -118,12 +118,12 @@ impl Node {
         if let Err(panic) = played {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).into()));
-            let breach = Breach::Invariant(text.unwrap_or_default().into());
+            let violation = Violation::Invariant(text.unwrap_or_default().into());
             turn.node = self.clone();
-            turn.did.breach.get_or_insert(breach);
+            turn.did.violation.get_or_insert(violation);
         }
         let Turn { node, did, .. } = turn;
-        let quiet = node == *self && did.sent.is_empty() && did.breach.is_none();
+        let quiet = node == *self && did.sent.is_empty() && did.violation.is_none();
         (!quiet).then_some((node, did))
     }
 
@@ -155,7 +155,7 @@ impl Node {
         (1..tail.last_index().0 as usize + 1).map(|index| {
             Block::of(
                 tail.entry(Index(index as u64))
-                    .expect("nothing was released"),
+                    .expect("no block was compacted"),
             )
         })
     }

@@ -7,12 +7,12 @@ use stateright::{Model, Property};
 
 use ringwood_core::id::{NodeId, Term};
 
-use super::breach::Breach;
 use super::cluster::{Budget, Cluster, Shared};
 use super::disk::Loss;
 use super::node::Input;
 use super::table::Table;
 use super::turn::Host;
+use super::violation::Violation;
 use super::wire::{Body, NODE_COUNT, Wire, digest};
 
 /// The limits of a search's state space.
@@ -132,7 +132,7 @@ impl Search {
         for wire in &step.sent {
             next.send(wire.clone());
         }
-        next.breach = next.breach.take().or_else(|| step.breach.clone());
+        next.violation = next.violation.take().or_else(|| step.violation.clone());
         if let Some(term) = step.leads {
             next.note_leader(term, id);
         }
@@ -223,7 +223,7 @@ impl Model for Search {
     }
 
     fn actions(&self, state: &Cluster, actions: &mut Vec<Action>) {
-        if state.breach.is_some() {
+        if state.violation.is_some() {
             return; // Do not explore beyond a violation.
         }
         // Leave room for the next step to send one message to every other node.
@@ -272,7 +272,7 @@ impl Model for Search {
             runs_max,
             ..
         } = self.bounds;
-        state.breach.is_some()
+        state.violation.is_some()
             || state.wires.len() <= wires_max
                 && state.nodes.iter().all(|node| {
                     node.raft.term() <= Term(term_max)
@@ -302,18 +302,19 @@ impl Model for Search {
             }),
             Property::always(
                 "blocks are durable before they are acknowledged",
-                |_, state: &Cluster| state.breach != Some(Breach::AckNotDurable),
+                |_, state: &Cluster| state.violation != Some(Violation::AckNotDurable),
             ),
             Property::always(
                 "a read sees all that was committed before it",
-                |_, state: &Cluster| !matches!(state.breach, Some(Breach::StaleRead(_))),
+                |_, state: &Cluster| !matches!(state.violation, Some(Violation::StaleRead(_))),
             ),
             Property::always("no assertion fails", |_, state: &Cluster| {
-                !matches!(state.breach, Some(Breach::Invariant(_)))
+                !matches!(state.violation, Some(Violation::Invariant(_)))
             }),
-            Property::always("nobody sees what Raft rules out", |_, state: &Cluster| {
-                !matches!(state.breach, Some(Breach::Fault(_)))
-            }),
+            Property::always(
+                "no replica sees a protocol violation",
+                |_, state: &Cluster| !matches!(state.violation, Some(Violation::Fault(_))),
+            ),
             Property::sometimes("a leader is elected", |_, state: &Cluster| {
                 state.nodes.iter().any(|node| node.raft.is_leader())
             }),

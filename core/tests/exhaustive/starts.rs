@@ -92,7 +92,10 @@ impl Start {
                 script.hear(&[2, 3], |_| false);
             }
         }
-        assert!(script.state.breach.is_none(), "a sound start");
+        assert!(
+            script.state.violation.is_none(),
+            "the start state violates a property"
+        );
         script.state.left = left;
         script.state
     }

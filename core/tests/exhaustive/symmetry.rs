@@ -57,7 +57,7 @@ fn merging_names_loses_no_state() {
 }
 
 #[test]
-fn all_names_of_a_state_lead_to_the_same_one() {
+fn all_node_permutations_of_a_state_have_one_canonical_form() {
     let search = Search::new(BOUNDS);
     let mut state: Cluster = Start::Parted.state(&search, BOUNDS.budget);
     for _ in 0..200 {

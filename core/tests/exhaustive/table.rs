@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex};
 use ringwood_core::bugs::{self, Bug};
 use ringwood_core::id::{NodeId, Term};
 
-use super::breach::Breach;
 use super::cluster::{ORDERS, Shared, name};
 use super::mark::{MARK_COUNT, Mark};
 use super::node::{Input, Node};
 use super::turn::Host;
+use super::violation::Violation;
 use super::wire::Wire;
 
 /// The number of separately locked parts, to reduce contention.
@@ -26,7 +26,7 @@ pub(crate) struct Step {
     pub(crate) node: Shared,
     pub(crate) sent: Vec<Wire>,
     pub(crate) leads: Option<Term>,
-    pub(crate) breach: Option<Breach>,
+    pub(crate) violation: Option<Violation>,
 }
 
 #[derive(Default)]
@@ -38,9 +38,9 @@ struct Part {
 
 /// The bug that `RINGWOOD_BUG` names, if it is set.
 #[cfg(feature = "bugs")]
-fn bug_asked_for() -> Option<Bug> {
+fn requested_bug() -> Option<Bug> {
     let name = std::env::var("RINGWOOD_BUG").ok()?;
-    Some(Bug::named(&name).expect("a switch of that name"))
+    Some(Bug::named(&name).expect("a bug of that name"))
 }
 
 /// The cache, shared by the checker's threads.
@@ -58,7 +58,7 @@ impl Table {
         Self {
             host,
             #[cfg(feature = "bugs")]
-            bug: bug_asked_for(),
+            bug: requested_bug(),
             parts: (0..PART_COUNT).map(|_| Mutex::default()).collect(),
             marks: Default::default(),
         }
@@ -75,7 +75,7 @@ impl Table {
         let known = self
             .part(key.0 ^ key.1)
             .lock()
-            .expect("sound")
+            .expect("valid")
             .steps
             .get(&key)
             .cloned();
@@ -93,10 +93,10 @@ impl Table {
                 node: self.share(next),
                 sent: did.sent.into_iter().map(wire).collect(),
                 leads: did.leads,
-                breach: did.breach,
+                violation: did.violation,
             })
         });
-        let mut part = self.part(key.0 ^ key.1).lock().expect("sound");
+        let mut part = self.part(key.0 ^ key.1).lock().expect("valid");
         part.steps.insert(key, step.clone());
         step
     }
@@ -106,19 +106,22 @@ impl Table {
         let known = self
             .part(digest)
             .lock()
-            .expect("sound")
+            .expect("valid")
             .nodes
             .get(&digest)
             .cloned();
         let renamed = known
             .unwrap_or_else(|| self.share(node.renamed(|id: NodeId| name(&ORDERS[order], id))));
-        assert!(renamed.digest() == digest, "a name is all that changed");
+        assert!(
+            renamed.digest() == digest,
+            "renaming the nodes changed more than their ids"
+        );
         renamed
     }
 
     fn share(&self, node: Node) -> Shared {
         let shared = Shared::new(node);
-        let mut part = self.part(shared.digest()).lock().expect("sound");
+        let mut part = self.part(shared.digest()).lock().expect("valid");
         part.nodes.entry(shared.digest()).or_insert(shared).clone()
     }
 
@@ -128,7 +131,7 @@ impl Table {
 
     /// The number of distinct node states, without symmetry reduction.
     pub(crate) fn node_count(&self) -> usize {
-        let parts = self.parts.iter().map(|part| part.lock().expect("sound"));
+        let parts = self.parts.iter().map(|part| part.lock().expect("valid"));
         parts.map(|part| part.nodes.len()).sum()
     }
 

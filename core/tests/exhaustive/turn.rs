@@ -12,11 +12,11 @@ use ringwood_core::raft::{
     After, AppendRequest, BlockId, Configuration, Faults, Message, Outbox, Output, Raft,
 };
 
-use super::breach::Breach;
 use super::disk::{Item, Loss};
 use super::mark::Mark;
 use super::node::{Did, Input, Node, raft};
 use super::payload;
+use super::violation::Violation;
 use super::wire::{Block, Body};
 
 /// Options for the simulated host.
@@ -59,7 +59,7 @@ impl Turn {
                 let is_alone = self.node.raft.voters() == [self.node.me];
                 assert!(
                     is_alone || !self.node.raft.is_leader(),
-                    "silence ends a leadership"
+                    "a leader without a quorum steps down"
                 );
             }
             Input::Resend => self.call(|raft, out| raft.tick(essence::RESEND_DUE, out)),
@@ -105,7 +105,7 @@ impl Turn {
         }
         let faults = *raft.faults();
         if faults != Faults::default() {
-            self.did.breach.get_or_insert(Breach::Fault(faults));
+            self.did.violation.get_or_insert(Violation::Fault(faults));
         }
         self.node.raft.forget_time();
     }
@@ -131,7 +131,10 @@ impl Turn {
             Output::Persist(hard) => self.open.push(Item::Hard(hard)),
             Output::Send { to, message, after } => match after {
                 After::Stored(lsn) => {
-                    assert!(lsn <= self.open_lsn(), "no run is waited for that never is");
+                    assert!(
+                        lsn <= self.open_lsn(),
+                        "a message waits for a write that does not exist"
+                    );
                     self.node.held.push((lsn, to, self.body(message)));
                 }
                 After::Now => self.send(to, self.body(message)),
@@ -160,7 +163,7 @@ impl Turn {
                 };
                 self.send(to, body);
             }
-            Output::CatchUp { .. } => panic!("nothing was released"),
+            Output::CatchUp { .. } => panic!("no block was compacted"),
             Output::BecameLeader { term } => {
                 self.did.leads = Some(term);
                 self.did.marks.push(Mark::Elected);
@@ -177,7 +180,9 @@ impl Turn {
             Output::ReadReady { id: known, index } => {
                 self.did.marks.push(Mark::ReadServed);
                 if index < Index(known) {
-                    self.did.breach.get_or_insert(Breach::StaleRead(index));
+                    self.did
+                        .violation
+                        .get_or_insert(Violation::StaleRead(index));
                 }
             }
             Output::ReadFailed { .. } => self.did.marks.push(Mark::ReadFailed),
@@ -327,7 +332,7 @@ impl Turn {
                             ..
                         }
                 ),
-                "what is stored asks for no more"
+                "a completed write causes no further write"
             );
             self.perform(output);
         }
@@ -387,14 +392,14 @@ impl Turn {
     }
 
     fn send(&mut self, to: NodeId, body: Body) {
-        if let Some(breach) = self.broken_by(to, &body) {
-            self.did.breach.get_or_insert(breach);
+        if let Some(violation) = self.broken_by(to, &body) {
+            self.did.violation.get_or_insert(violation);
         }
         self.did.sent.push((to, body));
     }
 
     /// Checks that the term, vote or blocks that a message vouches for are durable when it is sent.
-    fn broken_by(&mut self, to: NodeId, body: &Body) -> Option<Breach> {
+    fn broken_by(&mut self, to: NodeId, body: &Body) -> Option<Violation> {
         let Node {
             me,
             raft,
@@ -424,9 +429,9 @@ impl Turn {
                 *promised = vote;
             }
             let broken = if first {
-                Breach::VoteNotDurable
+                Violation::VoteNotDurable
             } else {
-                Breach::TwoVotes
+                Violation::TwoVotes
             };
             (!kept || !first).then_some(broken)
         };
@@ -470,19 +475,19 @@ impl Turn {
                 // While the acknowledgement was held, a later term's leader may have truncated the block.
                 let kept = disk.hard.term >= term
                     && (!matched || term != raft.term() || has_durably(index));
-                (!kept).then_some(Breach::AckNotDurable)
+                (!kept).then_some(Violation::AckNotDurable)
             }
             Body::BeatAck(ack) => {
                 let kept = ack.durable == Index(0)
                     || disk.hard.term >= ack.term && has_durably(ack.durable);
-                (!kept).then_some(Breach::AckNotDurable)
+                (!kept).then_some(Violation::AckNotDurable)
             }
             Body::Append { term, .. } => {
                 let vote = HardState {
                     term,
                     vote: Some(me),
                 };
-                (disk.hard != vote).then_some(Breach::VoteNotDurable)
+                (disk.hard != vote).then_some(Violation::VoteNotDurable)
             }
             Body::Message(_) | Body::Report(..) | Body::Beat(_) => None,
         }

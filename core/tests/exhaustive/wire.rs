@@ -119,7 +119,7 @@ impl fmt::Debug for Wire {
                 last_term,
             }) => {
                 let kind = if *pre { "pre-vote" } else { "vote" };
-                let why = if *transfer { " (handed over)" } else { "" };
+                let why = if *transfer { " (transfer)" } else { "" };
                 write!(f, "{kind} in {term}{why}? last {last_index}@{last_term}")
             }
             Body::Message(Message::VoteReply {
@@ -151,9 +151,9 @@ impl fmt::Debug for Wire {
             Body::Message(Message::TimeoutNow { term }) => write!(f, "take over from {term}"),
             Body::Message(Message::StateReport(report)) | Body::Report(report, _) => {
                 let kind = if report.is_reply {
-                    "tells"
+                    "reports"
                 } else {
-                    "asks, being"
+                    "requests a report, and is"
                 };
                 let (term, index, last) = (report.term, report.last_index, report.last_term);
                 let (doubt, commit) = (report.doubt, report.commit);
@@ -171,8 +171,8 @@ impl fmt::Debug for Wire {
                 f,
                 "blocks in {term} after {index}@{prev_term}: {blocks:?}, commit {commit}"
             ),
-            Body::Beat(beat) => write!(f, "beat in {}, commit {}", beat.term, beat.commit),
-            Body::BeatAck(ack) => write!(f, "beat answered in {}: has {}", ack.term, ack.durable),
+            Body::Beat(beat) => write!(f, "heartbeat in {}, commit {}", beat.term, beat.commit),
+            Body::BeatAck(ack) => write!(f, "heartbeat ack in {}: has {}", ack.term, ack.durable),
         }
     }
 }

@@ -32,8 +32,8 @@ const UNIT: usize = 512;
 
 /// Coverage statistics of a search.
 #[derive(Debug, Default)]
-struct Census {
-    moments: u64,
+struct Coverage {
+    crash_points: u64,
     states: u64,
     runs_max: usize,
     /// Number of crash points at which each kind of write was in flight.
@@ -50,7 +50,7 @@ fn put(image: &mut Image, part: &Part, size: usize) {
 }
 
 /// A scratch disk image, to which parts are applied and then reverted.
-struct Bench<'w> {
+struct Scratch<'w> {
     world: &'w World,
     base: Image,
     image: Image,
@@ -58,7 +58,7 @@ struct Bench<'w> {
     known: BTreeMap<Lsn, Groups>,
 }
 
-impl<'w> Bench<'w> {
+impl<'w> Scratch<'w> {
     fn new(world: &'w World, base: &Image) -> Self {
         Self {
             world,
@@ -68,7 +68,7 @@ impl<'w> Bench<'w> {
         }
     }
 
-    fn take_back(&mut self, parts: &[Part]) {
+    fn revert(&mut self, parts: &[Part]) {
         for part in parts {
             let range = part.position..part.position + part.bytes.len();
             self.image[part.slot][range.clone()].copy_from_slice(&self.base[part.slot][range]);
@@ -106,7 +106,7 @@ impl<'w> Bench<'w> {
 
     /// Reopens the recovered journal, and checks that no subset of its opening flush changes what a
     /// second recovery finds.
-    fn reopen(&mut self, found: Recovered, census: &mut Census) {
+    fn reopen(&mut self, found: Recovered, coverage: &mut Coverage) {
         let (head, groups) = (found.journal.head(), found.groups);
         let mut journal = Journal::open(found.journal);
         let opening = journal.next_store().expect("the opening flush");
@@ -120,11 +120,11 @@ impl<'w> Bench<'w> {
                 }
             }
             let again = recover_image(&self.world.disk.identity, &self.image);
-            let again = again.expect("what was recovered once is recovered again");
+            let again = again.expect("a second recovery succeeds");
             assert!(again.journal.head() >= head);
             assert_same(&groups, &again.groups);
-            self.take_back(&parts);
-            census.states += 1;
+            self.revert(&parts);
+            coverage.states += 1;
         }
         self.base = before;
     }
@@ -142,9 +142,9 @@ fn assert_same(one: &Groups, other: &Groups) {
 }
 
 /// Builds and recovers every crash state of the writes that `world` has in flight.
-fn explore(world: &World, census: &mut Census) {
+fn explore(world: &World, coverage: &mut Coverage) {
     let parts = parts(world.disk.flying());
-    note_what_is_in_flight(world, census);
+    note_what_is_in_flight(world, coverage);
     // Data that survived a crash may be only in the drive's cache until the opening flush is
     // stored.
     let mut bases = vec![&world.disk.visible];
@@ -152,30 +152,30 @@ fn explore(world: &World, census: &mut Census) {
         bases.push(world.disk.stable());
     }
     for base in bases {
-        let mut bench = Bench::new(world, base);
+        let mut scratch = Scratch::new(world, base);
         for state in 0..1_u32 << parts.len() {
             for (number, part) in parts.iter().enumerate() {
                 if state & 1 << number != 0 {
-                    put(&mut bench.image, part, usize::MAX);
+                    put(&mut scratch.image, part, usize::MAX);
                 }
             }
-            let found = bench.recover();
-            census.states += 1;
+            let found = scratch.recover();
+            coverage.states += 1;
             // Also crash during reopening: for every prefix of the parts, and a few other subsets.
             if state.count_ones() == state.trailing_ones() || state % 61 == 0 {
-                bench.reopen(found, census);
+                scratch.reopen(found, coverage);
             }
-            bench.take_back(&parts);
+            scratch.revert(&parts);
         }
         for torn in 0..parts.len() {
-            tear(&mut bench, &parts, torn, census);
+            tear(&mut scratch, &parts, torn, coverage);
         }
     }
 }
 
 /// Tears one part within a sector. Of the other parts, none, all or only the earlier ones are
 /// written.
-fn tear(bench: &mut Bench<'_>, parts: &[Part], torn: usize, census: &mut Census) {
+fn tear(scratch: &mut Scratch<'_>, parts: &[Part], torn: usize, coverage: &mut Coverage) {
     let size = parts[torn].bytes.len();
     // Tear at every 512-byte boundary of the first and the last sector.
     let first = (UNIT..SECTOR.min(size)).step_by(UNIT);
@@ -184,19 +184,19 @@ fn tear(bench: &mut Bench<'_>, parts: &[Part], torn: usize, census: &mut Census)
         for others in [0, u32::MAX, (1 << torn) - 1] {
             for (number, part) in parts.iter().enumerate() {
                 if number != torn && others & 1 << number != 0 {
-                    put(&mut bench.image, part, usize::MAX);
+                    put(&mut scratch.image, part, usize::MAX);
                 }
             }
-            put(&mut bench.image, &parts[torn], cut);
-            bench.recover();
-            census.states += 1;
-            bench.take_back(parts);
+            put(&mut scratch.image, &parts[torn], cut);
+            scratch.recover();
+            coverage.states += 1;
+            scratch.revert(parts);
         }
     }
 }
 
 /// Counts this crash point once for each kind of write in flight.
-fn note_what_is_in_flight(world: &World, census: &mut Census) {
+fn note_what_is_in_flight(world: &World, coverage: &mut Coverage) {
     let mut kinds = Vec::new();
     let mut runs = 0;
     for store in world.disk.flying() {
@@ -212,10 +212,10 @@ fn note_what_is_in_flight(world: &World, census: &mut Census) {
     kinds.sort_unstable();
     kinds.dedup();
     for kind in kinds {
-        *census.in_flight.entry(kind).or_default() += 1;
+        *coverage.in_flight.entry(kind).or_default() += 1;
     }
-    census.moments += 1;
-    census.runs_max = census.runs_max.max(runs);
+    coverage.crash_points += 1;
+    coverage.runs_max = coverage.runs_max.max(runs);
 }
 
 /// Parses the bytes of a sealed run.
@@ -255,27 +255,27 @@ fn kinds_of(world: &World, run: &bytes::Bytes) -> Vec<&'static str> {
         }
     }
     for item in flush.items {
-        match item.item.expect("sound") {
+        match item.item.expect("valid") {
             ItemSeen::Block(_) if flush.header.copies => kinds.push("copy"),
             ItemSeen::Block(header) => {
                 kinds.push("append");
-                if world.overrules(header.group, header.index, lsn) {
+                if world.truncates(header.group, header.index, lsn) {
                     kinds.push("truncate");
                 }
             }
             ItemSeen::HardState { .. } => kinds.push("vote"),
             ItemSeen::Checkpoint(_) => kinds.push("checkpoint"),
-            ItemSeen::Scars(_) => panic!("nothing was ever lost"),
+            ItemSeen::Scars(_) => panic!("an intact journal reports a loss"),
             ItemSeen::Summary { .. } => {}
         }
     }
     kinds
 }
 
-fn search(wanted: u64) -> Census {
-    let mut census = Census::default();
+fn search(wanted: u64) -> Coverage {
+    let mut coverage = Coverage::default();
     let mut seed = 0;
-    while census.states < wanted {
+    while coverage.states < wanted {
         let mut world = World::new(1_000 + seed);
         for turn in 0..500 {
             if world.rng.chance(25) {
@@ -289,22 +289,22 @@ fn search(wanted: u64) -> Census {
             if runs == 0 || runs > RUN_COUNT_MAX || (turn + seed) % 23 != 0 {
                 continue;
             }
-            explore(&world, &mut census);
-            if census.states >= wanted {
+            explore(&world, &mut coverage);
+            if coverage.states >= wanted {
                 break;
             }
         }
         seed += 1;
     }
-    census
+    coverage
 }
 
 #[test]
 fn every_crash_state_recovers_to_a_prefix_of_the_writes() {
     let wanted = number("CRASH_STATES").unwrap_or(6_000);
-    let census = search(wanted);
-    println!("{census:#?}");
-    assert!(census.states >= wanted && census.moments > 0);
+    let coverage = search(wanted);
+    println!("{coverage:#?}");
+    assert!(coverage.states >= wanted && coverage.crash_points > 0);
     let kinds = [
         "flush",
         "append",
@@ -320,10 +320,10 @@ fn every_crash_state_recovers_to_a_prefix_of_the_writes() {
     if wanted >= 100_000 {
         for kind in kinds {
             assert!(
-                census.in_flight.contains_key(kind),
+                coverage.in_flight.contains_key(kind),
                 "{kind} was never in flight"
             );
         }
-        assert_eq!(census.runs_max, RUN_COUNT_MAX);
+        assert_eq!(coverage.runs_max, RUN_COUNT_MAX);
     }
 }

@@ -13,7 +13,7 @@ use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Effect, Shortage};
 
 use crate::crash_segments::GROUPS;
-use crate::crash_segments::judge::{judge, recovered};
+use crate::crash_segments::check::{check, recovered};
 use crate::crash_segments::workload::Workload;
 use crate::environment::number;
 
@@ -28,7 +28,7 @@ const FULL_TURN_COUNT: u64 = 40;
 const AFTER_COUNT: u64 = 60;
 
 /// A segment write that failed for lack of space is retried within this time.
-const PATIENCE: Nanos = Nanos::from_millis(600);
+const RETRY_TIME: Nanos = Nanos::from_millis(600);
 
 /// The fault to inject at a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +48,13 @@ struct Run {
 }
 
 /// The result of injecting one fault.
-struct Ended {
+struct Outcome {
     /// Whether the fault hit a segment write.
     is_segment: bool,
     /// Segment writes that failed for lack of space.
     refused_count: u64,
     /// Whether an append was refused with `DiskFull`.
-    has_said_so: bool,
+    has_reported_full: bool,
 }
 
 impl Run {
@@ -69,18 +69,18 @@ impl Run {
     }
 
     /// Appends records and completes writes, stopping before write number `until`.
-    fn go(&mut self, until: u64) {
+    fn run_until(&mut self, until: u64) {
         while self.count < until {
             let before = self.turn_count;
             while self.workload.node.pending.is_empty() {
                 assert!(
                     self.turn_count < before + 100,
-                    "nothing is written any more"
+                    "the node has stopped writing"
                 );
                 self.turn();
             }
             while !self.workload.node.pending.is_empty() && self.count < until {
-                self.do_first();
+                self.complete_first();
             }
         }
     }
@@ -96,24 +96,24 @@ impl Run {
         self.workload.turn();
     }
 
-    fn do_first(&mut self) {
+    fn complete_first(&mut self) {
         let is_segment = matches!(self.workload.node.pending[0], Effect::SegmentWrite { .. });
         self.refused_count += u64::from(is_segment && self.workload.node.disk.shortage.is_some());
         self.workload.complete(0);
         self.count += 1;
     }
 
-    fn do_all(&mut self) {
+    fn complete_all(&mut self) {
         while !self.workload.node.pending.is_empty() {
-            self.do_first();
+            self.complete_first();
         }
     }
 
     /// Checks that nothing acknowledged is missing and that the segments form one chain.
-    fn judge(&self) {
+    fn check(&self) {
         let disk = &self.workload.node.disk;
         let found = recovered(disk);
-        judge(&self.workload, disk, &found, &found);
+        check(&self.workload, disk, &found, &found);
     }
 
     fn acknowledged(&self) -> u64 {
@@ -121,26 +121,26 @@ impl Run {
     }
 
     /// Whether an append was refused because the disk is full.
-    fn has_said_so(&self) -> bool {
+    fn has_reported_full(&self) -> bool {
         let reason = NotCommittedReason::DiskFull.code();
         self.workload.refusals.contains(&reason)
     }
 
-    fn must_go_on(&mut self) {
+    fn assert_progress(&mut self) {
         let before = self.acknowledged();
-        self.go(self.count + AFTER_COUNT);
+        self.run_until(self.count + AFTER_COUNT);
         assert!(
             self.acknowledged() > before,
-            "nothing is acknowledged any more"
+            "the node has stopped acknowledging"
         );
-        self.do_all();
-        self.judge();
+        self.complete_all();
+        self.check();
     }
 }
 
-fn play(at: u64, fault: Fault) -> Ended {
+fn play(at: u64, fault: Fault) -> Outcome {
     let mut run = Run::new();
-    run.go(at);
+    run.run_until(at);
     while run.workload.node.pending.is_empty() {
         run.turn();
     }
@@ -148,35 +148,35 @@ fn play(at: u64, fault: Fault) -> Ended {
     match fault {
         Fault::Error => {
             run.workload.crash();
-            run.judge();
+            run.check();
         }
         Fault::Full { turn_count } => {
             run.workload.node.disk.shortage = Some(Shortage::Space);
             for _ in 0..turn_count {
                 run.turn();
-                run.do_all();
-                if run.has_said_so() {
+                run.complete_all();
+                if run.has_reported_full() {
                     break;
                 }
             }
-            run.judge();
+            run.check();
             run.workload.node.disk.shortage = None;
             for _ in 0..8 {
-                run.workload.node.now = run.workload.node.now.after(PATIENCE);
+                run.workload.node.now = run.workload.node.now.after(RETRY_TIME);
                 run.workload.turn();
-                run.do_all();
+                run.complete_all();
             }
         }
     }
-    run.must_go_on();
-    Ended {
+    run.assert_progress();
+    Outcome {
         is_segment,
         refused_count: run.refused_count,
-        has_said_so: run.has_said_so(),
+        has_reported_full: run.has_reported_full(),
     }
 }
 
-fn ks() -> impl Iterator<Item = u64> {
+fn fault_points() -> impl Iterator<Item = u64> {
     let step = WRITE_COUNT / number("DISK_ERRORS").unwrap_or(SAMPLE_COUNT);
     // An odd step hits all kinds of writes.
     (0..WRITE_COUNT).step_by((step | 1) as usize)
@@ -184,34 +184,37 @@ fn ks() -> impl Iterator<Item = u64> {
 
 #[test]
 fn an_io_error_at_any_write_loses_nothing_acknowledged() {
-    let ended: Vec<_> = ks().map(|at| play(at, Fault::Error)).collect();
-    let segment_count = ended.iter().filter(|ended| ended.is_segment).count();
+    let outcome: Vec<_> = fault_points().map(|at| play(at, Fault::Error)).collect();
+    let segment_count = outcome.iter().filter(|outcome| outcome.is_segment).count();
     println!(
-        "{} writes failed, {segment_count} of them segments'",
-        ended.len()
+        "{} writes failed, of which {segment_count} were segment writes",
+        outcome.len()
     );
-    assert!(segment_count > 0, "segments' writes failed, too");
+    assert!(segment_count > 0, "no segment write failed");
 }
 
 #[test]
 fn appends_resume_after_a_full_disk_at_any_write() {
     let turn_count = FULL_TURN_COUNT;
-    let ended: Vec<_> = ks()
+    let outcome: Vec<_> = fault_points()
         .map(|at| play(at, Fault::Full { turn_count }))
         .collect();
-    let refused_count: u64 = ended.iter().map(|ended| ended.refused_count).sum();
-    println!("{} times full, {refused_count} writes refused", ended.len());
+    let refused_count: u64 = outcome.iter().map(|outcome| outcome.refused_count).sum();
+    println!(
+        "{} times full, {refused_count} writes refused",
+        outcome.len()
+    );
     assert!(
-        ended.iter().all(|ended| ended.refused_count > 0),
-        "each was met"
+        outcome.iter().all(|outcome| outcome.refused_count > 0),
+        "a run never hit the full disk"
     );
 }
 
 #[test]
 fn a_disk_that_is_full_for_long_refuses_appends() {
-    let ended = play(WRITE_COUNT / 10, Fault::Full { turn_count: 4_000 });
+    let outcome = play(WRITE_COUNT / 10, Fault::Full { turn_count: 4_000 });
     assert!(
-        ended.has_said_so,
-        "there is no room at all, and nobody is told"
+        outcome.has_reported_full,
+        "no append was refused with `DiskFull`"
     );
 }

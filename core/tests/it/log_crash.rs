@@ -48,7 +48,7 @@ impl Model {
             Put::Hard(hard) => self.hard = *hard,
             Put::Block(place) => {
                 let bytes = &places[place];
-                let index = Block::check(bytes).expect("put as a block").header().index;
+                let index = Block::check(bytes).expect("a valid block").header().index;
                 self.blocks.split_off(&index);
                 self.blocks.insert(index, bytes.clone());
             }
@@ -72,7 +72,7 @@ impl Model {
             .map(|checkpoint| checkpoint.producers.clone());
         let mut producers = Producers::new(table.unwrap_or_default(), self.base().index);
         for bytes in self.blocks.values() {
-            producers.note_block(&Block::check(bytes).expect("put as a block"));
+            producers.note_block(&Block::check(bytes).expect("a valid block"));
         }
         producers
     }
@@ -89,7 +89,7 @@ pub(crate) struct World {
     /// Each group's in-memory state, as a shard would hold it.
     live: BTreeMap<GroupId, Group>,
     /// Relocated blocks. The tail switches to each copy once its run is durable.
-    carried: Vec<(GroupId, Index, u32, Place)>,
+    relocated: Vec<(GroupId, Index, u32, Place)>,
     /// Blocks built in place during this turn. Their bytes are readable once the run is sealed.
     built: Vec<Place>,
     refused: u64,
@@ -118,7 +118,7 @@ fn payload(rng: &mut Rng, size: u64) -> (u32, Vec<u8>) {
 impl World {
     pub(crate) fn new(seed: u64) -> Self {
         let disk = Disk::new(RING);
-        let recovered = disk.recover().expect("zeros are a fresh node's journal");
+        let recovered = disk.recover().expect("an empty journal is valid");
         assert!(recovered.groups.is_empty() && recovered.findings.is_empty());
         Self {
             rng: Rng::new(seed),
@@ -129,7 +129,7 @@ impl World {
             live: (0..GROUPS)
                 .map(|id| (GroupId(id as u32), Group::new()))
                 .collect(),
-            carried: Vec::new(),
+            relocated: Vec::new(),
             built: Vec::new(),
             refused: 0,
         }
@@ -195,7 +195,7 @@ impl World {
             } else {
                 self.journal
                     .push_append(&header, bytes.chunks(900))
-                    .expect("a good append");
+                    .expect("a valid append");
                 let live = self.live.get_mut(&group).expect("a group");
                 live.producers
                     .note(start.index, start.term, &header, next_offset);
@@ -224,7 +224,7 @@ impl World {
             let cut = live.checkpoint.0 + 1 + self.rng.below(last.0 - live.checkpoint.0);
             live.tail.truncate_from(Index(cut));
             live.producers.truncate_from(Index(cut));
-            self.carried
+            self.relocated
                 .retain(|(id, index, _, _)| *id != group || index.0 < cut);
         }
         let start = self.start(group, BlockKind::Records);
@@ -236,7 +236,7 @@ impl World {
         let mut builder = BlockBuilder::begin(&mut buffer, start);
         builder
             .push(&mut buffer, &header, bytes.chunks(64))
-            .expect("a good append");
+            .expect("a valid append");
         builder.finish(&mut buffer).expect("a block");
         let block = Block::check(&buffer).expect("a whole block");
         let Some(entry) = self.journal.copy_block(&block) else {
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// Relocates the blocks that keep the oldest needed file from being reclaimed.
-    fn carry(&mut self) {
+    fn relocate(&mut self) {
         let pinned = self.live.iter().flat_map(|(id, live)| {
             let durable = self.journal.checkpoint_durable(*id);
             let needed = live
@@ -326,24 +326,24 @@ impl World {
             let under_way = |(other, at, sum, _): &&(GroupId, Index, u32, Place)| {
                 (*other, *at, *sum) == (id, index, entry.sum)
             };
-            if self.carried.iter().any(|carried| under_way(&carried)) {
+            if self.relocated.iter().any(|relocated| under_way(&relocated)) {
                 continue;
             }
             let bytes = self.places[&entry.place].clone();
-            let block = Block::check(&bytes).expect("kept as put");
+            let block = Block::check(&bytes).expect("a valid block");
             let Some(place) = self.journal.carry_block(&block) else {
                 return;
             };
-            self.carried.push((id, index, entry.sum, place));
+            self.relocated.push((id, index, entry.sum, place));
             self.places.insert(place, bytes);
         }
     }
 
     fn release(&mut self) {
         let durable = self.journal.durable();
-        for (id, index, sum, place) in std::mem::take(&mut self.carried) {
+        for (id, index, sum, place) in std::mem::take(&mut self.relocated) {
             if place.lsn >= durable {
-                self.carried.push((id, index, sum, place));
+                self.relocated.push((id, index, sum, place));
                 continue;
             }
             let live = self.live.get_mut(&id).expect("a group");
@@ -389,7 +389,7 @@ impl World {
                 for group in 0..GROUPS as u32 - 1 {
                     self.checkpoint(GroupId(group));
                 }
-                self.carry();
+                self.relocate();
             }
         }
         self.journal.seal();
@@ -408,8 +408,8 @@ impl World {
     /// Copies the blocks built in place from their sealed runs into `places`.
     fn see_sealed(&mut self) {
         for place in self.built.drain(..) {
-            let run = self.journal.run(place.lsn).expect("sealed just now");
-            let block = Block::check(&run[place.offset as usize..]).expect("sealed as built");
+            let run = self.journal.run(place.lsn).expect("the run is sealed");
+            let block = Block::check(&run[place.offset as usize..]).expect("a valid block");
             self.places.insert(place, block.bytes().to_vec());
         }
     }
@@ -437,7 +437,7 @@ impl World {
         self.check(&recovered, &self.disk.visible);
         self.puts.retain(|(lsn, _, _)| *lsn < head);
         self.places.retain(|place, _| place.lsn < head);
-        self.carried.clear();
+        self.relocated.clear();
         self.live = (0..GROUPS)
             .map(|id| (GroupId(id as u32), Group::new()))
             .collect();
@@ -458,7 +458,7 @@ impl World {
     }
 
     /// Whether block `index` in the run at `lsn` replaced an earlier block, truncating the log.
-    pub(crate) fn overrules(&self, group: GroupId, index: Index, lsn: Lsn) -> bool {
+    pub(crate) fn truncates(&self, group: GroupId, index: Index, lsn: Lsn) -> bool {
         let stood = |(at, id, put): &(Lsn, GroupId, Put)| {
             let Put::Block(place) = put else { return false };
             *at < lsn
@@ -476,7 +476,10 @@ impl World {
         for (id, model) in models {
             let Some(group) = recovered.groups.get(&id) else {
                 let doubt = recovered.doubt;
-                assert!(doubt.log && doubt.vote, "{id} is gone unnoticed");
+                assert!(
+                    doubt.log && doubt.vote,
+                    "the loss of group {id} was not detected"
+                );
                 continue;
             };
             assert!(group.hard == model.hard || group.doubt.vote, "{id}");
@@ -486,7 +489,7 @@ impl World {
                 && group.tail.entries().all(|(index, entry)| {
                     let expected = model.blocks.get(&index);
                     expected.is_none_or(|bytes| {
-                        Block::check(bytes).expect("put as a block").header().sum == entry.sum
+                        Block::check(bytes).expect("a valid block").header().sum == entry.sum
                     })
                 });
             assert!(is_whole || group.doubt.lacks_blocks(), "{id}");
@@ -549,10 +552,7 @@ fn durable_writes_survive_and_torn_writes_are_discarded() {
         rounds += RING.file_of(world.journal.durable()) / u64::from(RING.file_count);
         refused += world.refused;
     }
-    assert!(
-        rounds >= 40 * 2,
-        "the ring was to be written over again and again: {rounds}"
-    );
+    assert!(rounds >= 40 * 2, "the ring wrapped only {rounds} times");
     println!("{rounds} rounds, {refused} blocks refused");
 }
 
@@ -566,14 +566,14 @@ fn a_crash_in_the_opening_flush_changes_nothing() {
         world.disk.submit(store);
         world.disk.complete(0);
         world.crash();
-        let found = world.disk.recover().expect("whole");
+        let found = world.disk.recover().expect("the journal recovers");
         for _ in 0..10 {
             // Only the opening flush is submitted, and the crash may tear it.
             let store = world.journal.next_store().expect("the opening flush");
             assert!(store.opens_life && world.journal.next_store().is_none());
             world.disk.submit(store);
             world.crash();
-            let again = world.disk.recover().expect("whole");
+            let again = world.disk.recover().expect("the journal recovers");
             assert!(again.journal.life() >= found.journal.life());
             for (id, group) in &found.groups {
                 let again = &again.groups[id];
@@ -586,7 +586,7 @@ fn a_crash_in_the_opening_flush_changes_nothing() {
 
 #[test]
 fn corruption_is_reported_or_repaired_and_never_accepted() {
-    let (mut lost, mut unharmed, mut shortened) = (0, 0, 0);
+    let (mut lost, mut harmless, mut shortened) = (0, 0, 0);
     for seed in 0..12 {
         let mut world = run(seed, 250, 40);
         while world.disk.in_flight() > 0 {
@@ -596,7 +596,7 @@ fn corruption_is_reported_or_repaired_and_never_accepted() {
                 world.disk.submit(store);
             }
         }
-        let sound = world.disk.recover().expect("whole");
+        let intact = world.disk.recover().expect("the journal recovers");
         for _ in 0..60 {
             let mut image = world.disk.visible.clone();
             let slot = world.rng.below(u64::from(RING.file_count)) as usize;
@@ -607,11 +607,11 @@ fn corruption_is_reported_or_repaired_and_never_accepted() {
                 _ => image[slot][at / 4096 * 4096..][..4096].fill(0xFF),
             }
             let recovered = recover_image(&world.disk.identity, &image);
-            let recovered = recovered.expect("the rest is there");
+            let recovered = recovered.expect("the journal recovers");
             let head = recovered.journal.head();
             assert!(
-                head >= sound.journal.promised(),
-                "nothing promised is dropped"
+                head >= intact.journal.promised(),
+                "a durable write was dropped"
             );
             let named = recovered.findings.iter().find_map(|finding| match finding {
                 Finding::Salvaged { lsn } | Finding::Gap { from: lsn, .. } => Some(*lsn),
@@ -619,19 +619,19 @@ fn corruption_is_reported_or_repaired_and_never_accepted() {
             });
             if let Some(lsn) = named {
                 let (named, _) = RING.locate(lsn);
-                assert_eq!(named as usize, slot, "the damaged file is named");
-                world.check_lost(&recovered, head.max(sound.journal.head()));
+                assert_eq!(named as usize, slot, "the wrong file is reported");
+                world.check_lost(&recovered, head.max(intact.journal.head()));
                 lost += 1;
             } else {
                 world.check(&recovered, &image);
-                if head < sound.journal.head() {
+                if head < intact.journal.head() {
                     shortened += 1;
                 } else {
-                    unharmed += 1;
+                    harmless += 1;
                 }
             }
         }
     }
-    println!("{lost} lost something, {unharmed} unharmed, {shortened} shortened");
-    assert!(lost > 0 && unharmed > 0);
+    println!("{lost} lost something, {harmless} unharmed, {shortened} shortened");
+    assert!(lost > 0 && harmless > 0);
 }

@@ -21,8 +21,11 @@ const HOLES: Doubt = Doubt {
 fn put_run(node: &mut Node, count: usize) {
     for _ in 0..count {
         let bytes = node.block(700);
-        let block = Block::check(&bytes).expect("as built");
-        let entry = node.journal.copy_block(&block).expect("room");
+        let block = Block::check(&bytes).expect("a valid block");
+        let entry = node
+            .journal
+            .copy_block(&block)
+            .expect("the journal has room");
         node.tail.push(entry);
     }
     node.journal.seal();
@@ -47,7 +50,7 @@ pub(crate) fn put_vote(node: &mut Node) -> HardState {
         term: Term(2),
         vote: Some(NodeId(1)),
     };
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
     node.journal.seal();
     node.settle();
@@ -56,11 +59,11 @@ pub(crate) fn put_vote(node: &mut Node) -> HardState {
 
 pub(crate) fn at(entry: &Entry) -> usize {
     let (slot, position) = RING.locate(entry.place.lsn);
-    assert_eq!(slot, 0, "small journals");
+    assert_eq!(slot, 0, "the journal should fit in one file");
     position as usize + entry.place.offset as usize
 }
 
-pub(crate) fn hole(entries: &[Entry], first: u64, last: u64) -> Hole {
+pub(crate) fn gap(entries: &[Entry], first: u64, last: u64) -> Hole {
     Hole {
         first: Index(first),
         last: Index(last),
@@ -79,15 +82,12 @@ fn a_corrupt_payload_leaves_a_gap_of_exactly_one_block() {
     for lost in 2..=4_usize {
         let mut image = node.disk.visible.clone();
         image[0][at(&entries[lost - 1]) + 300] ^= 1;
-        let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
+        let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        assert_eq!(
-            holes(&recovered),
-            [hole(&entries, lost as u64, lost as u64)]
-        );
+        assert_eq!(holes(&recovered), [gap(&entries, lost as u64, lost as u64)]);
         assert_eq!(group.doubt, HOLES);
         assert_eq!(group.tail.last_index(), Index(lost as u64 - 1));
-        let pieces = group.pieces.as_ref().expect("a hole");
+        let pieces = group.pieces.as_ref().expect("a gap");
         for (position, entry) in entries.iter().enumerate() {
             let found = pieces.entry(Index(position as u64 + 1));
             assert_eq!(found, (position + 1 != lost).then_some(entry));
@@ -103,8 +103,8 @@ fn chained_blocks_after_a_corrupt_header_are_recovered() {
     // Corrupt the header of block 3. Its size is now unknown, but blocks 4 and 5 are still found.
     let mut image = node.disk.visible.clone();
     image[0][at(&entries[2])..][..8].fill(0xEE);
-    let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
-    assert_eq!(holes(&recovered), [hole(&entries, 3, 3)]);
+    let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
+    assert_eq!(holes(&recovered), [gap(&entries, 3, 3)]);
     assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
 }
 
@@ -114,15 +114,15 @@ fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
     let lsn = entries[1].place.lsn;
     let mut image = node.disk.visible.clone();
     image[0][lsn.0 as usize..][..512].fill(0);
-    let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
-    assert_eq!(holes(&recovered), [hole(&entries, 2, 4)]);
+    let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
+    assert_eq!(holes(&recovered), [gap(&entries, 2, 4)]);
     let to = entries[4].place.lsn;
     assert_eq!(recovered.findings, [Finding::Gap { from: lsn, to }]);
     // The next flush's summary shows that the lost one held no vote.
     assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
     assert_eq!(
         recovered.journal.head(),
-        node.disk.recover().expect("sound").journal.head()
+        node.disk.recover().expect("valid").journal.head()
     );
 }
 
@@ -132,13 +132,13 @@ fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
 fn a_lost_flush_affects_only_its_own_contents() {
     let other = GroupId(2);
     let mut node = Node::new();
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(other, HardState::default());
-    node.put(700).expect("room");
+    node.put(700).expect("the journal has room");
     put_run(&mut node, 2);
     let hard = put_vote(&mut node);
     // One more flush records that the previous one was durable.
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(other, HardState::default());
     node.journal.seal();
     node.settle();
@@ -146,10 +146,10 @@ fn a_lost_flush_affects_only_its_own_contents() {
     let mut image = node.disk.visible.clone();
     image[0][entries[1].place.lsn.0 as usize..][..4096].fill(0);
     for _ in 0..2 {
-        let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
+        let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         assert_eq!((group.doubt, group.hard), (HOLES, hard));
-        assert_eq!(holes(&recovered), [hole(&entries, 2, 3)]);
+        assert_eq!(holes(&recovered), [gap(&entries, 2, 3)]);
         assert_eq!(recovered.groups[&other].doubt, Doubt::default());
         assert_eq!(recovered.doubt, Doubt::default());
         // Write the opening flush. The next recovery must give the same result.
@@ -170,7 +170,7 @@ fn two_lost_flushes_leave_the_log_end_unsure() {
     for lost in &entries[1..] {
         image[0][lost.place.lsn.0 as usize + 8] ^= 4;
     }
-    let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
+    let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     let doubt = Doubt {
         log: true,
@@ -192,7 +192,7 @@ fn two_lost_flushes_leave_the_log_end_unsure() {
     image[opening.slot as usize][opening.position as usize..][..bytes.len()]
         .copy_from_slice(&bytes);
     disk.visible = image;
-    let recovered = disk.recover().expect("as before, and open");
+    let recovered = disk.recover().expect("the journal recovers");
     assert_eq!(recovered.groups[&GROUP].doubt, doubt);
     assert_eq!(Journal::open(recovered.journal).doubt(GROUP), doubt);
 }
@@ -202,22 +202,22 @@ fn a_lost_truncation_is_detected_from_later_blocks() {
     let (mut node, entries) = node(&[1, 1, 1]);
     // A new leader truncates blocks 2 and 3, and appends its own.
     node.tail.truncate_from(Index(2));
-    let overruling = node.put(80).expect("room");
+    let truncating = node.put(80).expect("the journal has room");
     node.settle();
-    let last = node.put(90).expect("room");
+    let last = node.put(90).expect("the journal has room");
     node.settle();
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
     let mut image = node.disk.visible.clone();
-    image[0][overruling.place.lsn.0 as usize] ^= 1;
-    let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
+    image[0][truncating.place.lsn.0 as usize] ^= 1;
+    let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let expected = Hole {
         first: Index(2),
         last: Index(2),
-        sum: overruling.sum,
+        sum: truncating.sum,
     };
     assert_eq!(holes(&recovered), [expected]);
-    let pieces = recovered.groups[&GROUP].pieces.as_ref().expect("a hole");
+    let pieces = recovered.groups[&GROUP].pieces.as_ref().expect("a gap");
     assert_eq!(pieces.entry(Index(3)), Some(&last));
     assert_eq!(pieces.entry(Index(1)), Some(&entries[0]));
 }
@@ -232,9 +232,9 @@ fn gaps_accept_only_blocks_that_match_the_checksum_chain() {
     let lsn = entries[1].place.lsn;
     let mut image = node.disk.visible.clone();
     image[0][lsn.0 as usize..][..4096].fill(0);
-    let mut recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
-    let group = recovered.groups.get_mut(&GROUP).expect("known");
-    let pieces = group.pieces.as_mut().expect("a hole");
+    let mut recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
+    let group = recovered.groups.get_mut(&GROUP).expect("the group exists");
+    let pieces = group.pieces.as_mut().expect("a gap");
     let place = Place {
         lsn: Lsn(1 << 20),
         offset: 64,
@@ -242,18 +242,18 @@ fn gaps_accept_only_blocks_that_match_the_checksum_chain() {
     let taken = |range: std::ops::Range<usize>| -> Vec<_> {
         let found = bytes[range].iter().flat_map(|bytes| blocks(bytes));
         found
-            .map(|block| (block.expect("as built"), place))
+            .map(|block| (block.expect("a valid block"), place))
             .collect()
     };
     assert!(!pieces.fill(&taken(1..3)), "block 4 is missing");
-    assert!(!pieces.fill(&taken(4..5)), "it is here already");
-    assert!(!pieces.fill(&[]), "nothing is nothing");
+    assert!(!pieces.fill(&taken(4..5)), "the block is already present");
+    assert!(!pieces.fill(&[]), "an empty list filled the gap");
     let mut doubled = taken(1..2);
     doubled.extend(taken(3..4));
-    assert!(!pieces.fill(&doubled), "a block is missing between");
+    assert!(!pieces.fill(&doubled), "the blocks are not consecutive");
     // Fill the gap from its end, in two steps.
     assert!(pieces.fill(&taken(3..4)));
-    assert_eq!(pieces.holes(), [hole(&entries, 2, 3)]);
+    assert_eq!(pieces.holes(), [gap(&entries, 2, 3)]);
     assert!(pieces.fill(&taken(1..3)));
     assert!(pieces.holes().is_empty());
     assert_eq!(pieces.entry(Index(3)).expect("filled").place, place);
@@ -268,9 +268,9 @@ fn overwriting_a_gap_leaves_the_log_end_unsure() {
     let mut node = Node::unopened(node.disk);
     node.settle();
     assert_eq!(node.tail.last_index(), Index(1));
-    node.put(900).expect("room");
+    node.put(900).expect("the journal has room");
     node.settle();
-    let recovered = node.disk.recover().expect("the rest is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert_eq!(
         (group.tail.last_index(), holes(&recovered)),
@@ -300,8 +300,8 @@ fn an_unreadable_sector_is_treated_as_local_damage() {
         }
     };
     let mut read = |slot, position, size| bad(slot, position, size, lsn.0);
-    let recovered = recover(&node.disk.identity, &mut read).expect("the rest is there");
-    assert_eq!(holes(&recovered), [hole(&entries, 2, 4)]);
+    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
+    assert_eq!(holes(&recovered), [gap(&entries, 2, 4)]);
     let unreadable = Finding::Unreadable {
         slot: 0,
         position: lsn.0,
@@ -312,7 +312,7 @@ fn an_unreadable_sector_is_treated_as_local_damage() {
     // become unsure, and the head skips the sector instead of overwriting it.
     let end = node.journal.durable();
     let mut read = |slot, position, size| bad(slot, position, size, end.0);
-    let recovered = recover(&node.disk.identity, &mut read).expect("the rest is there");
+    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
     let doubt = Doubt {
         log: true,
         vote: true,
@@ -328,7 +328,7 @@ fn recovery_terminates_when_reads_start_failing_midway() {
     let (node, entries) = node(&[1, 1, 1, 1]);
     let mut image = node.disk.visible.clone();
     image[0][entries[1].place.lsn.0 as usize..][..512].fill(0);
-    let (mut judged, mut refused) = (0, 0);
+    let (mut checked, mut refused) = (0, 0);
     for good_count in 0..12 {
         let mut count = 0;
         let mut read = |slot: u32, position: u64, size: usize| {
@@ -345,13 +345,13 @@ fn recovery_terminates_when_reads_start_failing_midway() {
         // later.
         match recover(&node.disk.identity, &mut read) {
             Ok(recovered) => {
-                judged += 1;
+                checked += 1;
                 assert!(recovered.groups[&GROUP].doubt.lacks_blocks());
             }
             Err(_) => refused += 1,
         }
     }
-    assert!(judged > 0 && refused > 0, "{judged} {refused}");
+    assert!(checked > 0 && refused > 0, "{checked} {refused}");
 }
 
 /// Recovers `image` with a persist record (durable-LSN marker) at `recorded`.
@@ -366,7 +366,7 @@ fn recover_recorded_with(node: &Node, image: &[Vec<u8>], record: &PersistRecord)
         let bytes = &image[slot as usize][position as usize..][..size];
         Ok(bytes::Bytes::copy_from_slice(bytes))
     };
-    recover_recorded(&node.disk.identity, record, &mut read).expect("the rest is there")
+    recover_recorded(&node.disk.identity, record, &mut read).expect("the journal recovers")
 }
 
 #[test]
@@ -374,8 +374,8 @@ fn the_durable_lsn_marker_reveals_a_lost_last_flush() {
     let (node, entries) = node(&[1, 1, 2]);
     let last = entries[2].place.lsn;
     let end = node.journal.durable();
-    let spoils: [(usize, bool); 3] = [(0, false), (8, false), (at(&entries[3]) + 300, true)];
-    for (byte, is_payload) in spoils {
+    let corruptions: [(usize, bool); 3] = [(0, false), (8, false), (at(&entries[3]) + 300, true)];
+    for (byte, is_payload) in corruptions {
         let mut image = node.disk.visible.clone();
         let byte = if is_payload {
             byte
@@ -401,7 +401,7 @@ fn the_durable_lsn_marker_reveals_a_lost_last_flush() {
         // A real node's marker also summarises the last flush, which makes the gap exact.
         let recovered = recover_recorded_with(&node, &image, &node.journal.persist_record());
         assert_eq!(recovered.groups[&GROUP].doubt, HOLES, "byte {byte}");
-        assert_eq!(holes(&recovered), [hole(&entries, tail.0 + 1, 4)]);
+        assert_eq!(holes(&recovered), [gap(&entries, tail.0 + 1, 4)]);
         assert_eq!(recovered.journal.head(), end, "byte {byte}");
     }
     // On an intact journal, the marker changes nothing.
@@ -426,7 +426,7 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
     let mut node = Node::new();
     // Fill the file until a run of the maximum size no longer fits.
     while node.journal.durable().0 < RING.file_size - (70 << 10) {
-        node.put(20_000).expect("room");
+        node.put(20_000).expect("the journal has room");
         node.settle();
     }
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
@@ -434,10 +434,10 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
     node.disk.visible[0][entries[last as usize - 1].place.lsn.0 as usize] ^= 1;
     let record = node.journal.persist_record();
     let (node, first) = begin(node, &record);
-    let second = node.disk.recover().expect("the rest is there");
+    let second = node.disk.recover().expect("the journal recovers");
     for recovered in [&first, &second] {
         assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
-        assert_eq!(holes(recovered), [hole(&entries, last, last)]);
+        assert_eq!(holes(recovered), [gap(&entries, last, last)]);
         assert_eq!(recovered.doubt, Doubt::default());
     }
     assert_eq!(RING.file_of(second.opened), 1);
@@ -448,8 +448,8 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
 #[test]
 fn crash_leftovers_stay_discarded_when_the_opening_flush_is_lost() {
     let (mut node, entries) = node(&[1]);
-    let torn = node.put(10).expect("room").place.lsn;
-    node.put(20).expect("room");
+    let torn = node.put(10).expect("the journal has room").place.lsn;
+    node.put(20).expect("the journal has room");
     node.settle();
     node.disk.visible[0][torn.0 as usize..][..4096].fill(0);
     let (mut node, found) = begin(node, &PersistRecord::default());
@@ -512,31 +512,31 @@ fn state_lost_at_the_start_of_a_file_is_recovered_from_the_previous_file() {
     // Fill a little more than two files, with regular checkpoints.
     while RING.file_of(node.journal.durable()) < 2 {
         for _ in 0..3 {
-            node.put(20_000).expect("room");
+            node.put(20_000).expect("the journal has room");
             node.settle();
         }
-        checkpoint = node.checkpoint().expect("room");
+        checkpoint = node.checkpoint().expect("the journal has room");
         node.journal.seal();
         node.settle();
         node.journal.release_below(checkpoint);
         node.journal.seal();
         node.settle();
     }
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
-    let sound = node.disk.recover().expect("sound");
+    let intact = node.disk.recover().expect("valid");
     let needed = RING.file_of(checkpoint);
     for file in needed..=2 {
         let mut image = node.disk.visible.clone();
         let (slot, _) = RING.locate(RING.start_of(file));
         image[slot as usize][..8192].fill(0);
-        let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
-        let (found, expected) = (&recovered.groups[&GROUP], &sound.groups[&GROUP]);
+        let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
+        let (found, expected) = (&recovered.groups[&GROUP], &intact.groups[&GROUP]);
         assert!(found.checkpoint.is_some(), "file {file}");
         // Besides the file's initial state, the lost run held the last checkpoint or a block.
         let is_whole = found.tail.last_sum() == expected.tail.last_sum();
         assert!(is_whole || found.pieces.is_some(), "file {file}");
-        assert_eq!(recovered.journal.head(), sound.journal.head());
+        assert_eq!(recovered.journal.head(), intact.journal.head());
     }
 }
 
@@ -553,13 +553,16 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
         for _ in 0..12 {
             for _ in 0..=rng.below(3) {
                 let bytes = node.block(rng.below(6000) as usize);
-                let block = Block::check(&bytes).expect("as built");
-                node.tail
-                    .push(node.journal.copy_block(&block).expect("room"));
+                let block = Block::check(&bytes).expect("a valid block");
+                node.tail.push(
+                    node.journal
+                        .copy_block(&block)
+                        .expect("the journal has room"),
+                );
             }
             if rng.chance(3) {
                 term += 1;
-                node.journal.open_lsn().expect("room");
+                node.journal.open_lsn().expect("the journal has room");
                 let hard = HardState {
                     term: Term(term),
                     vote: Some(NodeId(1)),
@@ -569,9 +572,9 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             node.journal.seal();
             node.settle();
         }
-        let sound = node.disk.recover().expect("sound");
+        let intact = node.disk.recover().expect("valid");
         let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
-        let promised = sound.journal.promised();
+        let promised = intact.journal.promised();
         let mut disk = node.disk;
         for _ in 0..=rng.below(3) {
             let unit = *rng.pick(&[1, 512, 4096]);
@@ -582,7 +585,7 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             }
         }
         for round in 0..2 {
-            let recovered = disk.recover().expect("most of it is there");
+            let recovered = disk.recover().expect("the journal recovers");
             let Some(group) = recovered.groups.get(&GROUP) else {
                 assert!(recovered.doubt.log && recovered.doubt.vote, "seed {seed}");
                 break;
@@ -591,23 +594,19 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
                 assert_eq!(*entry, entries[index.0 as usize - 1], "seed {seed}");
             }
             let is_whole = group.tail.last_index().0 == entries.len() as u64;
-            let has_hole = group.pieces.is_some();
-            assert_eq!(has_hole, group.doubt.holes, "seed {seed}");
+            let has_gap = group.pieces.is_some();
+            assert_eq!(has_gap, group.doubt.holes, "seed {seed}");
             assert!(
-                is_whole || has_hole || group.doubt.log,
+                is_whole || has_gap || group.doubt.log,
                 "seed {seed}, round {round}"
             );
-            let has_vote = group.hard == sound.groups[&GROUP].hard;
+            let has_vote = group.hard == intact.groups[&GROUP].hard;
             assert!(has_vote || group.doubt.vote, "seed {seed}, round {round}");
-            for hole in holes(&recovered) {
-                assert_eq!(
-                    hole.sum,
-                    entries[hole.last.0 as usize - 1].sum,
-                    "seed {seed}"
-                );
+            for gap in holes(&recovered) {
+                assert_eq!(gap.sum, entries[gap.last.0 as usize - 1].sum, "seed {seed}");
             }
             healthy += u32::from(is_whole && !group.doubt.is_any());
-            holed += u32::from(has_hole);
+            holed += u32::from(has_gap);
             doubting += u32::from(group.doubt.is_any());
             let mut journal = Journal::open(recovered.journal);
             while let Some(store) = journal.next_store() {

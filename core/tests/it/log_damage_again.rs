@@ -8,7 +8,7 @@ use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, recover};
 use ringwood_core::log::{Doubt, Entry};
 
-use crate::log_damage::{at, begin, hole, holes, node, put_vote};
+use crate::log_damage::{at, begin, gap, holes, node, put_vote};
 use crate::log_node::{GROUP, Node, RING};
 
 /// A leader overwrites a gap, and its block is then lost too, leaving a new gap at the same index.
@@ -18,19 +18,19 @@ fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
     let mut node = Node::unopened(node.disk);
     node.settle();
-    let again = [900, 901].map(|size| node.put(size).expect("room"));
+    let again = [900, 901].map(|size| node.put(size).expect("the journal has room"));
     node.settle();
-    node.put(902).expect("room");
+    node.put(902).expect("the journal has room");
     node.settle();
     node.disk.visible[0][at(&again[0]) + 300] ^= 1;
-    let recovered = node.disk.recover().expect("the rest is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let hole = Hole {
+    let gap = Hole {
         first: Index(2),
         last: Index(2),
         sum: again[0].sum,
     };
-    assert_eq!(holes(&recovered), [hole]);
+    assert_eq!(holes(&recovered), [gap]);
     assert!(group.doubt.log && group.doubt.holes, "{:?}", group.doubt);
 }
 
@@ -45,7 +45,7 @@ fn an_unreadable_last_flush_is_detected_in_the_next_file() {
     // Fill the file until no further run can start in it.
     let full = RING.file_size - RING.run_size as u64 - (16 << 10);
     while node.journal.durable().0 <= full {
-        node.put(5_000).expect("room");
+        node.put(5_000).expect("the journal has room");
         node.settle();
     }
     assert!(node.journal.durable().0 < RING.file_size);
@@ -60,7 +60,7 @@ fn an_unreadable_last_flush_is_detected_in_the_next_file() {
             let bytes = &node.disk.visible[slot as usize][position as usize..][..size];
             Ok(Bytes::copy_from_slice(bytes))
         };
-        let recovered = recover(&node.disk.identity, &mut read).expect("the rest is there");
+        let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         (group.hard == hard, group.doubt.vote)
     };
@@ -78,8 +78,10 @@ fn filled() -> (Node, Vec<Entry>) {
     let mut node = Node::unopened(node.disk);
     node.settle();
     assert!(node.journal.doubt(GROUP).holes);
-    let block = Block::check(&bytes).expect("as it was");
-    node.journal.carry_block(&block).expect("room");
+    let block = Block::check(&bytes).expect("a valid block");
+    node.journal
+        .carry_block(&block)
+        .expect("the journal has room");
     node.journal.seal();
     node.settle();
     (node, entries)
@@ -92,7 +94,7 @@ fn filled() -> (Node, Vec<Entry>) {
 fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     let (mut node, entries) = filled();
     for _ in 0..2 {
-        let recovered = node.disk.recover().expect("all is there");
+        let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         assert!(group.doubt.log && !group.doubt.holes, "{:?}", group.doubt);
         assert_eq!(
@@ -107,28 +109,28 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     // end.
     let (mut node, _) = filled();
     node.tail.truncate_from(Index(2));
-    node.put(900).expect("room");
+    node.put(900).expect("the journal has room");
     node.settle();
-    let recovered = node.disk.recover().expect("all is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert!(group.doubt.log && group.tail.last_index() == Index(2));
     // Lose the copy too, which reopens the gap. Then a leader overwrites the gap.
     let (mut node, entries) = filled();
     let copied = |node: &Node| {
-        let recovered = node.disk.recover().expect("all is there");
+        let recovered = node.disk.recover().expect("the journal recovers");
         let entry = recovered.groups[&GROUP].tail.entry(Index(2)).copied();
-        at(&entry.expect("it is back"))
+        at(&entry.expect("the block is restored"))
     };
     let lost = copied(&node);
     node.disk.visible[0][lost + 300] ^= 1;
     let mut node = Node::unopened(node.disk);
     node.settle();
     assert!(node.journal.doubt(GROUP).holes);
-    node.put(900).expect("room");
+    node.put(900).expect("the journal has room");
     node.settle();
     // The corrupt copy becomes valid again.
     node.disk.visible[0][lost + 300] ^= 1;
-    let recovered = node.disk.recover().expect("all is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert!(group.doubt.log, "{:?}", group.doubt);
     assert_ne!(group.tail.last_sum(), entries[4].sum);
@@ -141,7 +143,7 @@ fn a_vote_stays_unsure_when_the_lost_data_reappears() {
     let at = node.journal.durable().0 as usize;
     put_vote(&mut node);
     let end = node.journal.durable().0 as usize;
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
     let whole = node.disk.visible[0][at..end].to_vec();
     // Corrupt everything but the header, including both copies of the vote.
@@ -151,7 +153,7 @@ fn a_vote_stays_unsure_when_the_lost_data_reappears() {
     let doubt = node.journal.doubt(GROUP);
     assert!(doubt.vote && node.journal.hard_state(GROUP).term == Term(1));
     node.disk.visible[0][at..end].copy_from_slice(&whole);
-    let recovered = node.disk.recover().expect("all is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     let hard = node.journal.hard_state(GROUP);
     assert_eq!((group.hard, group.doubt), (hard, doubt));
@@ -194,7 +196,7 @@ fn further_loss_in_a_damaged_flush_is_detected() {
     node.journal.set_doubt(GROUP, Doubt::default());
     put_vote(&mut node);
     let doubt = |node: &Node| {
-        let recovered = node.disk.recover().expect("the rest is there");
+        let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         (group.tail.last_index(), group.doubt.lacks_blocks())
     };
@@ -213,25 +215,31 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
     let begin = node
         .disk
         .recover()
-        .expect("the rest is there")
+        .expect("the journal recovers")
         .journal
         .head();
     let mut node = Node::unopened(node.disk);
-    let end = node.journal.open_lsn().expect("room");
+    let end = node.journal.open_lsn().expect("the journal has room");
     node.settle();
     assert!(node.journal.doubt(GROUP).log);
     for _ in 0..2 {
-        node.put(900).expect("room");
+        node.put(900).expect("the journal has room");
         node.settle();
     }
-    let doubts = |node: &Node| {
-        let recovered = node.disk.recover().expect("the rest is there");
+    let is_unsure = |node: &Node| {
+        let recovered = node.disk.recover().expect("the journal recovers");
         assert_eq!(recovered.groups[&GROUP].tail.last_index(), Index(3));
         recovered.groups[&GROUP].doubt.log
     };
-    assert!(doubts(&node), "it says so itself");
+    assert!(
+        is_unsure(&node),
+        "the opening flush should record that the end is unsure"
+    );
     node.disk.visible[0][begin.0 as usize..end.0 as usize].fill(0);
-    assert!(doubts(&node), "and where that is lost");
+    assert!(
+        is_unsure(&node),
+        "the end should stay unsure without the opening flush"
+    );
 }
 
 /// An earlier, known loss must not make recovery mistake an unreadable last flush for a torn write.
@@ -239,7 +247,7 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
 fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
     let (mut node, entries) = node(&[1, 2, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
-    let last = node.put(9_000).expect("room");
+    let last = node.put(9_000).expect("the journal has room");
     node.settle();
     let lost = last.place.lsn.0 + 4096;
     let mut read = |slot: u32, position: u64, size: usize| {
@@ -249,8 +257,8 @@ fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
         let bytes = &node.disk.visible[slot as usize][position as usize..][..size];
         Ok(Bytes::copy_from_slice(bytes))
     };
-    let recovered = recover(&node.disk.identity, &mut read).expect("the rest is there");
-    assert_eq!(holes(&recovered), [hole(&entries, 2, 2)]);
+    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
+    assert_eq!(holes(&recovered), [gap(&entries, 2, 2)]);
     assert!(recovered.groups[&GROUP].doubt.log);
 }
 
@@ -259,19 +267,19 @@ fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
 fn covered(end: u64) -> (Node, Lsn) {
     let mut node = Node::new();
     while RING.file_of(node.journal.durable()) < 1 {
-        node.put(20_000).expect("room");
+        node.put(20_000).expect("the journal has room");
         node.settle();
     }
-    let checkpoint = node.checkpoint().expect("room");
+    let checkpoint = node.checkpoint().expect("the journal has room");
     node.journal.seal();
     node.settle();
     node.journal.release_below(checkpoint);
     while node.journal.durable() < Lsn(end) {
-        node.put(20_000).expect("room");
+        node.put(20_000).expect("the journal has room");
         node.settle();
     }
     // One more block, whose flush records that the previous writes are durable.
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
     (node, checkpoint)
 }
@@ -281,7 +289,7 @@ fn blocks_covered_by_a_lost_checkpoint_are_retained() {
     let (mut node, checkpoint) = covered(RING.file_size + 200_000);
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     node.disk.visible[1][(checkpoint.0 - RING.file_size) as usize..][..512].fill(0);
-    let recovered = node.disk.recover().expect("the rest is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert!(group.checkpoint.is_none() && group.pieces.is_none());
     let found: Vec<Entry> = group.tail.entries().map(|(_, entry)| *entry).collect();
@@ -290,7 +298,7 @@ fn blocks_covered_by_a_lost_checkpoint_are_retained() {
     let mut node = Node::unopened(node.disk);
     node.fill();
     for _ in 0..2 {
-        let recovered = node.disk.recover().expect("the rest is there");
+        let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         assert!(!group.doubt.lacks_blocks());
         assert_eq!(group.tail.last_index(), node.tail.last_index());
@@ -310,8 +318,8 @@ fn blocks_covered_by_a_lost_checkpoint_become_a_gap_if_the_ring_is_too_full() {
         .iter()
         .filter(|entry| RING.file_of(entry.place.lsn) == 0);
     let last = in_file_0.count() as u64;
-    let recovered = node.disk.recover().expect("the rest is there");
-    assert_eq!(holes(&recovered), [hole(&entries, 1, last)]);
+    let recovered = node.disk.recover().expect("the journal recovers");
+    assert_eq!(holes(&recovered), [gap(&entries, 1, last)]);
     assert!(recovered.groups[&GROUP].doubt.lacks_blocks());
 }
 
@@ -329,6 +337,6 @@ fn losing_the_last_copy_of_a_vote_makes_it_unsure() {
     assert_eq!(node.journal.hard_state(GROUP), hard);
     node.settle();
     node.disk.visible[slot as usize][sector(1)] ^= 1;
-    let recovered = node.disk.recover().expect("the rest is there");
+    let recovered = node.disk.recover().expect("the journal recovers");
     assert!(recovered.groups[&GROUP].doubt.vote);
 }

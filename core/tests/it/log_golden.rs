@@ -27,14 +27,14 @@ fn check(name: &str, bytes: &[u8]) {
     let mut text = String::new();
     for (position, line) in bytes.chunks(32).enumerate() {
         if line.iter().any(|byte| *byte != 0) {
-            write!(text, "{:06x}", position * 32).expect("to a string");
+            write!(text, "{:06x}", position * 32).expect("writing to a string succeeds");
             for byte in line {
-                write!(text, " {byte:02x}").expect("to a string");
+                write!(text, " {byte:02x}").expect("writing to a string succeeds");
             }
             text.push('\n');
         }
     }
-    writeln!(text, "{:06x}", bytes.len()).expect("to a string");
+    writeln!(text, "{:06x}", bytes.len()).expect("writing to a string succeeds");
     golden(name, &text);
 }
 
@@ -65,7 +65,7 @@ fn block() -> BytesMut {
         };
         builder
             .push(&mut buffer, &header, [&payload[..]].into_iter())
-            .expect("a good append");
+            .expect("a valid append");
     }
     builder.finish(&mut buffer).expect("a block");
     buffer
@@ -73,7 +73,7 @@ fn block() -> BytesMut {
 
 fn checkpoint() -> Checkpoint {
     let bytes = block();
-    let block = Block::check(&bytes).expect("as built");
+    let block = Block::check(&bytes).expect("a valid block");
     let mut producers = Producers::default();
     producers.note_block(&block);
     Checkpoint {
@@ -108,23 +108,28 @@ fn flush_encoding_is_unchanged() {
     let opening = journal.next_store().expect("the opening flush");
     journal.stored(opening.write);
     check("log_opening_flush.hex", &opening.runs.concat());
-    let lsn = journal.open_lsn().expect("room");
+    let lsn = journal.open_lsn().expect("the journal has room");
     let hard = HardState {
         term: Term(2),
         vote: Some(NodeId(0x99)),
     };
     journal.put_hard_state(GroupId(3), hard);
     journal
-        .copy_block(&Block::check(&block()).expect("as built"))
-        .expect("room");
-    journal.put_checkpoint(&checkpoint()).expect("room");
+        .copy_block(&Block::check(&block()).expect("a valid block"))
+        .expect("the journal has room");
+    journal
+        .put_checkpoint(&checkpoint())
+        .expect("the journal has room");
     journal.seal();
-    check("log_flush.hex", &journal.run(lsn).expect("sealed just now"));
+    check(
+        "log_flush.hex",
+        &journal.run(lsn).expect("the run is sealed"),
+    );
 }
 
 fn segment_header() -> (SegmentHeader, BytesMut) {
     let bytes = block();
-    let block = Block::check(&bytes).expect("as built");
+    let block = Block::check(&bytes).expect("a valid block");
     let mut producers = Producers::default();
     producers.note_block(&block);
     let state = SegmentState {

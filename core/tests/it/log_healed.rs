@@ -28,8 +28,8 @@ fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError>
 
 /// Opens a generation while the positions `bad` are unreadable. Also returns the recovered group.
 fn begin_without(disk: Disk, bad: &[u64]) -> (Node, GroupRecovered) {
-    let mut recovered = recover_without(&disk, bad).expect("the rest is there");
-    let group = recovered.groups.remove(&GROUP).expect("it is known");
+    let mut recovered = recover_without(&disk, bad).expect("the journal recovers");
+    let group = recovered.groups.remove(&GROUP).expect("the group exists");
     let journal = Journal::open(recovered.journal);
     let tail = group.tail.clone();
     let mut node = Node {
@@ -42,8 +42,8 @@ fn begin_without(disk: Disk, bad: &[u64]) -> (Node, GroupRecovered) {
 }
 
 fn group_of(node: &Node) -> GroupRecovered {
-    let mut recovered = node.disk.recover().expect("every byte is as it was");
-    recovered.groups.remove(&GROUP).expect("it is known")
+    let mut recovered = node.disk.recover().expect("the journal recovers");
+    recovered.groups.remove(&GROUP).expect("the group exists")
 }
 
 /// The position of each sector in `from..to`, within the first file.
@@ -54,7 +54,7 @@ fn sectors(from: Lsn, to: Lsn) -> Vec<u64> {
 /// Clears the group's possible-loss flags, as a replica does once its peers have replied.
 fn be_sure(node: &mut Node, hard: HardState) {
     node.journal.set_doubt(GROUP, Doubt::default());
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
     node.journal.seal();
     node.settle();
@@ -65,7 +65,7 @@ fn put_hard(node: &mut Node, term: u64, vote: u64) -> HardState {
         term: Term(term),
         vote: Some(NodeId(vote)),
     };
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
     node.journal.seal();
     node.settle();
@@ -74,21 +74,21 @@ fn put_hard(node: &mut Node, term: u64, vote: u64) -> HardState {
 
 fn put_blocks(node: &mut Node, count: usize) {
     for _ in 0..count {
-        node.put(700).expect("room");
+        node.put(700).expect("the journal has room");
         node.settle();
     }
 }
 
 /// Writes a checkpoint in a flush of its own, and returns its LSN.
 fn put_checkpoint(node: &mut Node) -> Lsn {
-    let lsn = node.checkpoint().expect("room");
+    let lsn = node.checkpoint().expect("the journal has room");
     node.journal.seal();
     node.settle();
     lsn
 }
 
 /// A group's recovered state without block locations, for comparisons.
-fn told(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, Doubt, bool) {
+fn summary(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, Doubt, bool) {
     let checkpoint = group.checkpoint.as_ref();
     (
         checkpoint.map(|checkpoint| checkpoint.index),
@@ -112,14 +112,22 @@ fn a_checkpoint_that_reappears_stays_lost() {
     let lost = put_checkpoint(&mut node);
     put_blocks(&mut node, 3);
     let (mut node, found) = begin_without(node.disk, &[lost.0]);
-    assert_eq!(told(&found).0, Some(Index(5)));
+    assert_eq!(summary(&found).0, Some(Index(5)));
     assert_eq!(found.tail.last_index(), Index(13));
-    assert_eq!(found.doubt, Doubt::default(), "nothing else was in it");
+    assert_eq!(
+        found.doubt,
+        Doubt::default(),
+        "the sector held no other state"
+    );
     let again = group_of(&node);
-    assert_eq!(told(&again), told(&found), "it opened, and wrote no more");
+    assert_eq!(
+        summary(&again),
+        summary(&found),
+        "opening the journal changed the recovered state"
+    );
     be_sure(&mut node, hard);
     let sure = group_of(&node);
-    assert_eq!(told(&sure).0, Some(Index(5)));
+    assert_eq!(summary(&sure).0, Some(Index(5)));
     assert_eq!(sure.tail.last_index(), Index(13));
     assert_eq!(sure.doubt, Doubt::default());
     // Later generations agree, even one that cannot read a different sector.
@@ -133,8 +141,8 @@ fn a_checkpoint_that_reappears_stays_lost() {
     assert!(found.doubt.holes && found.pieces.is_some());
     be_sure(&mut node, hard);
     let last = group_of(&node);
-    assert_eq!(told(&last).0, Some(Index(5)));
-    let pieces = last.pieces.expect("what was not filled is missing still");
+    assert_eq!(summary(&last).0, Some(Index(5)));
+    let pieces = last.pieces.expect("the unfilled gap remains");
     assert!(pieces.entry(Index(12)).is_some() && pieces.entry(Index(13)).is_none());
 }
 
@@ -164,7 +172,9 @@ fn a_partly_opened_generation_causes_no_contradiction() {
     put_blocks(&mut node, 5);
     for group in [GROUP, GroupId(2)] {
         let known = node.checkpoint_of(group, full_table());
-        node.journal.put_checkpoint(&known).expect("room");
+        node.journal
+            .put_checkpoint(&known)
+            .expect("the journal has room");
         node.journal.seal();
         node.settle();
     }
@@ -172,12 +182,13 @@ fn a_partly_opened_generation_causes_no_contradiction() {
     put_blocks(&mut node, 5);
     let lost = put_checkpoint(&mut node);
     put_blocks(&mut node, 3);
-    let before = told(&group_of(&node));
-    let recovered = recover_without(&node.disk, &[lost.0]).expect("the rest is there");
+    let before = summary(&group_of(&node));
+    let recovered = recover_without(&node.disk, &[lost.0]).expect("the journal recovers");
     let mut journal = Journal::open(recovered.journal);
-    node.disk.submit(journal.next_store().expect("it opens"));
+    node.disk
+        .submit(journal.next_store().expect("the opening flush"));
     journal.stored(node.disk.complete(0));
-    let after = told(&group_of(&node));
+    let after = summary(&group_of(&node));
     assert_eq!((before.0, after.0), (Some(Index(10)), Some(Index(10))));
     assert_eq!((after.1, after.2), (before.1, before.2));
 }
@@ -243,11 +254,14 @@ fn only_blocks_are_taken_from_a_salvaged_flush_that_reappears() {
     let from = node.journal.durable();
     for (count, size) in [700, 5_000, 700].into_iter().enumerate() {
         if count == 2 {
-            node.checkpoint().expect("room");
+            node.checkpoint().expect("the journal has room");
         }
         let bytes = node.block(size);
-        let block = Block::check(&bytes).expect("as built");
-        let entry = node.journal.copy_block(&block).expect("room");
+        let block = Block::check(&bytes).expect("a valid block");
+        let entry = node
+            .journal
+            .copy_block(&block)
+            .expect("the journal has room");
         node.tail.push(entry);
     }
     node.journal.seal();
@@ -261,7 +275,7 @@ fn only_blocks_are_taken_from_a_salvaged_flush_that_reappears() {
     let group = group_of(&node);
     assert!(group.checkpoint.is_none());
     assert_eq!(group.tail.last_index(), Index(9));
-    assert!(!group.doubt.vote, "it was settled");
+    assert!(!group.doubt.vote, "the vote should be sure");
 }
 
 /// The next generation opens in the middle of a last flush whose first sector is unreadable.
@@ -271,14 +285,14 @@ fn a_last_flush_that_reappears_does_not_hide_the_next_generation() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);
-    let last = node.put(9_000).expect("room").place.lsn;
+    let last = node.put(9_000).expect("the journal has room").place.lsn;
     node.settle();
     let (mut node, found) = begin_without(node.disk, &[last.0]);
     assert!(found.doubt.log && found.doubt.vote);
     assert_eq!(found.tail.last_index(), Index(2));
-    let again = node.disk.recover().expect("every byte is as it was");
+    let again = node.disk.recover().expect("the journal recovers");
     assert_eq!(again.opened, Lsn(last.0 + 4096));
-    assert_eq!(told(&again.groups[&GROUP]), told(&found));
+    assert_eq!(summary(&again.groups[&GROUP]), summary(&found));
     be_sure(&mut node, hard);
     put_blocks(&mut node, 1);
     let group = group_of(&node);
@@ -293,17 +307,17 @@ fn an_old_flush_that_reappears_after_a_new_generation_is_ignored() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);
-    let lost = node.put(20_000).expect("room");
+    let lost = node.put(20_000).expect("the journal has room");
     node.settle();
-    let witness = node.put(700).expect("room").place.lsn;
+    let later = node.put(700).expect("the journal has room").place.lsn;
     node.settle();
     node.disk.visible[0][at(&lost) - 64..][..64].fill(0);
-    let (mut node, found) = begin_without(node.disk, &[witness.0]);
+    let (mut node, found) = begin_without(node.disk, &[later.0]);
     assert!(found.doubt.log && found.doubt.vote);
     be_sure(&mut node, hard);
     let end = node.journal.durable();
-    assert!(end < witness, "it is still there");
-    let again = node.disk.recover().expect("every byte is as it was");
+    assert!(end < later, "the old flush is still part of the journal");
+    let again = node.disk.recover().expect("the journal recovers");
     assert_eq!(again.groups[&GROUP].doubt, Doubt::default());
     assert_eq!(again.journal.head(), end);
 }

@@ -13,7 +13,7 @@ use crate::log_node::{GROUP, Node, RING};
 fn no_write_starts_before_the_opening_flush_is_durable() {
     let mut node = Node::unopened(Disk::new(RING));
     assert!(!node.journal.is_open());
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     let opening = node.journal.next_store().expect("the opening flush");
     assert!(opening.opens_life && opening.runs.len() == 1);
     assert!(node.journal.next_store().is_none());
@@ -26,12 +26,12 @@ fn no_write_starts_before_the_opening_flush_is_durable() {
 #[test]
 fn durable_is_the_complete_prefix_whatever_order_writes_complete_in() {
     let mut node = Node::new();
-    let first = node.put(10).expect("room");
+    let first = node.put(10).expect("the journal has room");
     let one = node.journal.next_store().expect("one");
-    let second = node.put(10).expect("room");
+    let second = node.put(10).expect("the journal has room");
     let two = node.journal.next_store().expect("two");
-    let third = node.put(10).expect("room");
-    let fourth = node.put(10).expect("room");
+    let third = node.put(10).expect("the journal has room");
+    let fourth = node.put(10).expect("the journal has room");
     assert!(node.journal.next_store().is_none(), "two are in flight");
     let before = node.journal.durable();
     assert_eq!(node.journal.stored(two.write), before);
@@ -77,10 +77,10 @@ fn a_store_stays_within_one_file() {
 #[test]
 fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
     let mut node = Node::new();
-    let entry = node.put(1000).expect("room");
-    let bytes = node.journal.block(&entry).expect("sealed just now");
+    let entry = node.put(1000).expect("the journal has room");
+    let bytes = node.journal.block(&entry).expect("the run is sealed");
     assert_eq!(
-        Block::check(&bytes).expect("as built").header().index,
+        Block::check(&bytes).expect("a valid block").header().index,
         Index(1)
     );
     assert!(bytes.as_ptr().addr().is_multiple_of(16));
@@ -90,8 +90,8 @@ fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
     let mut node = Node::unopened(Disk::new(Ring::STANDARD));
     node.settle();
     while let Some(entry) = node.put(1 << 20) {
-        held.push(node.journal.block(&entry).expect("sealed just now"));
-        assert!(held.len() < 200, "memory was to be bounded");
+        held.push(node.journal.block(&entry).expect("the run is sealed"));
+        assert!(held.len() < 200, "memory is not bounded");
     }
     assert_eq!(node.journal.open_lsn(), None);
     assert!(node.put(10).is_none());
@@ -100,7 +100,7 @@ fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
     assert_eq!(node.journal.open_lsn(), None);
     held.clear();
     for _ in 0..100 {
-        node.put(1 << 20).expect("memory came back");
+        node.put(1 << 20).expect("memory was released");
         node.settle();
     }
 }
@@ -113,8 +113,8 @@ fn a_block_switches_to_another_run_when_the_open_one_is_full() {
         let bytes = node.block(15_000);
         let entry = node
             .journal
-            .copy_block(&Block::check(&bytes).expect("as built"));
-        let entry = entry.expect("room");
+            .copy_block(&Block::check(&bytes).expect("a valid block"));
+        let entry = entry.expect("the journal has room");
         node.tail.push(entry);
         lsns.push(entry.place.lsn);
         assert_eq!(node.journal.open_lsn(), Some(entry.place.lsn));
@@ -123,7 +123,7 @@ fn a_block_switches_to_another_run_when_the_open_one_is_full() {
     lsns.dedup();
     assert!(lsns.len() > 1);
     node.settle();
-    let recovered = node.disk.recover().expect("sound");
+    let recovered = node.disk.recover().expect("valid");
     assert_eq!(recovered.groups[&GROUP].tail, node.tail);
 }
 
@@ -132,7 +132,7 @@ fn hard_states_of_one_step_go_into_the_announced_run() {
     let mut node = Node::new();
     let mut rolled = 0;
     for term in 1..2000 {
-        let lsn = node.journal.open_lsn().expect("room");
+        let lsn = node.journal.open_lsn().expect("the journal has room");
         // The LSN returned by `open_lsn` stays valid for the whole step, even if the run is nearly
         // full.
         for vote in [None, Some(NodeId(1))] {
@@ -147,10 +147,10 @@ fn hard_states_of_one_step_go_into_the_announced_run() {
         }
         rolled += u32::from(node.journal.open_lsn() != Some(lsn));
     }
-    assert!(rolled > 0, "runs were to fill up");
+    assert!(rolled > 0, "no run filled up");
     node.journal.seal();
     node.settle();
-    let hard = node.disk.recover().expect("sound").groups[&GROUP].hard;
+    let hard = node.disk.recover().expect("valid").groups[&GROUP].hard;
     assert_eq!(
         hard,
         HardState {
@@ -169,7 +169,7 @@ fn copy_block_succeeds_whenever_takes_copies_is_true() {
         let mut node = Node::new();
         let mut sizes = [start_size, 60_000, 4_000, 30_000].into_iter().cycle();
         for turn in 0.. {
-            assert!(turn < 100, "the ring was to become full");
+            assert!(turn < 100, "the ring does not fill up");
             let mut is_full = false;
             // Several blocks per turn leave less and less room in the open run.
             for size in sizes.by_ref().take(5) {
@@ -178,9 +178,9 @@ fn copy_block_succeeds_whenever_takes_copies_is_true() {
                     break;
                 }
                 let bytes = node.block(size);
-                let block = Block::check(&bytes).expect("as built");
+                let block = Block::check(&bytes).expect("a valid block");
                 let entry = node.journal.copy_block(&block);
-                node.tail.push(entry.expect("it was told of room"));
+                node.tail.push(entry.expect("the journal reported room"));
             }
             node.journal.seal();
             node.settle();

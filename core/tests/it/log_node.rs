@@ -35,7 +35,7 @@ impl Node {
 
     /// Recovers `disk` and opens its journal, without writing the opening flush yet.
     pub(crate) fn unopened(disk: Disk) -> Self {
-        let mut recovered = disk.recover().expect("a sound journal");
+        let mut recovered = disk.recover().expect("a valid journal");
         let group = recovered.groups.remove(&GROUP);
         let tail = group.map(|group| group.tail).unwrap_or_default();
         Self {
@@ -69,7 +69,7 @@ impl Node {
         let mut builder = BlockBuilder::begin(&mut buffer, start);
         builder
             .push(&mut buffer, &header, [&payload[..]].into_iter())
-            .expect("a good append");
+            .expect("a valid append");
         builder.finish(&mut buffer).expect("a block");
         buffer.to_vec()
     }
@@ -79,7 +79,7 @@ impl Node {
         let bytes = self.block(record_size);
         let entry = self
             .journal
-            .copy_block(&Block::check(&bytes).expect("as built"))?;
+            .copy_block(&Block::check(&bytes).expect("a valid block"))?;
         self.tail.push(entry);
         assert!(self.journal.seal());
         Some(entry)

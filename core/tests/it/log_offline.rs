@@ -40,12 +40,12 @@ fn whole(pieces: impl Iterator<Item = Piece>, size: usize) -> Vec<Piece> {
     let mut at = 0;
     let pieces: Vec<_> = pieces
         .inspect(|piece| {
-            assert_eq!(piece.position, at, "pieces follow each other");
-            assert!(piece.size > 0, "each goes on");
+            assert_eq!(piece.position, at, "the pieces are not contiguous");
+            assert!(piece.size > 0, "a piece is empty");
             at += piece.size;
         })
         .collect();
-    assert_eq!(at, size as u64, "to the file's end");
+    assert_eq!(at, size as u64, "the pieces do not reach the file's end");
     pieces
 }
 
@@ -61,16 +61,16 @@ fn journal_pieces(image: &[u8], bad_sector: Option<u64>) -> Vec<Piece> {
 fn journal() -> Vec<u8> {
     let mut node = Node::new();
     for size in [5000, 10, 20_000] {
-        node.put(size).expect("room");
+        node.put(size).expect("the journal has room");
     }
     let hard = HardState {
         term: Term(4),
         vote: Some(NodeId(2)),
     };
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
-    node.put(300).expect("room");
-    node.checkpoint().expect("room");
+    node.put(300).expect("the journal has room");
+    node.checkpoint().expect("the journal has room");
     node.journal.seal();
     node.settle();
     node.disk.visible[0].clone()
@@ -81,7 +81,7 @@ fn a_journal_is_parsed_flush_by_flush() {
     let image = journal();
     let pieces = journal_pieces(&image, None);
     let (mut blocks, mut votes, mut checkpoints, mut flushes) = (Vec::new(), 0, 0, 0);
-    let mut ends_told = Vec::new();
+    let mut recorded_ends = Vec::new();
     for piece in &pieces {
         let What::Flush(flush) = &piece.what else {
             assert!(matches!(piece.what, What::Zeros), "{:?}", piece.what);
@@ -94,28 +94,32 @@ fn a_journal_is_parsed_flush_by_flush() {
         );
         assert_eq!(flush.items.len(), usize::from(flush.header.item_count));
         for item in &flush.items {
-            match item.item.as_ref().expect("sound") {
+            match item.item.as_ref().expect("valid") {
                 ItemSeen::Block(header) => blocks.push(header.index.0),
                 ItemSeen::HardState { group, hard, doubt } => {
                     assert_eq!((*group, hard.vote), (GROUP, Some(NodeId(2))));
-                    assert!(!doubt.is_any(), "nothing was ever lost");
+                    assert!(!doubt.is_any(), "an intact journal reports a loss");
                     votes += 1;
                 }
                 ItemSeen::Checkpoint(checkpoint) => {
                     assert_eq!(checkpoint.index, Index(4));
                     checkpoints += 1;
                 }
-                ItemSeen::Scars(_) => panic!("nothing was ever lost"),
+                ItemSeen::Scars(_) => panic!("an intact journal reports a loss"),
                 ItemSeen::Summary { lsn, ends } => {
                     assert!(*lsn < flush.header.lsn || flushes == 1, "{lsn:?}");
-                    ends_told.extend(ends.iter().map(|(_, last)| last.0));
+                    recorded_ends.extend(ends.iter().map(|(_, last)| last.0));
                 }
             }
         }
     }
     assert_eq!((blocks, votes, checkpoints), (vec![1, 2, 3, 4], 1, 1));
-    assert_eq!(flushes, 6, "one opens the life");
-    assert_eq!(ends_told, [1, 2, 3, 4], "each tells of the one before");
+    assert_eq!(flushes, 6, "the count includes the opening flush");
+    assert_eq!(
+        recorded_ends,
+        [1, 2, 3, 4],
+        "each flush records the end of the previous one"
+    );
 }
 
 fn votes_in(flush: &ringwood_core::log::offline::FlushPiece) -> usize {
@@ -130,8 +134,8 @@ fn votes_in(flush: &ringwood_core::log::offline::FlushPiece) -> usize {
 #[test]
 fn a_flipped_byte_costs_one_item_of_its_flush_and_no_other() {
     let image = journal();
-    let sound = journal_pieces(&image, None);
-    for piece in &sound {
+    let intact = journal_pieces(&image, None);
+    for piece in &intact {
         let What::Flush(flush) = &piece.what else {
             continue;
         };
@@ -141,8 +145,8 @@ fn a_flipped_byte_costs_one_item_of_its_flush_and_no_other() {
             image[at] ^= 1;
             let found = journal_pieces(&image, None);
             let found = found.iter().find(|found| found.position == piece.position);
-            let What::Flush(found) = &found.expect("its header is sound").what else {
-                panic!("a flush is told as one")
+            let What::Flush(found) = &found.expect("the flush header is valid").what else {
+                panic!("the piece is not a flush")
             };
             assert!(found.error.is_some());
             assert_eq!(found.items.len(), flush.items.len());
@@ -195,10 +199,10 @@ fn segment(node: &mut Node, number: u32, previous_size: u64, writes: usize) -> M
     let mut blocks = Vec::new();
     for size in [40, 3000, 9000].repeat(writes) {
         let bytes = node.block(size);
-        let block = *Block::check(&bytes).expect("as built").header();
+        let block = *Block::check(&bytes).expect("a valid block").header();
         let previous_term = node.tail.last_term();
         blocks.push((image.len() as u64, block));
-        let entry = node.put(size).expect("room");
+        let entry = node.put(size).expect("the journal has room");
         growing.push(&entry, block.index, image.len() as u64, previous_term);
         image.extend(bytes);
         if size == 9000 {
@@ -264,7 +268,7 @@ fn valid_segments_form_one_chain() {
 fn a_flipped_segment_byte_is_reported_with_its_blocks_and_offsets() {
     let made = two_segments();
     let blocks = &made[0].blocks;
-    let mut costless = 0;
+    let mut lossless = 0;
     for at in (0..made[0].image.len()).step_by(7) {
         let mut image = made[0].image.clone();
         image[at] ^= 0x10;
@@ -286,11 +290,11 @@ fn a_flipped_segment_byte_is_reported_with_its_blocks_and_offsets() {
             // The byte is in the head, padding or footer, so no block is lost.
             None => {
                 assert_eq!((fault.blocks, fault.offsets), (None, None));
-                costless += 1;
+                lossless += 1;
             }
         }
     }
-    assert!(costless > 500, "the first sector was hit, too");
+    assert!(lossless > 500, "too few flips hit the first sector");
 }
 
 #[test]
@@ -351,7 +355,7 @@ fn missing_truncated_and_foreign_segments_are_detected() {
     );
     let fault = only(&found);
     assert_eq!(
-        (fault.number, fault.blocks.expect("some").1),
+        (fault.number, fault.blocks.expect("a block range").1),
         (1, last.index)
     );
     // Use a checkpoint with the checksum of a different block.
@@ -368,7 +372,7 @@ fn a_valid_block_of_another_history_breaks_the_chain() {
     let made = two_segments();
     let mut node = Node::new();
     // Build a block of the same size but of another term, and so with another checksum.
-    node.put(40).expect("room");
+    node.put(40).expect("the journal has room");
     let mut stale = node.block(3000);
     let (position, header) = made[0].blocks[1];
     assert_eq!(stale.len(), header.size as usize);
@@ -379,7 +383,7 @@ fn a_valid_block_of_another_history_breaks_the_chain() {
     summed.extend(&stale[64..96]);
     let sum = ringwood_core::frame::sum::crc32c(&summed);
     stale[8..12].copy_from_slice(&sum.to_le_bytes());
-    Block::check(&stale).expect("whole in itself");
+    Block::check(&stale).expect("the block is valid by itself");
     let mut image = made[0].image.clone();
     image[position as usize..][..stale.len()].copy_from_slice(&stale);
     let found = audit([&image, &made[1].image], vouched(&made), made[1].after);
@@ -416,7 +420,7 @@ fn an_unreadable_sector_loses_only_the_data_that_overlaps_it() {
         assert_eq!(fault.blocks, lost, "sector {sector}");
     }
     let image = journal();
-    let sound = journal_pieces(&image, None);
+    let intact = journal_pieces(&image, None);
     for sector in 0..12 {
         let found = journal_pieces(&image, Some(sector));
         let is_bad = |piece: &&Piece| matches!(piece.what, What::Unreadable(EIO));
@@ -428,7 +432,7 @@ fn an_unreadable_sector_loses_only_the_data_that_overlaps_it() {
                 .count()
         };
         assert!(
-            flushes(&found) + 1 >= flushes(&sound),
+            flushes(&found) + 1 >= flushes(&intact),
             "one flush at most is lost"
         );
     }

@@ -15,7 +15,7 @@ use crate::log_offline::{CLUSTER, Made, NODE_TAG, reader, two_segments};
 
 /// The segment's end, as the other files of the directory would record it.
 fn end(made: &Made) -> SegmentEnd {
-    let footer = SegmentFooter::check(&made.image[made.data_size as usize..]).expect("sound");
+    let footer = SegmentFooter::check(&made.image[made.data_size as usize..]).expect("valid");
     SegmentEnd {
         last: made.after.index,
         sum: made.after.sum,
@@ -25,7 +25,7 @@ fn end(made: &Made) -> SegmentEnd {
 }
 
 fn header(made: &Made) -> SegmentHeader {
-    SegmentHeader::check(&made.image).expect("sound")
+    SegmentHeader::check(&made.image).expect("valid")
 }
 
 fn state(made: &Made) -> &[u8] {
@@ -76,13 +76,13 @@ fn any_range_of_lost_blocks_can_be_rebuilt() {
                 }
                 assert!(!is_sound(&made, &image));
                 let mut rebuild = begin(&made, &image);
-                let missing = rebuild.missing().expect("blocks are gone");
+                let missing = rebuild.missing().expect("blocks are missing");
                 assert_eq!(missing.first, made.blocks[lost].1.index);
                 assert_eq!(missing.last, made.blocks[lost + count - 1].1.index);
                 assert_eq!(rebuild.give(missing, &given(&made, missing)), Ok(()));
                 assert_eq!(rebuild.missing(), None);
                 assert_eq!(rebuild.given_count(), count as u64);
-                let file = rebuild.finish(state(&made)).expect("all is there");
+                let file = rebuild.finish(state(&made)).expect("the journal recovers");
                 let head_size = header(&made).state.head_size as usize;
                 assert_eq!(file[..head_size], made.image[..head_size]);
                 assert_eq!(file.len(), made.image.len());
@@ -99,11 +99,11 @@ fn a_footer_is_rebuilt_without_a_peer() {
         image.truncate(made.data_size as usize);
         let mut rebuild = begin(&made, &image);
         assert_eq!(rebuild.missing(), None);
-        let file = rebuild.finish(state(&made)).expect("all is there");
+        let file = rebuild.finish(state(&made)).expect("the journal recovers");
         assert!(is_sound(&made, &file));
         // Only the padding between writes may differ, because a rebuild moves it to the end.
         let footer = |image: &[u8]| {
-            SegmentFooter::check(&image[image.len() - SEGMENT_FOOTER_SIZE..]).expect("sound")
+            SegmentFooter::check(&image[image.len() - SEGMENT_FOOTER_SIZE..]).expect("valid")
         };
         assert_eq!(footer(&file), footer(&made.image));
     }
@@ -116,7 +116,7 @@ fn blocks_that_do_not_match_the_gap_are_rejected() {
     let (position, lost) = made.blocks[4];
     image[position as usize + 100] ^= 1;
     let mut rebuild = begin(&made, &image);
-    let missing = rebuild.missing().expect("a block is gone");
+    let missing = rebuild.missing().expect("a block is missing");
     assert_eq!((missing.first, missing.last), (lost.index, lost.index));
     let wrong = [
         Bytes::new(),
@@ -148,7 +148,7 @@ fn blocks_that_do_not_match_the_gap_are_rejected() {
     ];
     for bytes in wrong {
         assert_eq!(rebuild.give(missing, &bytes), Err(RebuildError::NotThose));
-        assert_eq!(rebuild.missing(), Some(missing), "nothing was taken");
+        assert_eq!(rebuild.missing(), Some(missing), "a block was accepted");
     }
     assert_eq!(rebuild.give(missing, &given(&made, missing)), Ok(()));
     assert_eq!(rebuild.missing(), None);
@@ -166,7 +166,9 @@ fn a_valid_block_of_another_history_is_fetched_again() {
             rebuild.take(block);
         }
     }
-    let missing = rebuild.missing().expect("not the one that is meant");
+    let missing = rebuild
+        .missing()
+        .expect("the foreign block counts as missing");
     assert_eq!((missing.first, missing.last), (end.last, end.last));
     assert_eq!(missing.sum, end.sum);
 }
@@ -180,7 +182,7 @@ fn blocks_that_do_not_follow_the_header_are_refused() {
     assert_eq!(rebuild.missing(), None);
     let refused = rebuild
         .finish(state(&made))
-        .expect_err("it contradicts itself");
+        .expect_err("the blocks contradict the header");
     assert_eq!(refused, RebuildError::Unchained);
 }
 
@@ -189,7 +191,7 @@ fn blocks_that_do_not_follow_the_header_are_refused() {
 #[test]
 fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
     for made in two_segments() {
-        let told = SegmentState::check(&header(&made), state(&made)).expect("sound");
+        let recorded = SegmentState::check(&header(&made), state(&made)).expect("valid");
         let last = made.blocks.len() - 1;
         for at in 0..=last {
             let first = made.blocks[at].1;
@@ -204,17 +206,19 @@ fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
                 }
                 let mut rebuild = begin(&made, &made.image);
                 let start = first.first_offset;
-                let state = rebuild.begin_anew(told.clone(), start, blocks_sum);
-                let file = rebuild.finish(&state.expect("it is there")).expect("whole");
+                let state = rebuild.begin_anew(recorded.clone(), start, blocks_sum);
+                let file = rebuild
+                    .finish(&state.expect("a segment state"))
+                    .expect("the journal recovers");
                 assert_eq!(file.len(), made.image.len());
-                let begun = SegmentHeader::check(&file).expect("sound");
-                assert_eq!(begun.first_index, first.index);
-                assert_eq!(begun.previous_sum, first.previous_sum);
-                let state = SegmentState::check(&begun, &file[SEGMENT_HEADER_SIZE..]);
-                assert_eq!(state.expect("sound").voters, told.voters);
+                let new_header = SegmentHeader::check(&file).expect("valid");
+                assert_eq!(new_header.first_index, first.index);
+                assert_eq!(new_header.previous_sum, first.previous_sum);
+                let state = SegmentState::check(&new_header, &file[SEGMENT_HEADER_SIZE..]);
+                assert_eq!(state.expect("valid").voters, recorded.voters);
                 let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
                 let pieces = SegmentPieces::new(file.len() as u64, reader(&file, None));
-                audit.segment(begun.segment, End::Sealed(made.data_size), pieces);
+                audit.segment(new_header.segment, End::Sealed(made.data_size), pieces);
                 let findings = audit.finish(Some(made.after));
                 assert!(findings.faults.is_empty(), "{:?}", findings.faults);
                 assert_eq!(findings.block_count, (last - at + 1) as u64);
@@ -222,12 +226,12 @@ fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
         }
         // Fail if no block matches the checksum, or if the log starts before the first block.
         let mut rebuild = begin(&made, &made.image);
-        let unknown = rebuild.begin_anew(told.clone(), Offset(u64::MAX), Some(1));
+        let unknown = rebuild.begin_anew(recorded.clone(), Offset(u64::MAX), Some(1));
         assert_eq!(unknown, Err(RebuildError::Unchained));
         let before = header(&made).first_offset.0.checked_sub(1);
         if let Some(before) = before {
             let mut rebuild = begin(&made, &made.image);
-            let late = rebuild.begin_anew(told, Offset(before), None);
+            let late = rebuild.begin_anew(recorded, Offset(before), None);
             assert_eq!(late, Err(RebuildError::Unchained));
         }
     }

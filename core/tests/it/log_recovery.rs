@@ -13,7 +13,7 @@ use crate::log_node::{GROUP, Node, RING};
 #[test]
 fn a_generation_number_seen_on_disk_is_not_reused() {
     let mut node = Node::new();
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
     let node = Node::unopened(node.disk);
     let life = node.journal.life();
@@ -24,7 +24,8 @@ fn a_generation_number_seen_on_disk_is_not_reused() {
     let from = opening.position as usize;
     image[opening.slot as usize][from..from + 4096].copy_from_slice(&opening.runs[0][..4096]);
     image[opening.slot as usize][from + 4095] ^= 1;
-    let recovered = recover_image(&node.disk.identity, &image).expect("never promised");
+    let recovered =
+        recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
     assert_eq!(recovered.journal.life(), life);
     assert_eq!(Journal::open(recovered.journal).life(), life + 1);
 }
@@ -36,11 +37,11 @@ fn a_vote_survives_the_loss_of_either_copy() {
         term: Term(5),
         vote: Some(NodeId(2)),
     };
-    let lsn = node.journal.open_lsn().expect("room");
+    let lsn = node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
     node.journal.seal();
     node.settle();
-    node.put(100).expect("room");
+    node.put(100).expect("the journal has room");
     node.settle();
     let (slot, position) = RING.locate(lsn);
     for (sector, finding) in [
@@ -51,7 +52,8 @@ fn a_vote_survives_the_loss_of_either_copy() {
             let mut image = node.disk.visible.clone();
             let from = position as usize + sector * 4096;
             image[slot as usize][from..from + size].fill(0xFF);
-            let recovered = recover_image(&node.disk.identity, &image).expect("mended");
+            let recovered =
+                recover_image(&node.disk.identity, &image).expect("the other copy is used");
             assert_eq!(recovered.groups[&GROUP].hard, hard);
             assert_eq!(recovered.groups[&GROUP].tail.last_index(), Index(1));
             assert_eq!(recovered.findings, [finding]);
@@ -61,7 +63,7 @@ fn a_vote_survives_the_loss_of_either_copy() {
     // missing.
     let mut image = node.disk.visible.clone();
     image[slot as usize][position as usize..position as usize + 8192].fill(0xFF);
-    let recovered = recover_image(&node.disk.identity, &image).expect("the rest is there");
+    let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     let doubt = Doubt {
         log: false,
@@ -84,9 +86,9 @@ fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
     let bytes = node.block(9000);
     let entry = node
         .journal
-        .copy_block(&Block::check(&bytes).expect("as built"))
-        .expect("room");
-    let at = node.journal.open_lsn().expect("room");
+        .copy_block(&Block::check(&bytes).expect("a valid block"))
+        .expect("the journal has room");
+    let at = node.journal.open_lsn().expect("the journal has room");
     assert_eq!(at, entry.place.lsn);
     node.journal.put_hard_state(GROUP, hard);
     node.journal.seal();
@@ -95,12 +97,13 @@ fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
     let vote = position as usize + entry.place.offset as usize + entry.size as usize;
     let mut image = node.disk.visible.clone();
     image[slot as usize][vote..vote + 32].fill(0x55);
-    let recovered = recover_image(&node.disk.identity, &image).expect("mended");
+    let recovered = recover_image(&node.disk.identity, &image).expect("the other copy is used");
     assert_eq!(recovered.groups[&GROUP].hard, hard);
     // The second copy cannot repair a block. The flush was not recorded as durable, so it is
     // dropped.
     image[slot as usize][position as usize + 4096..][..64].fill(0x55);
-    let recovered = recover_image(&node.disk.identity, &image).expect("not promised");
+    let recovered =
+        recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
     assert!(!recovered.groups.contains_key(&GROUP));
     assert_eq!(
         recovered.findings,
@@ -114,15 +117,18 @@ fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
 #[test]
 fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
     let mut node = Node::new();
-    node.put(100).expect("room");
+    node.put(100).expect("the journal has room");
     node.settle();
     let start = node.journal.durable();
     let mut ends = vec![start];
     let mut hards = vec![HardState::default()];
     for (size, vote) in [(5000, false), (10, true), (20, false), (4200, true)] {
         let bytes = node.block(size);
-        let block = Block::check(&bytes).expect("as built");
-        let entry = node.journal.copy_block(&block).expect("room");
+        let block = Block::check(&bytes).expect("a valid block");
+        let entry = node
+            .journal
+            .copy_block(&block)
+            .expect("the journal has room");
         node.tail.push(entry);
         let mut hard = *hards.last().expect("the first");
         if vote {
@@ -130,12 +136,15 @@ fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
                 term: Term(hard.term.0 + 1),
                 vote: Some(NodeId(9)),
             };
-            node.journal.open_lsn().expect("room");
+            node.journal.open_lsn().expect("the journal has room");
             node.journal.put_hard_state(GROUP, hard);
         }
         node.journal.seal();
         hards.push(hard);
-        let run = node.journal.run(entry.place.lsn).expect("sealed just now");
+        let run = node
+            .journal
+            .run(entry.place.lsn)
+            .expect("the run is sealed");
         ends.push(Lsn(entry.place.lsn.0 + run.len() as u64));
     }
     let mut full = node.disk.visible.clone();
@@ -156,7 +165,7 @@ fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
             image[0][at..at + 4096].copy_from_slice(&full[0][at..at + 4096]);
         }
         let recovered =
-            recover_image(&node.disk.identity, &image).expect("nothing promised is lost");
+            recover_image(&node.disk.identity, &image).expect("no durable write is lost");
         let head = recovered.journal.head();
         let runs = ends
             .iter()
@@ -176,11 +185,11 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     // Generation 1 wrote flushes P, Q and R, and Q was lost. Generation 2 opens in Q's place with a
     // flush of the same size, so the intact R directly follows it.
     let mut node = Node::new();
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
-    let lost = node.put(10).expect("room").place.lsn;
+    let lost = node.put(10).expect("the journal has room").place.lsn;
     node.settle();
-    let leftover = node.put(10).expect("room").place.lsn;
+    let leftover = node.put(10).expect("the journal has room").place.lsn;
     node.settle();
     let mut image = node.disk.visible.clone();
     image[0][lost.0 as usize..leftover.0 as usize].fill(0);
@@ -193,7 +202,8 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     };
     image[0][at + 48..at + 56].copy_from_slice(&lost.0.to_le_bytes());
     restamp(&mut image[0][at..at + 64]);
-    let recovered = recover_image(&node.disk.identity, &image).expect("not promised");
+    let recovered =
+        recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
     assert_eq!(recovered.journal.head(), lost);
     assert_eq!(recovered.findings, [Finding::Dropped { lsn: lost }]);
     let mut journal = Journal::open(recovered.journal);
@@ -201,7 +211,8 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     assert_eq!((opening.position, opening.runs[0].len()), (lost.0, 4096));
     image[0][lost.0 as usize..at].copy_from_slice(&opening.runs[0]);
     let head = |image: &[Vec<u8>]| {
-        let recovered = recover_image(&node.disk.identity, image).expect("nothing was promised");
+        let recovered =
+            recover_image(&node.disk.identity, image).expect("the lost write was not durable");
         assert_eq!(recovered.journal.life(), 2);
         recovered.journal.head()
     };
@@ -238,7 +249,7 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
 #[test]
 fn another_nodes_journal_and_bad_reads_are_refused() {
     let mut node = Node::new();
-    node.put(10).expect("room");
+    node.put(10).expect("the journal has room");
     node.settle();
     let mut identity = node.disk.identity;
     let foreign = RecoveryError::Foreign {
@@ -280,7 +291,8 @@ fn random_bytes_recover_to_no_groups_without_a_panic() {
             }
         }
         // Only the opening flush was ever written, and it recorded nothing as durable.
-        let recovered = recover_image(&node.disk.identity, &image).expect("nothing was promised");
+        let recovered =
+            recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
         assert!(recovered.groups.is_empty());
     }
 }
@@ -291,15 +303,18 @@ fn random_bytes_recover_to_no_groups_without_a_panic() {
 fn a_crash_during_relocation_recovers_each_block_once() {
     let mut node = Node::new();
     for size in [5000, 10, 4000] {
-        node.put(size).expect("room");
+        node.put(size).expect("the journal has room");
     }
     node.settle();
     let old: Vec<_> = node.tail.entries().map(|(_, entry)| *entry).collect();
     let mut new = old.clone();
     for entry in &mut new {
         let bytes = node.journal.block(entry).expect("cached");
-        let block = Block::check(&bytes).expect("as built");
-        entry.place = node.journal.carry_block(&block).expect("room");
+        let block = Block::check(&bytes).expect("a valid block");
+        entry.place = node
+            .journal
+            .carry_block(&block)
+            .expect("the journal has room");
     }
     node.journal.seal();
     let store = node.journal.next_store().expect("the copies");
@@ -323,9 +338,9 @@ fn a_crash_during_relocation_recovers_each_block_once() {
     node.disk.submit(store);
     node.settle();
     node.tail.truncate_from(Index(2));
-    let overruling = node.put(20).expect("room");
+    let truncating = node.put(20).expect("the journal has room");
     node.settle();
-    let recovered = node.disk.recover().expect("sound");
+    let recovered = node.disk.recover().expect("valid");
     let found = recovered.groups[&GROUP].tail.entries();
-    assert!(found.map(|(_, entry)| entry).eq([&new[0], &overruling]));
+    assert!(found.map(|(_, entry)| entry).eq([&new[0], &truncating]));
 }

@@ -33,21 +33,23 @@ fn restore(node: &mut Node) {
         restores: true,
         producers: ProducerTable::default(),
     };
-    node.journal.put_checkpoint(&checkpoint).expect("room");
+    node.journal
+        .put_checkpoint(&checkpoint)
+        .expect("the journal has room");
     node.tail = Tail::new(base);
 }
 
 /// Builds a log of six blocks, all of them only in the journal.
 fn node() -> Node {
     let mut node = Node::new();
-    node.journal.open_lsn().expect("room");
+    node.journal.open_lsn().expect("the journal has room");
     let hard = HardState {
         term: Term(1),
         vote: None,
     };
     node.journal.put_hard_state(GROUP, hard);
     for _ in 0..6 {
-        node.put(1000).expect("room");
+        node.put(1000).expect("the journal has room");
     }
     node.settle();
     node
@@ -59,10 +61,14 @@ fn a_crash_before_the_restore_is_durable_keeps_the_old_log() {
     restore(&mut node);
     node.journal.seal();
     // The run is sealed but not written, so a crash loses it.
-    let recovered = node.disk.recover().expect("sound");
+    let recovered = node.disk.recover().expect("valid");
     let group = &recovered.groups[&GROUP];
     assert_eq!(group.tail.last_index(), Index(6));
-    assert_eq!(group.commit, Index(5), "as the last block says");
+    assert_eq!(
+        group.commit,
+        Index(5),
+        "the commit index comes from the last block"
+    );
     assert_eq!(group.trims.start(), Offset(0));
 }
 
@@ -73,13 +79,13 @@ fn only_later_blocks_are_recovered_after_a_restore() {
     node.journal.seal();
     for count in 0..4 {
         node.settle();
-        let recovered = node.disk.recover().expect("sound");
+        let recovered = node.disk.recover().expect("valid");
         let group = &recovered.groups[&GROUP];
         assert_eq!(group.tail.base(), base());
         assert_eq!(group.tail.last_index(), Index(40 + count));
         assert_eq!(group.commit, Index(40 + count.saturating_sub(1)));
         assert_eq!(group.trims.start(), Offset(905));
-        node.put(1000).expect("room");
+        node.put(1000).expect("the journal has room");
     }
 }
 
@@ -102,5 +108,5 @@ fn rewriting_the_restore_checkpoint_discards_no_blocks() {
         assert_eq!(node.tail.last_index(), Index(40 + count), "round {round}");
         assert_eq!(node.tail.base(), base());
     }
-    assert!(count > 15, "{count} blocks are more than a file takes");
+    assert!(count > 15, "{count} blocks fit in one file");
 }

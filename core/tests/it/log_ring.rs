@@ -38,14 +38,14 @@ fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {
     node.journal.release_below(node.journal.durable());
     assert!(
         node.put(10).is_none(),
-        "nobody has durably said that the ring is free"
+        "a file was reused before its release was durable"
     );
     // Nothing else is pending, so an empty flush records the release.
     assert!(node.journal.seal());
     node.settle();
     assert!(node.put(50_000).is_some());
     node.settle();
-    let recovered = node.disk.recover().expect("sound");
+    let recovered = node.disk.recover().expect("valid");
     assert_eq!(recovered.groups[&GROUP].hard.vote, Some(NodeId(3)));
 }
 
@@ -63,7 +63,7 @@ fn a_file_is_reused_only_after_its_release_is_durable() {
     assert_eq!(
         node.journal.pressure().files_free,
         free,
-        "said, but not durably"
+        "the release is not durable yet"
     );
     assert!(node.put(10).is_none());
     let write = node.disk.complete(0);
@@ -123,7 +123,9 @@ fn with_much_state() -> (Node, Vec<Checkpoint>) {
     let mut node = Node::new();
     let checkpoints: Vec<_> = (2..6).map(checkpoint).collect();
     for checkpoint in &checkpoints {
-        node.journal.put_checkpoint(checkpoint).expect("room");
+        node.journal
+            .put_checkpoint(checkpoint)
+            .expect("the journal has room");
     }
     node.journal.seal();
     node.settle();
@@ -156,8 +158,8 @@ fn state_larger_than_a_run_is_complete_before_older_files_are_released() {
     let (mut node, checkpoints) = with_much_state();
     let mut incomplete = 0;
     while RING.file_of(node.journal.durable()) == 0 {
-        node.put(50_000).expect("room");
-        node.checkpoint().expect("room");
+        node.put(50_000).expect("the journal has room");
+        node.checkpoint().expect("the journal has room");
         node.journal.seal();
         while let Some(store) = node.journal.next_store() {
             // Crash with only the first `count` runs stored. The next generation then releases all
@@ -168,14 +170,14 @@ fn state_larger_than_a_run_is_complete_before_older_files_are_released() {
                 let from = store.position as usize;
                 let bytes = store.runs[..count].concat();
                 disk.visible[store.slot as usize][from..from + bytes.len()].copy_from_slice(&bytes);
-                let found = disk.recover().expect("sound");
+                let found = disk.recover().expect("valid");
                 for checkpoint in &checkpoints {
                     let found = &found.groups[&checkpoint.group].checkpoint;
                     assert_eq!(found.as_ref(), Some(checkpoint));
                 }
                 let mut next = Node::unopened(disk);
                 incomplete += check_claims(&mut next.journal);
-                next.journal.open_lsn().expect("room");
+                next.journal.open_lsn().expect("the journal has room");
                 next.journal.seal();
                 incomplete += check_claims(&mut next.journal);
             }
@@ -185,5 +187,5 @@ fn state_larger_than_a_run_is_complete_before_older_files_are_released() {
             node.journal.release_below(node.journal.durable());
         }
     }
-    assert!(incomplete > 0, "state was to take several runs");
+    assert!(incomplete > 0, "the state never spanned several runs");
 }

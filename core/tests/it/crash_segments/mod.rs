@@ -11,7 +11,7 @@
 //!
 //! Occasionally the shard restarts from one of these states.
 
-pub(crate) mod judge;
+pub(crate) mod check;
 pub(crate) mod workload;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::crash_states::flush_of;
 use crate::environment::number;
 use crate::support::crash::Piece;
 use crate::support::{File, Node};
-use judge::{judge, recovered};
+use check::{check, recovered};
 use workload::Workload;
 
 pub(crate) const GROUPS: u32 = 2;
@@ -37,7 +37,7 @@ fn holds_trim(store: &Store) -> bool {
     let is_trim =
         |item: ItemSeen| matches!(item, ItemSeen::Block(header) if header.kind == BlockKind::Trim);
     let items = store.runs.iter().flat_map(|run| flush_of(run).items);
-    items.map(|item| item.item.expect("sound")).any(is_trim)
+    items.map(|item| item.item.expect("valid")).any(is_trim)
 }
 
 /// Whether a journal write contains relocated blocks.
@@ -46,14 +46,14 @@ fn holds_copies(store: &Store) -> bool {
 }
 
 #[derive(Debug, Default)]
-struct Census {
-    moments: u64,
+struct Coverage {
+    crash_points: u64,
     states: u64,
     writes_max: usize,
     in_flight: BTreeMap<&'static str, u64>,
 }
 
-impl Census {
+impl Coverage {
     fn note(&mut self, node: &Node) {
         let kind = |operation: &Effect| match operation {
             Effect::Store(_) => "journal",
@@ -75,12 +75,12 @@ impl Census {
         for kind in kinds {
             *self.in_flight.entry(kind).or_default() += 1;
         }
-        self.moments += 1;
+        self.crash_points += 1;
         self.writes_max = self.writes_max.max(node.pending.len());
     }
 }
 
-fn explore(workload: &Workload, census: &mut Census) {
+fn explore(workload: &Workload, coverage: &mut Coverage) {
     let node = &workload.node;
     let pieces = node.pieces();
     let complete = node.disk.with(&pieces);
@@ -96,17 +96,17 @@ fn explore(workload: &Workload, census: &mut Census) {
     };
     let new_sizes: Vec<Piece> = pieces.iter().filter_map(new_size).collect();
     let grown = (!new_sizes.is_empty()).then(|| node.disk.with(&new_sizes));
-    census.note(node);
+    coverage.note(node);
     for subset in 0..1_u32 << pieces.len() {
         for base in [&node.disk].into_iter().chain(&grown) {
             let kept = (0..pieces.len()).filter(|at| subset & 1 << at != 0);
             let image = base.with(kept.map(|at| &pieces[at]));
-            judge(workload, &image, &truth, &recovered(&image));
+            check(workload, &image, &truth, &recovered(&image));
             // Sometimes open a whole shard, which also validates the segment headers.
-            if census.states.is_multiple_of(37) {
+            if coverage.states.is_multiple_of(37) {
                 node.open(&image).expect("a crash leaves a valid disk");
             }
-            census.states += 1;
+            coverage.states += 1;
         }
     }
 }
@@ -115,11 +115,11 @@ fn explore(workload: &Workload, census: &mut Census) {
 /// points.
 const SAMPLE_COUNT_MAX: u64 = 100_000;
 
-fn search(wanted: u64) -> Census {
+fn search(wanted: u64) -> Coverage {
     let piece_count_max = if wanted < SAMPLE_COUNT_MAX { 6 } else { 11 };
-    let mut census = Census::default();
+    let mut coverage = Coverage::default();
     let mut seed = 0;
-    while census.states < wanted {
+    while coverage.states < wanted {
         let mut workload = Workload::new(seed);
         for turn in 0..600 {
             for _ in 0..workload.rng.below(3) {
@@ -139,9 +139,9 @@ fn search(wanted: u64) -> Census {
                 turn % 41 == 0
             };
             if is_due && (1..=piece_count_max).contains(&workload.node.pieces().len()) {
-                explore(&workload, &mut census);
+                explore(&workload, &mut coverage);
             }
-            if census.states >= wanted {
+            if coverage.states >= wanted {
                 break;
             }
             while !workload.node.pending.is_empty() && workload.rng.chance(2) {
@@ -154,32 +154,32 @@ fn search(wanted: u64) -> Census {
         }
         assert!(
             workload.acknowledged.values().sum::<u64>() > 0,
-            "the load was real"
+            "no append was acknowledged"
         );
         seed += 1;
     }
-    census
+    coverage
 }
 
 #[test]
 fn journal_and_segments_form_one_chain_in_every_crash_state() {
     let wanted = number("CRASH_STATES").unwrap_or(2_000);
-    let census = search(wanted);
-    println!("{census:#?}");
-    assert!(census.states >= wanted);
+    let coverage = search(wanted);
+    println!("{coverage:#?}");
+    assert!(coverage.states >= wanted);
     for kind in ["journal", "segment grown", "both", "removal"] {
         assert!(
-            census.in_flight.contains_key(kind),
+            coverage.in_flight.contains_key(kind),
             "{kind} was never in flight"
         );
     }
     if wanted >= SAMPLE_COUNT_MAX {
         for kind in ["seal", "segment rolled", "trim"] {
             assert!(
-                census.in_flight.contains_key(kind),
+                coverage.in_flight.contains_key(kind),
                 "{kind} was never in flight"
             );
         }
-        assert!(census.writes_max >= 3);
+        assert!(coverage.writes_max >= 3);
     }
 }

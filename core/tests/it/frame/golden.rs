@@ -67,14 +67,14 @@ fn the_format_document_has_every_kind_code_and_golden_hello() {
     for sample in samples() {
         let kind = sample.kind;
         let row = format!("| {} | {kind:?} | ", kind.code());
-        let told = document.lines().find_map(|line| line.strip_prefix(&row));
-        let told = told.unwrap_or_else(|| panic!("{row} is missing"));
+        let documented = document.lines().find_map(|line| line.strip_prefix(&row));
+        let documented = documented.unwrap_or_else(|| panic!("{row} is missing"));
         let size = match (body_size_min(kind), body_size_max(kind)) {
             (_, FRAME_BODY_SIZE_MAX) => "≤ 4 MiB".to_owned(),
             (min, max) if min == max => min.to_string(),
             (min, max) => format!("{min}–{max}"),
         };
-        assert_eq!(told.split(" | ").nth(1), Some(&*size), "{kind:?}");
+        assert_eq!(documented.split(" | ").nth(1), Some(&*size), "{kind:?}");
         assert!(
             document.contains(&format!("**{} {kind:?}**, ", kind.code())),
             "{kind:?}: no body"

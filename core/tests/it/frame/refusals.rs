@@ -233,7 +233,7 @@ fn a_misplaced_frame_is_refused_at_its_header() {
     };
     assert_eq!(assembler.next().err(), Some(early));
     assert_eq!(early.reason(), RefusedReason::HelloMisplaced);
-    assert_eq!(assembler.held_size(), 0, "nothing of it is waited for");
+    assert_eq!(assembler.held_size(), 0, "the refused frame is buffered");
 
     for (lane, kind) in [
         (Lane::Client, Kind::Heartbeat),
@@ -245,7 +245,10 @@ fn a_misplaced_frame_is_refused_at_its_header() {
         let mut assembler = self::assembler();
         assembler.push(tagged(tag(), &hello()));
         assembler.push(sample(kind).bytes[..HEADER_SIZE].to_vec());
-        assert!(assembler.next().unwrap().is_some(), "the gate is open yet");
+        assert!(
+            assembler.next().unwrap().is_some(),
+            "the gate is still open"
+        );
         assembler.set_gate(Gate::Lane(lane));
         let lane = Some(lane);
         let refusal = assembler.next().err();
@@ -378,7 +381,7 @@ fn cluster_tags_are_accepted_according_to_the_policy() {
     assert!(!passes(TagPolicy::Exact(own), &[ack(other)]));
     assert!(
         !passes(TagPolicy::Exact(unknown), &[ack(unknown)]),
-        "zero is nobody's cluster"
+        "the zero tag matched a cluster"
     );
 
     assert!(passes(
@@ -394,7 +397,7 @@ fn cluster_tags_are_accepted_according_to_the_policy() {
     assert!(passes(TagPolicy::Learn, &[ack(other), ack(other)]));
     assert!(
         !passes(TagPolicy::Learn, &[ack(other), ack(own)]),
-        "the first one binds"
+        "the first tag should bind the connection"
     );
     assert!(!passes(TagPolicy::Learn, &[ack(unknown)]));
 }

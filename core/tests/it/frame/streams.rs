@@ -43,7 +43,7 @@ fn seen_in(chunks: impl IntoIterator<Item = Bytes>) -> Result<Vec<Seen>, Refusal
         released += drain(&mut assembler, &mut seen)?;
     }
     assembler.finish()?;
-    assert_eq!(pushed, released, "a lease was not given back");
+    assert_eq!(pushed, released, "a buffer was not released");
     Ok(seen)
 }
 
@@ -235,7 +235,7 @@ fn a_large_frame_in_small_chunks_holds_few_buffers() {
         released += drain(&mut assembler, &mut seen).unwrap();
         assert!(
             pushed - released <= 32,
-            "{} leases are held",
+            "{} buffers are held",
             pushed - released
         );
     }
@@ -263,7 +263,7 @@ fn a_held_back_frame_is_returned_again() {
     assembler.hold_back();
     assert!(
         assembler.next().unwrap().is_none(),
-        "what is consumed does not come again"
+        "a consumed frame was returned again"
     );
 }
 

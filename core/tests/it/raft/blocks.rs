@@ -11,7 +11,7 @@ use super::host::node;
 use super::alone::*;
 
 #[test]
-fn a_repeated_answer_waits_for_the_run_of_the_blocks_and_not_for_the_open_one() {
+fn a_repeated_ack_waits_only_for_the_write_that_holds_its_blocks() {
     let mut raft = raft(2, &[]);
     append(&mut raft, 0, (0, 0), &[], 4096);
     raft.stored(Nanos(1), Lsn(4096), &mut outbox(4096));
@@ -36,7 +36,7 @@ fn a_repeated_answer_waits_for_the_run_of_the_blocks_and_not_for_the_open_one() 
 }
 
 #[test]
-fn an_answer_about_old_blocks_waits_for_the_new_term() {
+fn an_ack_of_old_blocks_waits_until_the_new_term_is_durable() {
     let mut raft = raft(2, &[1, 1]);
     let beat = Beat {
         term: Term(2),
@@ -45,9 +45,9 @@ fn an_answer_about_old_blocks_waits_for_the_new_term() {
         round: 0,
     };
     let mut out = outbox(8192);
-    let answer = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
+    let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
     assert_eq!(
-        answer,
+        reply,
         BeatAck {
             term: Term(2),
             round: 0,
@@ -56,19 +56,15 @@ fn an_answer_about_old_blocks_waits_for_the_new_term() {
     );
     let (_, outputs) = append(&mut raft, 2, (0, 0), &[1, 1], 12288);
     assert_eq!(ack(&outputs), (true, Index(2), After::Stored(Lsn(8192))));
-    let answer = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
-    assert_eq!(
-        answer.durable,
-        Index(0),
-        "the term could still be forgotten"
-    );
+    let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
+    assert_eq!(reply.durable, Index(0), "the term is not durable yet");
     raft.stored(Nanos(1), Lsn(12288), &mut out);
-    let answer = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
-    assert_eq!(answer.durable, Index(2));
+    let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
+    assert_eq!(reply.durable, Index(2));
 }
 
 #[test]
-fn cutting_the_log_lowers_what_is_durable() {
+fn truncation_lowers_the_durable_index() {
     let mut raft = raft(2, &[1, 1, 1]);
     assert_eq!(raft.durable(), Index(3));
     let (_, outputs) = append(&mut raft, 2, (1, 1), &[2, 2, 2], 8192);
@@ -78,7 +74,7 @@ fn cutting_the_log_lowers_what_is_durable() {
 }
 
 #[test]
-fn an_old_short_message_cuts_nothing_and_speaks_for_itself_only() {
+fn a_stale_append_truncates_nothing_and_acks_only_its_own_blocks() {
     let mut raft = raft(2, &[1, 1, 1]);
     let (skip, outputs) = append(&mut raft, 1, (0, 0), &[1], 8192);
     assert_eq!(
@@ -98,8 +94,8 @@ fn a_heartbeat_commits_only_what_is_known_to_match() {
         durable: Index(3),
         round: 0,
     };
-    let answer = raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(12288));
-    assert_eq!((raft.commit(), answer.durable), (Index(1), Index(1)));
+    let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(12288));
+    assert_eq!((raft.commit(), reply.durable), (Index(1), Index(1)));
     // A match with one term's leader does not carry over to the next term's.
     let beat = Beat {
         term: Term(3),
@@ -110,18 +106,22 @@ fn a_heartbeat_commits_only_what_is_known_to_match() {
 }
 
 #[test]
-fn the_leader_counts_itself_only_when_durable_but_may_commit_before() {
+fn the_leader_counts_itself_only_when_durable_but_can_commit_without_itself() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
     step(&mut raft, now, 2, matched(1, 1), 8192);
-    assert_eq!(raft.commit(), Index(0), "one disk of three");
+    assert_eq!(
+        raft.commit(),
+        Index(0),
+        "only one of three disks has the block"
+    );
     step(&mut raft, now, 3, matched(1, 1), 8192);
     assert_eq!((raft.commit(), raft.durable()), (Index(1), Index(0)));
 }
 
 #[test]
-fn contradictions_are_counted_and_get_no_answer() {
+fn protocol_violations_are_counted_and_not_acknowledged() {
     let mut raft = raft(2, &[1, 1]);
     append(&mut raft, 1, (2, 1), &[], 4096);
     let beat = Beat {
@@ -141,7 +141,7 @@ fn contradictions_are_counted_and_get_no_answer() {
     assert_eq!(
         (skip, raft.last()),
         (None, Index(2)),
-        "committed blocks are never cut"
+        "committed blocks were truncated"
     );
     assert!(
         !outputs
@@ -152,7 +152,7 @@ fn contradictions_are_counted_and_get_no_answer() {
 }
 
 #[test]
-fn a_turn_is_one_message_per_peer_and_the_window_holds_back_the_rest() {
+fn each_turn_sends_one_batch_per_peer_within_the_window() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
@@ -176,9 +176,12 @@ fn a_turn_is_one_message_per_peer_and_the_window_holds_back_the_rest() {
     assert_eq!(
         to_two.last().unwrap().2,
         Index(11 + fit - 1),
-        "one less, for the ten before"
+        "the ten small blocks use part of the window"
     );
-    assert!(to_two.len() as u64 <= fit / 2 + 1, "in full frames");
+    assert!(
+        to_two.len() as u64 <= fit / 2 + 1,
+        "the frames are not full"
+    );
     assert_eq!(replicates(&mut raft, now), []);
     step(&mut raft, now, 2, matched(1, 13), 8192);
     // The ten small blocks and two large ones are acknowledged, so three more fit in the window.
@@ -187,7 +190,7 @@ fn a_turn_is_one_message_per_peer_and_the_window_holds_back_the_rest() {
 }
 
 #[test]
-fn a_full_group_refuses_but_its_next_leader_may_still_decide() {
+fn a_full_group_refuses_proposals_but_a_new_leader_can_still_commit() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let size = 1 << 20;
@@ -214,7 +217,7 @@ fn a_full_group_refuses_but_its_next_leader_may_still_decide() {
 }
 
 #[test]
-fn some_headers_stay_for_followers_that_lag_a_little() {
+fn recent_headers_stay_in_memory_for_lagging_followers() {
     let mut raft = raft_in_group(0, 1, 1, &[]);
     raft.tick(Nanos(0), &mut outbox(4096));
     raft.stored(Nanos(0), Lsn(8192), &mut outbox(8192));
@@ -230,12 +233,12 @@ fn some_headers_stay_for_followers_that_lag_a_little() {
     assert_eq!(
         raft.deadline(),
         Nanos(u64::MAX),
-        "alone, it waits for nothing"
+        "a single voter needs no timer"
     );
 }
 
 #[test]
-fn a_place_below_the_base_matches_for_it_is_committed() {
+fn a_compacted_index_matches_because_it_is_committed() {
     let mut raft = raft(2, &[1, 1, 2, 2]);
     append(&mut raft, 2, (4, 2), &[], 4096);
     let beat = Beat {
@@ -264,13 +267,13 @@ fn a_place_below_the_base_matches_for_it_is_committed() {
     assert_eq!(
         (skip, ack(&outputs)),
         (None, (true, Index(3), After::Now)),
-        "and all below too"
+        "the ack should cover all compacted blocks"
     );
     assert_eq!(raft.faults().disagreement_count, 0);
 }
 
 #[test]
-fn silence_about_much_is_met_with_a_question_behind_it() {
+fn a_large_unacknowledged_append_is_probed_before_it_is_resent() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
@@ -281,7 +284,7 @@ fn silence_about_much_is_met_with_a_question_behind_it() {
     let later = now + 2 * Timeouts::DEFAULT.heartbeat.0;
     let mut out = outbox(8192);
     raft.tick(Nanos(later), &mut out);
-    let question = Output::Replicate {
+    let probe = Output::Replicate {
         to: node(2),
         term: Term(1),
         prev_index: Index(2),
@@ -290,7 +293,7 @@ fn silence_about_much_is_met_with_a_question_behind_it() {
         last: Index(2),
         commit: raft.commit(),
     };
-    assert!(out.list.contains(&question), "{:?}", out.list);
+    assert!(out.list.contains(&probe), "{:?}", out.list);
     assert!(!replicates(&mut raft, later).contains(&message));
     let refused = Message::AppendAck {
         term: Term(1),
@@ -311,7 +314,7 @@ fn block(index: u64) -> BlockId {
 }
 
 #[test]
-fn a_chunk_goes_on_where_the_last_one_ended() {
+fn catch_up_continues_after_the_last_chunk() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
@@ -330,12 +333,12 @@ fn a_chunk_goes_on_where_the_last_one_ended() {
     );
     assert!(
         replicates(&mut raft, now).is_empty(),
-        "the shard has the word"
+        "Raft should wait for the shard's chunk"
     );
     raft.caught_up(Nanos(now), node(2), block(4), 256, &mut out);
     assert!(
         replicates(&mut raft, now).is_empty(),
-        "a probe, as it was before"
+        "the follower is still being probed"
     );
     step(&mut raft, now, 2, matched(1, 4), 8192);
     assert_eq!(replicates(&mut raft, now), [(node(2), Index(5), Index(10))]);
@@ -344,14 +347,20 @@ fn a_chunk_goes_on_where_the_last_one_ended() {
     assert_eq!(
         replicates(&mut raft, now),
         [(node(2), Index(5), Index(10))],
-        "links are new"
+        "a reconnect should restart replication"
     );
     out.list.clear();
     raft.caught_up(Nanos(now), node(2), block(7), 256, &mut out);
-    assert!(out.list.is_empty(), "that chunk was for the old ones");
+    assert!(
+        out.list.is_empty(),
+        "the chunk belongs to the old connection"
+    );
     raft.missed(Nanos(now), node(2), Index(5), &mut out);
     raft.catch_up_failed(node(2));
-    assert!(replicates(&mut raft, now).is_empty(), "not within the turn");
+    assert!(
+        replicates(&mut raft, now).is_empty(),
+        "a failed catch-up was retried in the same turn"
+    );
     let later = now + 2 * Timeouts::DEFAULT.heartbeat.0;
     raft.tick(Nanos(later), &mut out);
     let sent = replicates(&mut raft, later);
@@ -359,7 +368,7 @@ fn a_chunk_goes_on_where_the_last_one_ended() {
 }
 
 #[test]
-fn a_refusal_of_an_older_leadership_of_the_same_node_is_no_answer_to_this_one() {
+fn a_rejection_from_an_earlier_term_of_the_same_leader_is_ignored() {
     let mut follower = raft(2, &[1, 1]);
     let beat = Beat {
         term: Term(3),
@@ -377,14 +386,14 @@ fn a_refusal_of_an_older_leadership_of_the_same_node_is_no_answer_to_this_one() 
     let now = raft.deadline().0 - 1;
     let before = raft.progress(node(2)).unwrap().next();
     if let Message::AppendAck { prev_index, .. } = message {
-        let answer = Message::AppendAck {
+        let reply = Message::AppendAck {
             term: raft.term(),
             matched: false,
             index: Index(0),
             conflict_term: Term(0),
             prev_index,
         };
-        step(&mut raft, now, 2, answer, 8192);
+        step(&mut raft, now, 2, reply, 8192);
     }
     assert_eq!(raft.progress(node(2)).unwrap().next(), before);
     assert_eq!(raft.faults().malformed_count, 0);

@@ -41,7 +41,7 @@ fn follower() -> Raft {
 }
 
 #[test]
-fn they_stand_for_the_leaders_own_but_not_for_its_word_that_it_lives() {
+fn fetched_blocks_are_appended_without_resetting_the_election_timer() {
     let mut raft = follower();
     let election = raft.deadline();
     let (skip, outputs) = take(&mut raft, 3, (2, 1), &[1, 3, 3], 8192);
@@ -53,11 +53,7 @@ fn they_stand_for_the_leaders_own_but_not_for_its_word_that_it_lives() {
         Some(Output::Send { to, .. }) if *to == node(1)
     ));
     assert_eq!((raft.last(), raft.commit()), (Index(5), Index(5)));
-    assert_eq!(
-        raft.deadline(),
-        election,
-        "it waits no longer for its leader"
-    );
+    assert_eq!(raft.deadline(), election, "the election timer was reset");
     // The leader continues after the fetched blocks. Blocks already present are only acknowledged.
     let (skip, outputs) = append(&mut raft, 3, (5, 3), &[3], 8192);
     assert_eq!((skip, ack(&outputs).1), (Some(0), Index(6)));
@@ -66,7 +62,7 @@ fn they_stand_for_the_leaders_own_but_not_for_its_word_that_it_lives() {
 }
 
 #[test]
-fn they_are_nothing_to_who_does_not_follow_in_that_term() {
+fn fetched_blocks_are_ignored_unless_following_a_leader_in_their_term() {
     for term in [1, 2, 4] {
         let mut raft = follower();
         assert_eq!(take(&mut raft, term, (2, 1), &[1, 1], 8192), (None, vec![]));
@@ -85,11 +81,11 @@ fn they_are_nothing_to_who_does_not_follow_in_that_term() {
 }
 
 #[test]
-fn they_must_follow_what_is_known_to_match() {
+fn fetched_blocks_must_continue_the_verified_prefix() {
     let mut raft = follower();
     for prev in [(3, 2), (4, 2), (5, 3), (2, 2), (1 << 61, 3)] {
         let (skip, outputs) = take(&mut raft, 3, prev, &[3], 8192);
-        assert_eq!((skip, outputs), (None, vec![]), "behind {prev:?}");
+        assert_eq!((skip, outputs), (None, vec![]), "after {prev:?}");
     }
     // Fetched blocks must not truncate blocks that are known to match the leader's log.
     let (skip, _) = take(&mut raft, 3, (1, 1), &[2, 3], 8192);

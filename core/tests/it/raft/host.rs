@@ -84,7 +84,7 @@ impl Durable {
             Item::Restore(prefix) => {
                 assert!(
                     prefix.len() as u64 > self.checkpoint.0,
-                    "it brings something"
+                    "a snapshot advances the checkpoint"
                 );
                 self.checkpoint = Index(prefix.len() as u64);
                 self.log = prefix;
@@ -465,7 +465,7 @@ impl Host {
                 let binds = !matches!(message, Message::VoteRequest { pre: true, .. });
                 assert!(
                     binds || before == standing(self.raft()),
-                    "a pre-vote binds nobody"
+                    "a pre-vote changes no state"
                 );
             }
             Wire::Report(report, configurations) => {
@@ -531,7 +531,7 @@ impl Host {
 
     /// Installs `prefix` as a snapshot, if this log needs it.
     fn restore(&mut self, now: Nanos, from: NodeId, term: Term, prefix: Vec<Entry>) {
-        let last = prefix.last().expect("something is trimmed");
+        let last = prefix.last().expect("the snapshot is not empty");
         let base = Base {
             index: Index(prefix.len() as u64),
             term: last.term,

@@ -7,46 +7,46 @@
 
 use super::host::node;
 use super::operator::{self, Coverage};
-use super::world::{Event, MILLI, Met, Options, Random, World};
+use super::world::{Counts, Event, MILLI, Options, Random, World};
 
 const SEED_COUNT: u64 = 700;
 
-fn play(seed: u64) -> Met {
+fn play(seed: u64) -> Counts {
     let mut world = World::new(seed);
     world.run_until(world.options.duration);
     world.come_alive();
-    world.met.reads = world.oracle.read_ready_count;
-    world.met.restores = world.hosts.iter().map(|host| host.restore_count).sum();
-    world.met
+    world.counts.reads = world.oracle.read_ready_count;
+    world.counts.restores = world.hosts.iter().map(|host| host.restore_count).sum();
+    world.counts
 }
 
 #[test]
-fn seeds_keep_every_promise_and_heal() {
+fn random_faults_preserve_safety_and_the_group_recovers() {
     if let Ok(seed) = std::env::var("RINGWOOD_SEED") {
         let seed = seed.parse().expect("RINGWOOD_SEED is a number");
         println!("{:?}", World::new(seed).options);
         println!("{:?}", play(seed));
         return;
     }
-    let mut total = Met::default();
+    let mut total = Counts::default();
     let wanted = std::env::var("RINGWOOD_SEEDS").ok();
     let seed_count = wanted.map_or(SEED_COUNT, |count| {
         count.parse().expect("a number of seeds")
     });
     for seed in 0..seed_count {
-        let met = std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| {
-            panic!("seed {seed} failed: RINGWOOD_SEED={seed} plays it alone");
+        let counts = std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| {
+            panic!("seed {seed} failed: RINGWOOD_SEED={seed} runs it alone");
         });
-        total.elections += met.elections;
-        total.truncations += met.truncations;
-        total.catch_ups += met.catch_ups;
-        total.restores += met.restores;
-        total.commits += met.commits;
-        total.reads += met.reads;
-        total.crashes += met.crashes;
-        total.transfers += met.transfers;
-        total.refusals += met.refusals;
-        total.terms_max = total.terms_max.max(met.terms_max);
+        total.elections += counts.elections;
+        total.truncations += counts.truncations;
+        total.catch_ups += counts.catch_ups;
+        total.restores += counts.restores;
+        total.commits += counts.commits;
+        total.reads += counts.reads;
+        total.crashes += counts.crashes;
+        total.transfers += counts.transfers;
+        total.refusals += counts.refusals;
+        total.terms_max = total.terms_max.max(counts.terms_max);
     }
     println!("{total:?}");
     // Coverage: the seeds prove little unless each of these events happened often.
@@ -75,7 +75,7 @@ fn membership_changes_are_safe_and_finish() {
     // A quarter as many seeds, because each takes longer.
     for seed in 0..number("RINGWOOD_SEEDS").unwrap_or(SEED_COUNT) / 4 {
         let coverage = std::panic::catch_unwind(|| operator::play(seed)).unwrap_or_else(|_| {
-            panic!("seed {seed} failed: RINGWOOD_SEED={seed} plays it alone");
+            panic!("seed {seed} failed: RINGWOOD_SEED={seed} runs it alone");
         });
         for (event, count) in coverage {
             *total.entry(event).or_default() += count;
@@ -90,8 +90,8 @@ fn membership_changes_are_safe_and_finish() {
 }
 
 /// The median and maximum failover time over 200 seeds, in microseconds, for five hosts on a fast
-/// network. `gone` makes the leader fail.
-fn gap_micros(gone: impl Fn(&mut World, usize)) -> (u64, u64) {
+/// network. `remove_leader` makes the leader fail.
+fn gap_micros(remove_leader: impl Fn(&mut World, usize)) -> (u64, u64) {
     let gap = |seed| {
         let mut random = Random::new(seed);
         let mut options = Options::draw(&mut random);
@@ -101,7 +101,7 @@ fn gap_micros(gone: impl Fn(&mut World, usize)) -> (u64, u64) {
         (world.options.delay_max, world.options.store_max) = (MILLI / 10, MILLI / 2);
         world.run_until(500 * MILLI);
         let leader = world.leaders()[0];
-        gone(&mut world, leader);
+        remove_leader(&mut world, leader);
         let began_at = world.now;
         while world.leaders().iter().all(|host| *host == leader) {
             world.run_until(world.now + MILLI / 20);
@@ -114,14 +114,14 @@ fn gap_micros(gone: impl Fn(&mut World, usize)) -> (u64, u64) {
 }
 
 #[test]
-fn a_killed_leader_costs_milliseconds_and_a_frozen_one_two_timeouts() {
+fn failover_takes_milliseconds_after_a_kill_and_two_timeouts_after_a_stall() {
     let killed = gap_micros(|world, leader| {
         world.crash(leader);
         let peer = node(leader as u64 + 1);
         for host in (0..5).filter(|host| *host != leader) {
             let delay = world.random.below(MILLI);
-            let life = world.lives[host];
-            world.schedule(delay, Event::Refused { host, peer, life });
+            let epoch = world.epochs[host];
+            world.schedule(delay, Event::Refused { host, peer, epoch });
         }
     });
     let frozen = gap_micros(|world, leader| world.cut_off(leader));

@@ -189,7 +189,7 @@ impl Oracle {
                 let voted = *self.votes.entry((me, term)).or_insert(to);
                 assert_eq!(voted, to, "{me} votes once in term {term}");
                 let kept = hard.term > term || (hard.term, hard.vote) == (term, Some(to));
-                assert!(kept, "a vote is durable before it leaves");
+                assert!(kept, "a vote is durable before it is sent");
             }
             Wire::Message(Message::VoteRequest {
                 pre: false, term, ..
@@ -197,7 +197,10 @@ impl Oracle {
                 let voted = *self.votes.entry((me, term)).or_insert(me);
                 assert_eq!(voted, me, "{me} votes once in term {term}");
                 let kept = hard.term > term || (hard.term, hard.vote) == (term, Some(me));
-                assert!(kept, "a candidate's own vote is durable before it asks");
+                assert!(
+                    kept,
+                    "a candidate's own vote is durable before it requests others"
+                );
             }
             Wire::Message(Message::AppendAck {
                 term,
@@ -205,7 +208,10 @@ impl Oracle {
                 index,
                 ..
             }) => {
-                assert!(hard.term >= term, "a term is durable before its acks leave");
+                assert!(
+                    hard.term >= term,
+                    "a term is durable before its acks are sent"
+                );
                 // While the acknowledgement was held, a later term's leader may have truncated the block.
                 assert!(
                     term != raft.term() || has_durably(index),
@@ -215,7 +221,7 @@ impl Oracle {
             Wire::BeatAck(ack) if ack.durable > Index(0) => {
                 assert!(
                     hard.term >= ack.term,
-                    "a term is durable before its acks leave"
+                    "a term is durable before its acks are sent"
                 );
                 assert!(
                     has_durably(ack.durable),

@@ -97,9 +97,9 @@ impl Stage {
             }
             "transfer" => {
                 let to = node(number(2));
-                let told =
+                let result =
                     self.hosts[host(1)].call(|raft, out| raft.transfer(Nanos(self.now), to, out));
-                if let Err(refusal) = told {
+                if let Err(refusal) = result {
                     writeln!(self.text, "{} refuses: {refusal:?}", number(1)).unwrap();
                 }
                 self.act(host(1), |_, _| ());
@@ -279,7 +279,7 @@ impl Stage {
                 return;
             }
         }
-        panic!("never quiet");
+        panic!("the messages never stop");
     }
 
     fn write_deed(&mut self, me: NodeId, deed: &Did) {
@@ -352,8 +352,11 @@ impl Stage {
 fn span(word: &str) -> u64 {
     let micros = word.strip_suffix("us").map(|number| (number, 1_000));
     let millis = word.strip_suffix("ms").map(|number| (number, 1_000_000));
-    let (number, unit) = micros.or(millis).expect("a span ends in us or ms");
-    number.parse::<u64>().expect("a span begins with a number") * unit
+    let (number, unit) = micros.or(millis).expect("a duration ends in us or ms");
+    number
+        .parse::<u64>()
+        .expect("a duration starts with a number")
+        * unit
 }
 
 fn output_text(output: &Output) -> Option<String> {
@@ -478,13 +481,13 @@ fn scripts_read_as_written() {
         .map(|entry| entry.unwrap().path())
         .collect();
     paths.sort();
-    assert!(paths.len() >= 10, "the scripts are there");
+    assert!(paths.len() >= 10, "scripts are missing");
     let mut changed = Vec::new();
     for path in paths {
         let script = std::fs::read_to_string(&path).unwrap();
         assert!(
             script.starts_with("# "),
-            "{path:?} begins with what it shows"
+            "{path:?} must start with a comment"
         );
         let played = play(&script);
         if played == script {
@@ -501,7 +504,7 @@ fn scripts_read_as_written() {
     }
     assert!(
         changed.is_empty(),
-        "scripts read otherwise:\n{}",
+        "transcripts have changed:\n{}",
         changed.join("\n")
     );
 }

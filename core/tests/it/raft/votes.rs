@@ -10,7 +10,7 @@ use super::host::node;
 use super::alone::*;
 
 #[test]
-fn answers_and_votes_of_older_terms_are_not_counted() {
+fn acks_and_votes_of_older_terms_are_not_counted() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     raft.propose(entry(1, 8192, 64));
@@ -38,13 +38,21 @@ fn answers_and_votes_of_older_terms_are_not_counted() {
     step(&mut raft, now.0, 2, vote_reply(1, true, true, 0), 4096);
     step(&mut raft, now.0, 3, vote_reply(1, true, true, 0), 4096);
     raft.stored(now, Lsn(8192), &mut outbox(8192));
-    assert_eq!(raft.role(), Role::Candidate, "a pre-vote is no vote");
+    assert_eq!(
+        raft.role(),
+        Role::Candidate,
+        "a pre-vote was counted as a vote"
+    );
     step(&mut raft, now.0, 2, vote_reply(0, false, true, 0), 8192);
-    assert_eq!(raft.role(), Role::Candidate, "nor is one of an older term");
+    assert_eq!(
+        raft.role(),
+        Role::Candidate,
+        "a vote of an older term was counted"
+    );
 }
 
 #[test]
-fn a_leader_in_contact_is_shielded_from_all_but_itself_and_its_transfer() {
+fn a_follower_with_a_live_leader_votes_only_for_that_leader_or_a_transfer() {
     let contact = || {
         let mut raft = raft(2, &[1]);
         append(&mut raft, 1, (1, 1), &[], 4096);
@@ -95,7 +103,7 @@ fn a_leader_in_contact_is_shielded_from_all_but_itself_and_its_transfer() {
 }
 
 #[test]
-fn a_patient_voter_does_not_keep_the_others_waiting() {
+fn a_long_election_timeout_does_not_delay_votes_for_others() {
     let mut raft = raft(2, &[1]);
     raft.set_timeouts(Timeouts {
         election: Nanos(20 * T),
@@ -104,18 +112,21 @@ fn a_patient_voter_does_not_keep_the_others_waiting() {
     });
     append(&mut raft, 1, (1, 1), &[], 4096);
     for (now, is_granted) in [(T - 1, false), (T + 1, true)] {
-        let asked = vote_request(2, (9, 1), true, false);
+        let request = vote_request(2, (9, 1), true, false);
         assert_eq!(
-            granted(&step(&mut raft, now, 3, asked, 4096)),
+            granted(&step(&mut raft, now, 3, request, 4096)),
             is_granted,
             "{now}"
         );
     }
-    assert!(raft.deadline() > Nanos(20 * T), "its own T is for itself");
+    assert!(
+        raft.deadline() > Nanos(20 * T),
+        "the replica's own timer should use the long timeout"
+    );
 }
 
 #[test]
-fn a_leader_does_not_leave_for_a_vote_request() {
+fn a_leader_steps_down_for_a_vote_request_only_in_a_transfer() {
     let mut raft = raft(1, &[]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
@@ -185,7 +196,7 @@ fn a_vote_is_repeated_to_the_same_candidate_and_refused_to_others() {
 }
 
 #[test]
-fn a_granted_pre_vote_does_not_put_off_the_own_election() {
+fn granting_a_pre_vote_does_not_reset_the_election_timer() {
     let mut raft = raft(2, &[]);
     let deadline = raft.deadline();
     assert!(granted(&step(
@@ -199,7 +210,7 @@ fn a_granted_pre_vote_does_not_put_off_the_own_election() {
 }
 
 #[test]
-fn a_refused_pre_vote_teaches_the_higher_term() {
+fn a_pre_vote_rejection_raises_the_candidates_term() {
     let mut raft = raft(1, &[]);
     let now = raft.deadline();
     raft.tick(now, &mut outbox(4096));
@@ -208,10 +219,10 @@ fn a_refused_pre_vote_teaches_the_higher_term() {
 }
 
 #[test]
-fn impossible_numbers_and_strangers_change_nothing() {
+fn invalid_numbers_and_unknown_senders_change_nothing() {
     let mut raft = raft(2, &[1]);
     let huge = u64::MAX;
-    let nonsense = [
+    let invalid = [
         matched(huge, 1),
         matched(1, huge),
         vote_request(huge, (1, 1), false, true),
@@ -220,7 +231,7 @@ fn impossible_numbers_and_strangers_change_nothing() {
         vote_reply(huge, false, false, huge),
         Message::TimeoutNow { term: Term(huge) },
     ];
-    for message in nonsense {
+    for message in invalid {
         assert!(
             step(&mut raft, 1, 1, message, 4096).is_empty(),
             "{message:?}"
@@ -231,7 +242,7 @@ fn impossible_numbers_and_strangers_change_nothing() {
     for terms in [[2, 1], [3, 9]] {
         assert!(
             append(&mut raft, 3, (1, 1), &terms, 4096).1.is_empty(),
-            "terms go down"
+            "the blocks' terms are invalid"
         );
     }
     assert_eq!(raft.faults().malformed_count, 10);
@@ -276,7 +287,7 @@ fn a_candidate_counts_its_own_vote_only_when_durable() {
 /// Regression test. With disks slower than the election timeout, candidates gave up just before the votes
 /// arrived, and voters campaigned before their votes were sent. Electing a leader took ten terms.
 #[test]
-fn votes_are_waited_for_as_long_as_disks_take() {
+fn the_wait_for_votes_grows_with_the_disks_latency() {
     let second = Nanos::from_millis(1_000);
     let mut candidate = raft(1, &[]);
     let begun = candidate.deadline();
@@ -313,7 +324,7 @@ fn votes_are_waited_for_as_long_as_disks_take() {
 /// Regression test. The first round-trip samples after a partition include its duration. A node without a
 /// leader waited ten times that long to retry, although its peers were replying within a millisecond again.
 #[test]
-fn nobody_waits_for_as_long_as_the_way_once_was() {
+fn a_lower_election_timeout_shortens_the_running_timer() {
     let timeouts = |ms| Timeouts {
         election: Nanos::from_millis(ms),
         patience: Nanos::from_millis(ms),
@@ -336,7 +347,7 @@ fn nobody_waits_for_as_long_as_the_way_once_was() {
 /// Regression test. With one of three voters down, two candidates can neither win nor lose. On slow
 /// links both waited exactly the maximum time for votes, and so kept retrying at the same moment.
 #[test]
-fn candidates_part_however_long_votes_are_waited_for() {
+fn the_longest_wait_for_votes_is_still_randomised() {
     let mut raft = raft(1, &[]);
     raft.set_timeouts(Timeouts {
         election: Nanos::from_millis(2_000),
@@ -355,5 +366,5 @@ fn candidates_part_however_long_votes_are_waited_for() {
         assert_eq!((raft.role(), raft.term()), (Role::Candidate, Term(term)));
         waits.insert(raft.deadline().since(now));
     }
-    assert_eq!(waits.len(), 8, "each time by chance: {waits:?}");
+    assert_eq!(waits.len(), 8, "the waits are not random: {waits:?}");
 }

@@ -105,27 +105,27 @@ pub(crate) enum Event {
     },
     Store {
         host: usize,
-        life: u64,
+        epoch: u64,
     },
     Beat {
         host: usize,
-        life: u64,
+        epoch: u64,
     },
     EndTurn {
         host: usize,
-        life: u64,
+        epoch: u64,
     },
     Refused {
         host: usize,
         peer: NodeId,
-        life: u64,
+        epoch: u64,
     },
     Chaos,
 }
 
 /// Coverage counters, which show that the seeds reached the interesting cases.
 #[derive(Debug, Default)]
-pub(crate) struct Met {
+pub(crate) struct Counts {
     pub(crate) elections: usize,
     pub(crate) truncations: usize,
     pub(crate) catch_ups: usize,
@@ -150,7 +150,7 @@ pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now: u64,
     pub(crate) hosts: Vec<Host>,
-    pub(crate) lives: Vec<u64>,
+    pub(crate) epochs: Vec<u64>,
     pub(crate) store_pending: Vec<bool>,
     pub(crate) turn_open: Vec<bool>,
     /// `cut[from][to]` is true if messages in that direction are dropped.
@@ -161,7 +161,7 @@ pub(crate) struct World {
     pub(crate) sequence: u64,
     pub(crate) healed: bool,
     pub(crate) oracle: Oracle,
-    pub(crate) met: Met,
+    pub(crate) counts: Counts,
 }
 
 impl World {
@@ -190,7 +190,7 @@ impl World {
             options,
             now: 0,
             hosts,
-            lives: vec![0; count],
+            epochs: vec![0; count],
             store_pending: vec![false; count],
             turn_open: vec![false; count],
             cut: vec![vec![false; count]; count],
@@ -199,11 +199,11 @@ impl World {
             sequence: 0,
             healed: false,
             oracle: Oracle::default(),
-            met: Met::default(),
+            counts: Counts::default(),
         };
         world.schedule(0, Event::Chaos);
         for host in 0..count {
-            world.schedule(0, Event::Beat { host, life: 0 });
+            world.schedule(0, Event::Beat { host, epoch: 0 });
         }
         world
     }
@@ -275,11 +275,11 @@ impl World {
                     // The connection closes, and the sender's attempt to reconnect is refused.
                     let host = from.0 as usize - 1;
                     let delay = self.random.below(5 * MILLI);
-                    let (peer, life) = (node(to as u64 + 1), self.lives[host]);
-                    self.schedule(delay, Event::Refused { host, peer, life });
+                    let (peer, epoch) = (node(to as u64 + 1), self.epochs[host]);
+                    self.schedule(delay, Event::Refused { host, peer, epoch });
                 }
             }
-            Event::Store { host, life } if life == self.lives[host] => {
+            Event::Store { host, epoch } if epoch == self.epochs[host] => {
                 self.store_pending[host] = false;
                 let count = self.hosts[host].sealed_count();
                 if count > 0 {
@@ -288,18 +288,18 @@ impl World {
                     self.after_input(host);
                 }
             }
-            Event::Beat { host, life } if life == self.lives[host] => {
+            Event::Beat { host, epoch } if epoch == self.epochs[host] => {
                 self.hosts[host].beat();
                 self.settle(host);
-                self.schedule(self.options.timeout / 5, Event::Beat { host, life });
+                self.schedule(self.options.timeout / 5, Event::Beat { host, epoch });
             }
-            Event::EndTurn { host, life } if life == self.lives[host] => self.end_turn(host),
-            Event::Refused { host, peer, life }
-                if life == self.lives[host]
+            Event::EndTurn { host, epoch } if epoch == self.epochs[host] => self.end_turn(host),
+            Event::Refused { host, peer, epoch }
+                if epoch == self.epochs[host]
                     && self.is_up(host)
                     && !self.is_up(peer.0 as usize - 1) =>
             {
-                self.met.refusals += 1;
+                self.counts.refusals += 1;
                 self.hosts[host].call(|raft, out| raft.on_peer_refused(now, peer, out));
                 self.after_input(host);
             }
@@ -318,8 +318,8 @@ impl World {
             self.end_turn(host);
         } else if !self.turn_open[host] {
             self.turn_open[host] = true;
-            let life = self.lives[host];
-            self.schedule(MILLI / 10, Event::EndTurn { host, life });
+            let epoch = self.epochs[host];
+            self.schedule(MILLI / 10, Event::EndTurn { host, epoch });
         }
         self.settle(host);
     }
@@ -334,7 +334,7 @@ impl World {
         self.hosts[host].end_turn(now);
         assert!(
             self.hosts[host].raft().deadline() > now,
-            "what was due was done"
+            "a tick handles all due timers"
         );
         self.settle(host);
     }
@@ -356,20 +356,20 @@ impl World {
             if !self.healed && self.random.percent(self.options.stall_percent) {
                 delay += 2 * self.options.timeout;
             }
-            let life = self.lives[host];
-            self.schedule(delay, Event::Store { host, life });
+            let epoch = self.epochs[host];
+            self.schedule(delay, Event::Store { host, epoch });
         }
     }
 
     pub(crate) fn count(&mut self, output: &Output) {
         match output {
             Output::BecameLeader { term } => {
-                self.met.elections += 1;
-                self.met.terms_max = self.met.terms_max.max(term.0);
+                self.counts.elections += 1;
+                self.counts.terms_max = self.counts.terms_max.max(term.0);
             }
-            Output::Truncated { .. } => self.met.truncations += 1,
-            Output::CatchUp { .. } => self.met.catch_ups += 1,
-            Output::Committed { .. } => self.met.commits += 1,
+            Output::Truncated { .. } => self.counts.truncations += 1,
+            Output::CatchUp { .. } => self.counts.catch_ups += 1,
+            Output::Committed { .. } => self.counts.commits += 1,
             _ => {}
         }
     }
@@ -435,8 +435,8 @@ impl World {
         }
         if self.random.percent(self.options.transfer_percent) {
             let to = node(1 + self.random.below(self.options.host_count));
-            let told = self.hosts[leader].call(|raft, out| raft.transfer(now, to, out));
-            self.met.transfers += usize::from(told.is_ok());
+            let result = self.hosts[leader].call(|raft, out| raft.transfer(now, to, out));
+            self.counts.transfers += usize::from(result.is_ok());
         }
         self.after_input(leader);
     }
@@ -453,16 +453,16 @@ impl World {
         let runs = self.hosts[host].sealed_count() as u64;
         let reached = self.random.below(runs + 1) as usize;
         self.hosts[host].crash(reached);
-        self.met.crashes += 1;
-        self.lives[host] += 1;
+        self.counts.crashes += 1;
+        self.epochs[host] += 1;
         self.store_pending[host] = false;
         self.turn_open[host] = false;
     }
 
     pub(crate) fn restart(&mut self, host: usize) {
         self.hosts[host].restart(Nanos(self.now));
-        let life = self.lives[host];
-        self.schedule(0, Event::Beat { host, life });
+        let epoch = self.epochs[host];
+        self.schedule(0, Event::Beat { host, epoch });
     }
 
     pub(crate) fn part(&mut self) {
@@ -607,13 +607,17 @@ impl World {
             );
             assert_eq!(raft.term(), term, "a healthy group keeps its term");
             assert_eq!(raft.commit(), last, "everything proposed is committed");
-            assert_eq!(raft.durable(), last, "and durable");
+            assert_eq!(raft.durable(), last, "everything proposed is durable");
             assert_eq!(
                 raft.faults().disagreement_count,
                 0,
-                "nobody saw a contradiction"
+                "no replica saw a protocol violation"
             );
-            assert_eq!(raft.faults().malformed_count, 0, "nobody sent nonsense");
+            assert_eq!(
+                raft.faults().malformed_count,
+                0,
+                "no replica received a malformed message"
+            );
         }
     }
 }

@@ -46,7 +46,7 @@ impl Damage {
     ];
 
     /// Whether the damage affects a whole file, regardless of the chosen sector.
-    pub(super) fn is_of_file(self) -> bool {
+    pub(super) fn is_whole_file(self) -> bool {
         matches!(
             self,
             Self::Deleted | Self::DeletedPair | Self::DeletedAll | Self::Stale
@@ -54,7 +54,7 @@ impl Damage {
     }
 
     /// Applies the damage. `old` is an earlier copy of the disk. Returns false if nothing changed.
-    pub(super) fn harm(self, disk: &mut Disk, old: &Disk, name: File, sector: usize) -> bool {
+    pub(super) fn apply(self, disk: &mut Disk, old: &Disk, name: File, sector: usize) -> bool {
         let was = disk.files[&name].clone();
         let begin = sector * SECTOR_SIZE;
         let range = begin..(begin + SECTOR_SIZE).min(was.len());

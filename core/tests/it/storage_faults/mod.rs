@@ -8,8 +8,8 @@
 
 mod cluster;
 mod damage;
-mod gone;
-mod snapshot;
+mod lost_records;
+mod rollback;
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl Kind {
 
 /// The nodes whose disks are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Whose {
+enum Target {
     Leader,
     Follower,
     Two,
@@ -59,11 +59,11 @@ enum Whose {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Moment {
+enum Timing {
     /// Before the processes start.
-    AtRest,
+    Stopped,
     /// While the processes run. They are restarted afterwards.
-    InUse,
+    Running,
 }
 
 /// A place to damage: node, file and sector.
@@ -73,8 +73,8 @@ type Hit = (usize, File, usize);
 struct Case {
     kind: Kind,
     damage: Damage,
-    whose: Whose,
-    moment: Moment,
+    target: Target,
+    timing: Timing,
     hits: Vec<Hit>,
     /// Whether a majority of the nodes loses the log's end before starting.
     loses_ends: bool,
@@ -83,7 +83,7 @@ struct Case {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     /// The damaged data was not needed, or was overwritten.
-    Unharmed,
+    Harmless,
     /// The damage was found and fully repaired.
     Repaired,
     /// A node fails to start, is rejected by its peers or needs an operator, and reports why.
@@ -92,20 +92,20 @@ enum Outcome {
 
 /// The allowed outcomes of a case.
 fn expected(case: &Case) -> &'static [Outcome] {
-    use Outcome::{Refused, Repaired, Unharmed};
-    let is_at_rest = case.moment == Moment::AtRest;
+    use Outcome::{Harmless, Refused, Repaired};
+    let is_stopped = case.timing == Timing::Stopped;
     match (case.kind, case.damage) {
         // A damaged durable-LSN marker can only understate what is durable.
-        (Kind::Marker, _) => &[Unharmed],
+        (Kind::Marker, _) => &[Harmless],
         // A node that lost the record of its last start may be mistaken for another directory.
-        (Kind::Pins, _) => &[Unharmed, Refused],
+        (Kind::Pins, _) => &[Harmless, Refused],
         // A running node's writes may extend the file to its original size again.
-        (Kind::Journal, Damage::Truncated | Damage::Deleted) if is_at_rest => &[Refused],
+        (Kind::Journal, Damage::Truncated | Damage::Deleted) if is_stopped => &[Refused],
         (Kind::Journal, Damage::Truncated | Damage::Deleted) => &[Repaired, Refused],
         // The log is unavailable until an operator accepts the loss.
         (Kind::Journal, _) if case.loses_ends => &[Refused],
-        (Kind::Journal, _) => &[Unharmed, Repaired],
-        (Kind::Segment, _) => &[Unharmed, Repaired],
+        (Kind::Journal, _) => &[Harmless, Repaired],
+        (Kind::Segment, _) => &[Harmless, Repaired],
     }
 }
 
@@ -118,7 +118,7 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
     for number in 0..count {
         let size = *rng.pick(&[20, 700, 4_000, 9_000]);
         let record = vec![rng.below(256) as u8; size];
-        assert!(cluster.append(&record), "nothing is wrong yet");
+        assert!(cluster.append(&record), "an append failed before any fault");
         if number == count / 2 {
             old = cluster.base().disks;
         }
@@ -156,12 +156,12 @@ fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
         let nodes = [0, 1, 2].map(|step| (base.leader + step) % NODE_COUNT);
         for at in 0..places[nodes[0]].len() {
             for damage in Damage::ALL {
-                for whose in [Whose::Leader, Whose::Follower, Whose::Two, Whose::All] {
-                    let (hit, part) = match whose {
-                        Whose::Leader => (&nodes[..1], 1),
-                        Whose::Follower => (&nodes[1..2], 1),
-                        Whose::Two => (&nodes[..2], 2),
-                        Whose::All => (&nodes[..], 3),
+                for target in [Target::Leader, Target::Follower, Target::Two, Target::All] {
+                    let (hit, part) = match target {
+                        Target::Leader => (&nodes[..1], 1),
+                        Target::Follower => (&nodes[1..2], 1),
+                        Target::Two => (&nodes[..2], 2),
+                        Target::All => (&nodes[..], 3),
                     };
                     let place = |(step, node): (usize, &usize)| {
                         let all = &places[*node];
@@ -173,19 +173,19 @@ fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
                         continue;
                     }
                     let hits: Vec<Hit> = hit.iter().enumerate().map(place).collect();
-                    if !is_disjoint(kind, damage, &hits) || !is_there(base, damage, &hits) {
+                    if !is_disjoint(kind, damage, &hits) || !targets_exist(base, damage, &hits) {
                         continue;
                     }
                     let loses_ends = (kind, damage) == (Kind::Journal, Damage::Stale)
                         && lose_ends(base, old, &hits);
-                    for moment in [Moment::AtRest, Moment::InUse] {
+                    for timing in [Timing::Stopped, Timing::Running] {
                         cases.push(Case {
                             kind,
                             damage,
-                            whose,
-                            moment,
+                            target,
+                            timing,
                             hits: hits.clone(),
-                            loses_ends: loses_ends && moment == Moment::AtRest,
+                            loses_ends: loses_ends && timing == Timing::Stopped,
                         });
                     }
                 }
@@ -196,7 +196,7 @@ fn cases(base: &Base, old: &[Disk]) -> Vec<Case> {
 }
 
 /// Whether the segments that `damage` would delete exist.
-fn is_there(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
+fn targets_exist(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
     let is_pair = |(node, name, _): &Hit| {
         let behind = next(*name);
         behind != *name && base.disks[*node].files.contains_key(&behind)
@@ -213,8 +213,8 @@ fn is_there(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
 /// Whether an intact copy of all damaged data remains. Also skips duplicate cases of whole-file
 /// damage.
 fn is_disjoint(kind: Kind, damage: Damage, hits: &[Hit]) -> bool {
-    let takes_rest = damage.is_of_file() || damage == Damage::Truncated;
-    if damage.is_of_file() && hits[0].2 > 0 {
+    let takes_rest = damage.is_whole_file() || damage == Damage::Truncated;
+    if damage.is_whole_file() && hits[0].2 > 0 {
         return false;
     }
     let is_pair = damage == Damage::DeletedPair;
@@ -245,7 +245,7 @@ fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
         };
         let was = &base.disks[*node];
         let mut disk = was.clone();
-        Damage::Stale.harm(&mut disk, &old[*node], *name, *sector);
+        Damage::Stale.apply(&mut disk, &old[*node], *name, *sector);
         last(&disk) < last(was)
     };
     hits.iter().filter(is_lost).count() > NODE_COUNT / 2
@@ -254,97 +254,106 @@ fn lose_ends(base: &Base, old: &[Disk], hits: &[Hit]) -> bool {
 /// Runs one case. Returns its outcome, and the nodes' startup errors and closed connections.
 fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
     let mut cluster = CheckedCluster::on(base);
-    if case.moment == Moment::InUse {
+    if case.timing == Timing::Running {
         cluster.start_all();
-        assert!(cluster.append(b"before"), "nothing is wrong yet");
+        assert!(
+            cluster.append(b"before"),
+            "an append failed before any fault"
+        );
     }
     let mut is_hit = false;
     for (node, name, sector) in &case.hits {
         is_hit |= case
             .damage
-            .harm(cluster.disk(*node), &old[*node], *name, *sector);
+            .apply(cluster.disk(*node), &old[*node], *name, *sector);
     }
     if !is_hit {
-        return (Outcome::Unharmed, Vec::new());
+        return (Outcome::Harmless, Vec::new());
     }
-    if case.moment == Moment::AtRest {
+    if case.timing == Timing::Stopped {
         for (node, ..) in &case.hits {
-            judge_start(&base.disks[*node], cluster.disk(*node), *node);
+            check_recovery(&base.disks[*node], cluster.disk(*node), *node);
         }
         cluster.start_all();
     }
-    let mut outcome = heal(&mut cluster, case.loses_ends);
-    if case.moment == Moment::InUse {
+    let mut outcome = await_repair(&mut cluster, case.loses_ends);
+    if case.timing == Timing::Running {
         let left = cluster.base();
         cluster = CheckedCluster::on(&left);
         cluster.start_all();
-        outcome = outcome.max(heal(&mut cluster, case.loses_ends));
+        outcome = outcome.max(await_repair(&mut cluster, case.loses_ends));
     }
     (outcome, cluster.refusals())
 }
 
 /// Checks that recovery either reports the damage or returns the same hard state and blocks as
 /// before.
-fn judge_start(was: &Disk, disk: &Disk, node: usize) {
-    let was = was.recover(node).expect("nothing was wrong with it");
-    assert!(!is_damaged(&was), "nothing was wrong with it");
+fn check_recovery(was: &Disk, disk: &Disk, node: usize) {
+    let was = was.recover(node).expect("the undamaged disk is intact");
+    assert!(!is_damaged(&was), "the undamaged disk is intact");
     let Ok(found) = disk.recover(node) else {
         return;
     };
     if !is_damaged(&found) {
         let (was, found) = (&was.groups[&GROUP], &found.groups[&GROUP]);
-        assert_eq!(found.hard, was.hard, "a promise is gone");
-        assert_eq!(found.tail, was.tail, "blocks are gone");
+        assert_eq!(found.hard, was.hard, "the term or vote was lost");
+        assert_eq!(found.tail, was.tail, "blocks are missing");
     }
 }
 
 /// Waits for repairs, and checks that every running node has all records and valid segments. If a
 /// majority lost the log's end, this first accepts the loss; one disk still has every record.
-fn heal(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
+fn await_repair(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
     let up: Vec<usize> = (0..NODE_COUNT)
         .filter(|node| cluster.nodes[*node].is_running())
         .collect();
     let has_refused = |cluster: &CheckedCluster| !cluster.refusals().is_empty();
-    assert!(up.len() == NODE_COUNT || has_refused(cluster), "loudly");
+    assert!(
+        up.len() == NODE_COUNT || has_refused(cluster),
+        "a node stopped without an error"
+    );
     if up.len() < 2 {
         return Outcome::Refused;
     }
     let mut is_accepted = false;
     if !cluster.append(b"after") {
-        judge_refusal(cluster, &up, loses_ends);
+        check_refusal(cluster, &up, loses_ends);
         if !loses_ends {
             return Outcome::Refused;
         }
         cluster.accept_loss();
-        assert!(cluster.append(b"after"), "the loss is accepted");
+        assert!(
+            cluster.append(b"after"),
+            "an append fails after accepting the loss"
+        );
         is_accepted = true;
     }
     let mut found = cluster.damaged_start_count;
     for node in up {
         // A node that its peers reject receives neither blocks nor state reports.
-        let is_whole = is_soon(cluster, |cluster| cluster.serves_all(node));
+        let is_whole = eventually(cluster, |cluster| cluster.serves_all(node));
         assert!(
             is_whole || has_refused(cluster),
-            "node {node} does not have everything"
+            "node {node} lacks records"
         );
-        let is_sure = is_soon(cluster, |cluster| !says(cluster, node, "is unsure"));
+        let is_sure = eventually(cluster, |cluster| !has_alarm(cluster, node, "is unsure"));
         assert!(
             is_sure || has_refused(cluster),
             "node {node} stays unsure: {:?}",
             cluster.alarms(node)
         );
-        is_soon(cluster, |cluster| {
-            let (found, healed) = cluster.scrub(node).expect("it is up");
+        eventually(cluster, |cluster| {
+            let (found, healed) = cluster.scrub(node).expect("the node runs");
             found == healed
         });
         // Scrub again: an incomplete repair only shows when the rebuilt file is read.
-        let (found_count, healed_count) = cluster.scrub(node).expect("it is up");
+        let (found_count, healed_count) = cluster.scrub(node).expect("the node runs");
         let alarms = cluster.alarms(node);
         assert_eq!(
             found_count, healed_count,
-            "found and healed by node {node}: {alarms:?}"
+            "node {node} has unrepaired damage: {alarms:?}"
         );
-        let is_lost = |alarm: &String| LOST.iter().any(|words| alarm.contains(words));
+        let is_lost = |alarm: &String| LOST.iter().any(|text| alarm.contains(text));
         assert!(!alarms.iter().any(is_lost), "node {node}: {alarms:?}");
         found += found_count;
         audit(cluster.disk(node), node);
@@ -354,42 +363,42 @@ fn heal(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
     } else if found > 0 {
         Outcome::Repaired
     } else {
-        Outcome::Unharmed
+        Outcome::Harmless
     }
 }
 
-/// Runs the cluster until `is_so` holds. Returns false after 40 attempts.
-fn is_soon(
+/// Runs the cluster until `holds` holds. Returns false after 40 attempts.
+fn eventually(
     cluster: &mut CheckedCluster,
-    mut is_so: impl FnMut(&mut CheckedCluster) -> bool,
+    mut holds: impl FnMut(&mut CheckedCluster) -> bool,
 ) -> bool {
     (0..40).any(|_| {
-        let is_so = is_so(cluster);
-        if !is_so {
+        let holds = holds(cluster);
+        if !holds {
             cluster.run(100);
         }
-        is_so
+        holds
     })
 }
 
-fn says(cluster: &mut CheckedCluster, node: usize, words: &str) -> bool {
+fn has_alarm(cluster: &mut CheckedCluster, node: usize, text: &str) -> bool {
     let alarms = cluster.alarms(node);
-    alarms.iter().any(|alarm| alarm.contains(words))
+    alarms.iter().any(|alarm| alarm.contains(text))
 }
 
 /// Checks that there is a reason why appends fail: a node was refused or the log's end was lost,
 /// and a running node reports that it is unsure or rejected. Reads must still return correct data.
-fn judge_refusal(cluster: &mut CheckedCluster, up: &[usize], loses_ends: bool) {
+fn check_refusal(cluster: &mut CheckedCluster, up: &[usize], loses_ends: bool) {
     for node in up {
         cluster.read(*node);
     }
     let has_refused = !cluster.refusals().is_empty();
     let mut up = up.iter();
-    let is_explained =
-        up.any(|node| says(cluster, *node, "is unsure") || says(cluster, *node, "refuses"));
+    let is_explained = up
+        .any(|node| has_alarm(cluster, *node, "is unsure") || has_alarm(cluster, *node, "refuses"));
     assert!(
         (has_refused || loses_ends) && is_explained,
-        "a majority does not go on"
+        "appends fail without a reported reason"
     );
 }
 
@@ -437,7 +446,7 @@ fn audit(disk: &Disk, node: usize) {
 fn every_storage_fault_is_harmless_repaired_or_refused() {
     let wanted = number("STORAGE_FAULTS").map_or(SAMPLE_COUNT, |count| count as usize);
     let first = number("STORAGE_FIRST").unwrap_or(0);
-    let mut table: BTreeMap<(Kind, Damage, Whose, Moment), [usize; 3]> = BTreeMap::new();
+    let mut table: BTreeMap<(Kind, Damage, Target, Timing), [usize; 3]> = BTreeMap::new();
     let (mut count, mut wrong, mut end) = (0, Vec::new(), first);
     while count < wanted || end % 2 == 1 {
         let seed = end;
@@ -450,38 +459,38 @@ fn every_storage_fault_is_harmless_repaired_or_refused() {
         for case in all.iter().step_by(step) {
             let ended = std::panic::catch_unwind(|| play(&base, &old, case));
             // Print failures at once, because the full matrix takes most of an hour.
-            let mut tell = |what: String| {
+            let mut report = |what: String| {
                 println!("{what}");
                 wrong.push(what);
             };
             match ended {
                 Ok((outcome, _)) if expected(case).contains(&outcome) => {
-                    let key = (case.kind, case.damage, case.whose, case.moment);
+                    let key = (case.kind, case.damage, case.target, case.timing);
                     table.entry(key).or_default()[outcome as usize] += 1;
                 }
                 Ok((outcome, why)) => {
-                    tell(format!("seed {seed}: {outcome:?} {why:?} {case:?}"));
+                    report(format!("seed {seed}: {outcome:?} {why:?} {case:?}"));
                 }
                 Err(why) => {
                     // The panic hook has already printed the message, so a missing one here loses
                     // nothing.
                     let why = why.downcast_ref::<String>().cloned();
-                    tell(format!("seed {seed}: {} {case:?}", why.unwrap_or_default()));
+                    report(format!("seed {seed}: {} {case:?}", why.unwrap_or_default()));
                 }
             }
             count += 1;
         }
     }
-    println!("unharmed, repaired, refused");
-    for ((kind, damage, whose, moment), counts) in &table {
-        println!("{kind:?} {damage:?} {whose:?} {moment:?}: {counts:?}");
+    println!("harmless, repaired, refused");
+    for ((kind, damage, target, timing), counts) in &table {
+        println!("{kind:?} {damage:?} {target:?} {timing:?}: {counts:?}");
     }
     let sum =
         |outcome: Outcome| -> usize { table.values().map(|counts| counts[outcome as usize]).sum() };
     let (repaired, refused) = (sum(Outcome::Repaired), sum(Outcome::Refused));
     println!(
-        "{count} cases of seeds {first}..{end}: {} unharmed, {repaired} repaired, {refused} refused",
-        sum(Outcome::Unharmed)
+        "{count} cases of seeds {first}..{end}: {} harmless, {repaired} repaired, {refused} refused",
+        sum(Outcome::Harmless)
     );
     assert!(
         wrong.is_empty(),
@@ -489,5 +498,8 @@ fn every_storage_fault_is_harmless_repaired_or_refused() {
         wrong.len(),
         wrong.join("\n")
     );
-    assert!(repaired > 0 && refused > 0, "a matrix that proves nothing");
+    assert!(
+        repaired > 0 && refused > 0,
+        "the matrix lacks repaired or refused cases"
+    );
 }

@@ -13,7 +13,7 @@ use ringwood_core::shard::Shape;
 
 use super::cluster::{Base, CheckedCluster, NODE_COUNT};
 use super::damage::Damage;
-use super::is_soon;
+use super::eventually;
 use crate::log_disk::Rng;
 use crate::support::{Disk, File, node_tag};
 
@@ -87,7 +87,7 @@ fn make_base(seed: u64) -> Base {
             _ => 9_000,
         };
         let record = vec![rng.below(256) as u8; size];
-        assert!(cluster.append(&record), "nothing is wrong yet");
+        assert!(cluster.append(&record), "an append failed before any fault");
     }
     cluster.run(400);
     cluster.base()
@@ -112,7 +112,7 @@ fn hits(number: usize, index: u64) -> [Vec<u64>; NODE_COUNT] {
 }
 
 /// Damages every copy of the blocks in `hits`. Returns the offsets that each disk has lost.
-fn spoil(
+fn corrupt(
     cluster: &mut CheckedCluster,
     hits: &[Vec<u64>; NODE_COUNT],
     damage: Damage,
@@ -123,11 +123,11 @@ fn spoil(
         for block in hits[node].iter().filter_map(|index| before.get(index)) {
             for (name, range) in &block.places {
                 let sector = (range.start + range.len() / 2) / SECTOR_SIZE;
-                damage.harm(cluster.disk(node), &was, *name, sector);
+                damage.apply(cluster.disk(node), &was, *name, sector);
             }
         }
         let disk = &*cluster.disk(node);
-        let is_spoilt = |(name, range): &(File, Range<usize>)| {
+        let is_corrupt = |(name, range): &(File, Range<usize>)| {
             let sectors = range.start / SECTOR_SIZE..range.end.div_ceil(SECTOR_SIZE);
             let mut bad = disk
                 .unreadable
@@ -135,54 +135,54 @@ fn spoil(
             bad.next().is_some()
                 || was.files[name][range.clone()] != disk.files[name][range.clone()]
         };
-        let gone = before
+        let damaged = before
             .values()
-            .filter(|block| block.places.iter().all(is_spoilt));
-        gone.flat_map(|block| block.offsets.clone()).collect()
+            .filter(|block| block.places.iter().all(is_corrupt));
+        damaged.flat_map(|block| block.offsets.clone()).collect()
     })
 }
 
 /// Checks that appends continue, and that every node refuses and reports the records lost on all
 /// replicas, while serving all others.
-fn judge(cluster: &mut CheckedCluster, index: u64, gone: &[BTreeSet<u64>; NODE_COUNT]) {
-    assert!(cluster.append(b"after"), "a majority goes on");
-    let lost = gone[1..]
+fn check(cluster: &mut CheckedCluster, index: u64, damaged: &[BTreeSet<u64>; NODE_COUNT]) {
+    assert!(cluster.append(b"after"), "appends do not continue");
+    let lost = damaged[1..]
         .iter()
-        .fold(gone[0].clone(), |lost, gone| &lost & gone);
-    assert!(!lost.is_empty(), "a block has records");
+        .fold(damaged[0].clone(), |lost, damaged| &lost & damaged);
+    assert!(!lost.is_empty(), "no record was lost on all replicas");
     // Scrub several times: a node may need a repair itself before it can serve a peer's repair.
     for _ in 0..4 {
-        (0..NODE_COUNT).for_each(|node| assert!(cluster.scrub(node).is_some(), "it is up"));
+        (0..NODE_COUNT).for_each(|node| assert!(cluster.scrub(node).is_some(), "the node runs"));
     }
     for node in 0..NODE_COUNT {
         let is_right = |cluster: &mut CheckedCluster| cluster.read(node).as_ref() == Some(&lost);
         assert!(
-            is_soon(cluster, is_right),
-            "node {node} refuses {:?}, {gone:?} were damaged, and nobody has {lost:?}: {:?}",
+            eventually(cluster, is_right),
+            "node {node} refuses {:?}; damaged: {damaged:?}, lost on all: {lost:?}; {:?}",
             cluster.read(node),
             cluster.alarms(node)
         );
-        cluster.scrub(node).expect("it is up");
-        let is_told = |cluster: &mut CheckedCluster| {
+        cluster.scrub(node).expect("the node runs");
+        let is_reported = |cluster: &mut CheckedCluster| {
             let alarms = cluster.alarms(node);
-            alarms.iter().any(|alarm| names(alarm, index))
+            alarms.iter().any(|alarm| reports(alarm, index))
         };
         assert!(
-            is_soon(cluster, is_told),
-            "node {node} does not tell of block {index}: {:?}",
+            eventually(cluster, is_reported),
+            "node {node} does not report block {index}: {:?}",
             cluster.alarms(node)
         );
-        let (found, healed) = cluster.scrub(node).expect("it is up");
+        let (found, healed) = cluster.scrub(node).expect("the node runs");
         assert!(found > healed, "node {node}: {healed} healed of {found}");
     }
 }
 
 /// Whether `alarm` reports block `index` as lost and names its segment.
-fn names(alarm: &str, index: u64) -> bool {
-    let Some((_, told)) = alarm.split_once("blocks ") else {
+fn reports(alarm: &str, index: u64) -> bool {
+    let Some((_, rest)) = alarm.split_once("blocks ") else {
         return false;
     };
-    let Some((which, _)) = told.split_once(" are lost in segment ") else {
+    let Some((which, _)) = rest.split_once(" are lost in segment ") else {
         return false;
     };
     let (first, last) = which.split_once("to ").expect("a range");
@@ -207,7 +207,11 @@ fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
         known.iter().all(has)
     };
     let indexes: Vec<u64> = known[0].keys().filter(is_in_segments).copied().collect();
-    assert!(indexes.len() > 30, "journals forget: {}", indexes.len());
+    assert!(
+        indexes.len() > 30,
+        "only {} blocks have left the journal",
+        indexes.len()
+    );
     for (number, index) in indexes[6..].iter().step_by(5).enumerate() {
         let damage = DAMAGES[number % DAMAGES.len()];
         let is_in_use = number / DAMAGES.len() % 2 == 1;
@@ -215,14 +219,14 @@ fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
         if is_in_use {
             cluster.start_all();
         }
-        let gone = spoil(&mut cluster, &hits(number, *index), damage);
-        println!("block {index}, {damage:?}, in use: {is_in_use}: {gone:?}");
+        let damaged = corrupt(&mut cluster, &hits(number, *index), damage);
+        println!("block {index}, {damage:?}, in use: {is_in_use}: {damaged:?}");
         if !is_in_use {
             cluster.start_all();
         }
-        judge(&mut cluster, *index, &gone);
+        check(&mut cluster, *index, &damaged);
         let mut again = CheckedCluster::on(&cluster.base());
         again.start_all();
-        judge(&mut again, *index, &gone);
+        check(&mut again, *index, &damaged);
     }
 }

@@ -8,7 +8,7 @@ use ringwood_core::raft::Faults;
 
 /// A rule that a step broke.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Breach {
+pub(crate) enum Violation {
     /// An assertion of Raft, of its invariants, or of the model failed.
     Invariant(Arc<str>),
     /// Raft counted a protocol violation by a peer.
@@ -29,13 +29,13 @@ pub(crate) enum Breach {
     StaleRead(Index),
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invariant(text) => write!(f, "an assertion failed: {text}"),
-            Self::Fault(faults) => write!(f, "a peer did what it must not: {faults:?}"),
+            Self::Fault(faults) => write!(f, "a peer violated the protocol: {faults:?}"),
             Self::TwoVotes => f.write_str("a node voted twice in a term"),
-            Self::VoteNotDurable => f.write_str("a vote left before it was durable"),
+            Self::VoteNotDurable => f.write_str("a vote was sent before it was durable"),
             Self::AckNotDurable => f.write_str("blocks were acknowledged before they were durable"),
             Self::TwoLeaders(term) => write!(f, "term {term} has two leaders"),
             Self::NoQuorum(term) => write!(f, "term {term} has a leader without a quorum"),

@@ -16,7 +16,7 @@ pub(crate) fn recovered(disk: &Disk) -> Recovered {
 
 /// Checks that each log in `found` is one valid chain, is a prefix of `truth`, and includes
 /// everything acknowledged. `truth` is the recovery with all writes in flight applied.
-pub(crate) fn judge(workload: &Workload, disk: &Disk, truth: &Recovered, found: &Recovered) {
+pub(crate) fn check(workload: &Workload, disk: &Disk, truth: &Recovered, found: &Recovered) {
     for (id, group) in &found.groups {
         let truth = &truth.groups[id];
         audit(disk, *id, group.checkpoint.as_ref());
@@ -24,7 +24,7 @@ pub(crate) fn judge(workload: &Workload, disk: &Disk, truth: &Recovered, found: 
         assert!(last <= truth.tail.last_index());
         // Blocks are chained by checksum, so comparing the last one covers all of them.
         if let Some(sum) = sum_at(truth, last) {
-            let ours = sum_at(group, last).expect("its own last block");
+            let ours = sum_at(group, last).expect("the last block exists");
             assert_eq!(ours, sum, "group {id} block {last} above {}", base.index);
         }
         let acknowledged = workload

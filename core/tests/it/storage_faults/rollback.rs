@@ -4,7 +4,7 @@
 
 use super::cluster::{CheckedCluster, NODE_COUNT};
 
-use super::{is_soon, says};
+use super::{eventually, has_alarm};
 use crate::log_disk::Rng;
 use crate::support::Disk;
 
@@ -13,7 +13,7 @@ const UNSURE: &str = "this replica is unsure";
 
 /// The leader and one follower have the last records. The third node, the witness, knows only their
 /// durable LSNs.
-struct Story {
+struct Fixture {
     cluster: CheckedCluster,
     leader: usize,
     witness: usize,
@@ -23,7 +23,7 @@ struct Story {
     before: Disk,
 }
 
-impl Story {
+impl Fixture {
     fn new(rng: &mut Rng, last_count: u64) -> Self {
         let mut cluster = CheckedCluster::new();
         let append = |cluster: &mut CheckedCluster, rng: &mut Rng| {
@@ -54,14 +54,14 @@ impl Story {
     }
 
     /// Restarts the neighbour on its old disk, without the last records.
-    fn set_back(&mut self) {
+    fn roll_back(&mut self) {
         self.cluster.crash(self.neighbour);
         *self.cluster.disk(self.neighbour) = self.before.clone();
         self.cluster.start_nodes(&[self.neighbour]);
     }
 
     fn is_unsure(&mut self) -> bool {
-        says(&mut self.cluster, self.neighbour, UNSURE)
+        has_alarm(&mut self.cluster, self.neighbour, UNSURE)
     }
 
     /// Asserts that every node gets all acknowledged records and stops being unsure.
@@ -69,9 +69,9 @@ impl Story {
         assert!(self.cluster.append(b"after"));
         for node in 0..NODE_COUNT {
             let is_whole = |cluster: &mut CheckedCluster| {
-                cluster.serves_all(node) && !says(cluster, node, UNSURE)
+                cluster.serves_all(node) && !has_alarm(cluster, node, UNSURE)
             };
-            assert!(is_soon(&mut self.cluster, is_whole), "node {node}");
+            assert!(eventually(&mut self.cluster, is_whole), "node {node}");
         }
     }
 }
@@ -80,31 +80,34 @@ impl Story {
 fn a_rolled_back_node_does_not_help_elect_a_leader_that_lacks_its_records() {
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
-        let mut story = Story::new(&mut rng, 1 + seed / 4);
-        story.cluster.crash(story.leader);
+        let mut fixture = Fixture::new(&mut rng, 1 + seed / 4);
+        fixture.cluster.crash(fixture.leader);
         // For odd seeds, delay the witness's handshake, which carries the durable LSN that it
         // remembers. It then first receives newer messages from the rolled-back node.
-        story.cluster.inbound_only = (seed % 2 == 1).then_some(story.witness);
-        story.set_back();
-        story.cluster.run(10);
+        fixture.cluster.inbound_only = (seed % 2 == 1).then_some(fixture.witness);
+        fixture.roll_back();
+        fixture.cluster.run(10);
         if seed % 4 == 3 {
             // Restart again, now that the journal has grown back to its old length.
-            story.cluster.crash(story.neighbour);
-            story.cluster.start_nodes(&[story.neighbour]);
+            fixture.cluster.crash(fixture.neighbour);
+            fixture.cluster.start_nodes(&[fixture.neighbour]);
         }
-        story.cluster.inbound_only = None;
-        assert!(!story.cluster.append(b"early"), "nobody can lead");
-        assert!(story.is_unsure());
+        fixture.cluster.inbound_only = None;
+        assert!(
+            !fixture.cluster.append(b"early"),
+            "a leader was elected without the last records"
+        );
+        assert!(fixture.is_unsure());
         // The old leader returns with the only copy of the last records.
-        story.cluster.start_nodes(&[story.leader]);
-        story.assert_whole();
+        fixture.cluster.start_nodes(&[fixture.leader]);
+        fixture.assert_whole();
         // The rollback is resolved and must not be detected again, although the journal is shorter
         // than it was.
-        story.cluster.crash(story.neighbour);
-        story.cluster.start_nodes(&[story.neighbour]);
-        story.cluster.crash(story.leader);
-        assert!(story.cluster.append(b"without the leader"));
-        assert!(!story.is_unsure());
+        fixture.cluster.crash(fixture.neighbour);
+        fixture.cluster.start_nodes(&[fixture.neighbour]);
+        fixture.cluster.crash(fixture.leader);
+        assert!(fixture.cluster.append(b"without the leader"));
+        assert!(!fixture.is_unsure());
     }
 }
 
@@ -114,22 +117,22 @@ fn a_rolled_back_node_does_not_help_elect_a_leader_that_lacks_its_records() {
 fn a_node_rolled_back_under_a_live_leader_catches_up() {
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
-        let mut story = Story::new(&mut rng, 1 + seed);
-        story.set_back();
-        story.cluster.run(rng.below(60) as usize);
-        story.cluster.crash(story.leader);
-        story.cluster.run(3_000);
-        story.cluster.start_nodes(&[story.leader]);
-        story.assert_whole();
+        let mut fixture = Fixture::new(&mut rng, 1 + seed);
+        fixture.roll_back();
+        fixture.cluster.run(rng.below(60) as usize);
+        fixture.cluster.crash(fixture.leader);
+        fixture.cluster.run(3_000);
+        fixture.cluster.start_nodes(&[fixture.leader]);
+        fixture.assert_whole();
     }
 }
 
 #[test]
 fn a_restart_without_rollback_does_not_make_a_node_unsure() {
-    let mut story = Story::new(&mut Rng::new(0), 2);
-    story.cluster.crash(story.leader);
-    story.cluster.crash(story.neighbour);
-    story.cluster.start_nodes(&[story.neighbour]);
-    assert!(story.cluster.append(b"after"));
-    assert!(!story.is_unsure());
+    let mut fixture = Fixture::new(&mut Rng::new(0), 2);
+    fixture.cluster.crash(fixture.leader);
+    fixture.cluster.crash(fixture.neighbour);
+    fixture.cluster.start_nodes(&[fixture.neighbour]);
+    assert!(fixture.cluster.append(b"after"));
+    assert!(!fixture.is_unsure());
 }
