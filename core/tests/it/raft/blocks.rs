@@ -8,7 +8,7 @@ use ringwood_core::raft::{
 
 use super::host::node;
 
-use super::alone::*;
+use super::single_replica::*;
 
 #[test]
 fn a_repeated_ack_waits_only_for_the_write_that_holds_its_blocks() {

@@ -7,9 +7,9 @@ use ringwood_core::raft::{
     InvalidConfiguration, Message, Output, Raft, Report, Role, StoredReplica, TransferRefusal,
 };
 
-use super::alone::*;
 use super::host::node;
 use super::payload::founding;
+use super::single_replica::*;
 
 const LSN: u64 = 1 << 20;
 const GAP: Doubt = Doubt {

@@ -1,15 +1,15 @@
 //! Tests of Raft without a shard: scripted scenarios, tests of single rules, and randomised simulations.
 
-mod alone;
 mod blocks;
 mod changes;
-mod decided;
-mod doubt;
+mod fetched_blocks;
 mod host;
 mod network;
 mod operator;
 mod oracle;
 mod payload;
 mod scripts;
+mod single_replica;
+mod unsure;
 mod votes;
 mod world;

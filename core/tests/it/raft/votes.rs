@@ -7,7 +7,7 @@ use ringwood_core::raft::{After, Message, Output, Role, Timeouts};
 
 use super::host::node;
 
-use super::alone::*;
+use super::single_replica::*;
 
 #[test]
 fn acks_and_votes_of_older_terms_are_not_counted() {

@@ -14,7 +14,7 @@ use ringwood_core::shard::Shape;
 use super::cluster::{Base, CheckedCluster, NODE_COUNT};
 use super::damage::Damage;
 use super::eventually;
-use crate::log_disk::Rng;
+use crate::log::disk::Rng;
 use crate::support::{Disk, File, node_tag};
 
 /// The kinds of damage that destroy one sector and leave the rest of the file intact.

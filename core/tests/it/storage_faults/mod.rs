@@ -18,7 +18,7 @@ use ringwood_core::log::offline::{Audit, End, SegmentPieces};
 use ringwood_core::log::segment::SegmentHeader;
 
 use crate::environment::number;
-use crate::log_disk::Rng;
+use crate::log::disk::Rng;
 use crate::support::{CLUSTER, Disk, File, node_tag};
 use cluster::{Base, CheckedCluster, GROUP, NODE_COUNT, is_damaged};
 use damage::{Damage, next};

@@ -5,7 +5,7 @@
 use super::cluster::{CheckedCluster, NODE_COUNT};
 
 use super::{eventually, has_alarm};
-use crate::log_disk::Rng;
+use crate::log::disk::Rng;
 use crate::support::Disk;
 
 /// The alarm text that an operator sees in `status`.

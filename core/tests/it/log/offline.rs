@@ -13,8 +13,8 @@ use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::log::segment::{SegmentError, SegmentHeader, SegmentState};
 use ringwood_core::log::{Base, HardState};
 
-use crate::log_disk::Rng;
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::disk::Rng;
+use crate::log::node::{GROUP, Node, RING};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 pub(crate) const NODE_TAG: u32 = 9;

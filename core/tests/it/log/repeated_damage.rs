@@ -8,8 +8,8 @@ use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, recover};
 use ringwood_core::log::{Doubt, Entry};
 
-use crate::log_damage::{at, begin, gap, holes, node, put_vote};
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::damage::{at, begin, gap, holes, node, put_vote};
+use crate::log::node::{GROUP, Node, RING};
 
 /// A leader overwrites a gap, and its block is then lost too, leaving a new gap at the same index.
 #[test]

@@ -7,10 +7,11 @@ use std::mem::take;
 use ringwood_core::frame::code::{Outcome, TrimOutcome};
 use ringwood_core::shard::{Effect, Shape};
 
-use super::GROUPS;
-use crate::log_disk::Rng;
+use crate::log::disk::Rng;
 use crate::support::wire::record;
 use crate::support::{Disk, File, Node};
+
+pub(crate) const GROUPS: u32 = 2;
 
 pub(crate) struct Workload {
     pub(crate) rng: Rng,

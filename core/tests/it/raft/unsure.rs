@@ -4,8 +4,8 @@ use ringwood_core::id::{Index, Lsn, Nanos, Term};
 use ringwood_core::log::{Doubt, HardState};
 use ringwood_core::raft::{AppendRequest, Beat, Message, Output, Raft, Report, Role};
 
-use super::alone::*;
 use super::host::node;
+use super::single_replica::*;
 
 const LOG: Doubt = Doubt {
     log: true,

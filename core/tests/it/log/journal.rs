@@ -6,8 +6,8 @@ use ringwood_core::log::HardState;
 use ringwood_core::log::block::Block;
 use ringwood_core::log::ring::Ring;
 
-use crate::log_disk::Disk;
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::disk::Disk;
+use crate::log::node::{GROUP, Node, RING};
 
 #[test]
 fn no_write_starts_before_the_opening_flush_is_durable() {

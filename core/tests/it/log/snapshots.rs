@@ -5,7 +5,7 @@ use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::{Base, HardState, Tail};
 
-use crate::log_node::{GROUP, Node};
+use crate::log::node::{GROUP, Node};
 
 fn base() -> Base {
     Base {

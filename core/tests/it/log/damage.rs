@@ -8,8 +8,8 @@ use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, Finding, Recovered, recover, recover_recorded};
 use ringwood_core::log::{Doubt, Entry, HardState, Journal, Place};
 
-use crate::log_disk::{Rng, recover_image};
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::disk::{Rng, recover_image};
+use crate::log::node::{GROUP, Node, RING};
 
 const HOLES: Doubt = Doubt {
     log: false,

@@ -1,6 +1,6 @@
 //! Exhaustive crash states of the journal, in the manner of ALICE (Pillai et al., OSDI 2014).
 //!
-//! `log_crash.rs` draws one random disk state per crash. This test pauses the same workload while
+//! `log/model.rs` draws one random disk state per crash. This test pauses the same workload while
 //! writes are in flight, and recovers every state that the disk could be left in: each subset of
 //! the parts of those writes, and torn writes within one part. For some of those states, it also
 //! recovers each subset of the next generation's opening flush.
@@ -21,8 +21,8 @@ use ringwood_core::log::offline::{FlushPiece, ItemSeen, JournalPieces, What};
 use ringwood_core::log::recovery::{GroupRecovered, Recovered};
 
 use crate::environment::number;
-use crate::log_crash::{RING, World};
-use crate::log_disk::recover_image;
+use crate::log::disk::recover_image;
+use crate::log::model::{RING, World};
 use crate::support::crash::{Part, parts};
 
 /// Maximum number of runs in flight at an explored crash point: the reordering depth of ALICE.

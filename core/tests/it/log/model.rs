@@ -17,7 +17,7 @@ use ringwood_core::log::recovery::{Finding, Recovered};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::{Base, HardState, Journal, Place, Tail};
 
-use crate::log_disk::{Disk, Rng, recover_image};
+use crate::log::disk::{Disk, Rng, recover_image};
 
 pub(crate) const RING: Ring = Ring {
     file_size: 512 << 10,

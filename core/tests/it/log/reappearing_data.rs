@@ -9,9 +9,9 @@ use ringwood_core::log::producers::{ProducerTable, Producers};
 use ringwood_core::log::recovery::{DiskFault, GroupRecovered, Recovered, RecoveryError, recover};
 use ringwood_core::log::{Doubt, HardState, Journal};
 
-use crate::log_damage::at;
-use crate::log_disk::Disk;
-use crate::log_node::{GROUP, Node};
+use crate::log::damage::at;
+use crate::log::disk::Disk;
+use crate::log::node::{GROUP, Node};
 
 /// Recovers with read errors at the byte positions `bad` of the first file.
 fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError> {

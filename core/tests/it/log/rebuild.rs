@@ -10,8 +10,8 @@ use ringwood_core::log::offline::{
 };
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader, SegmentState};
 
-use crate::log_node::GROUP;
-use crate::log_offline::{CLUSTER, Made, NODE_TAG, reader, two_segments};
+use crate::log::node::GROUP;
+use crate::log::offline::{CLUSTER, Made, NODE_TAG, reader, two_segments};
 
 /// The segment's end, as the other files of the directory would record it.
 fn end(made: &Made) -> SegmentEnd {

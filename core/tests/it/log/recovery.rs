@@ -7,8 +7,8 @@ use ringwood_core::log::block::Block;
 use ringwood_core::log::recovery::{DiskFault, Finding, RecoveryError, recover};
 use ringwood_core::log::{Doubt, HardState, Journal};
 
-use crate::log_disk::{Rng, recover_image};
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::disk::{Rng, recover_image};
+use crate::log::node::{GROUP, Node, RING};
 
 #[test]
 fn a_generation_number_seen_on_disk_is_not_reused() {

@@ -3,8 +3,8 @@
 use ringwood_core::id::{Index, Lsn, Nanos, Term};
 use ringwood_core::raft::{After, AppendRequest, Beat, Output, Raft};
 
-use super::alone::*;
 use super::host::node;
+use super::single_replica::*;
 
 /// Like `append`, for committed blocks fetched from another replica.
 fn take(

@@ -10,7 +10,7 @@ use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::{Entry, Journal, Tail};
 
-use crate::log_disk::Disk;
+use crate::log::disk::Disk;
 
 pub(crate) const RING: Ring = Ring {
     file_size: 512 << 10,

@@ -1,6 +1,6 @@
 //! Injects an I/O error or a full disk at successive writes of one workload.
 //!
-//! The test uses the shard of `crash_segments` and completes its writes in order. After an I/O
+//! The test uses the node of `workload.rs` and completes its writes in order. After an I/O
 //! error at write k the process exits, with any subset of the writes in flight on disk, and the
 //! next process must recover everything acknowledged. With a full disk, segment writes fail from
 //! write k on: nothing acknowledged may be lost, and the shard must resume without a restart when
@@ -12,9 +12,8 @@ use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Effect, Shortage};
 
-use crate::crash_segments::GROUPS;
-use crate::crash_segments::check::{check, recovered};
-use crate::crash_segments::workload::Workload;
+use super::check::{check, recovered};
+use super::workload::{GROUPS, Workload};
 use crate::environment::number;
 
 /// Length of the workload in writes. By default, about `SAMPLE_COUNT` of them get a fault.

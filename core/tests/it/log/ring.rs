@@ -6,8 +6,8 @@ use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::{HardState, Journal};
 
-use crate::log_disk::Disk;
-use crate::log_node::{GROUP, Node, RING};
+use crate::log::disk::Disk;
+use crate::log::node::{GROUP, Node, RING};
 
 #[test]
 fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {

@@ -2,7 +2,7 @@
 //!
 //! The shard is the only voter of its logs, so acknowledged data exists only on its disk. At
 //! sampled points, the test checks every state that the writes in flight could leave: each subset
-//! of their parts, as in `crash_states.rs`, with and without the new size of a growing segment. In
+//! of their parts, as in `journal.rs`, with and without the new size of a growing segment. In
 //! each state:
 //!
 //! - the journal recovers everything that was stored or acknowledged;
@@ -10,9 +10,6 @@
 //! - the journal's later blocks continue that chain.
 //!
 //! Occasionally the shard restarts from one of these states.
-
-pub(crate) mod check;
-pub(crate) mod workload;
 
 use std::collections::BTreeMap;
 
@@ -23,14 +20,12 @@ use ringwood_core::log::footer::SegmentFooter;
 use ringwood_core::log::offline::ItemSeen;
 use ringwood_core::shard::Effect;
 
-use crate::crash_states::flush_of;
+use super::check::{check, recovered};
+use super::journal::flush_of;
+use super::workload::{GROUPS, Workload};
 use crate::environment::number;
 use crate::support::crash::Piece;
 use crate::support::{File, Node};
-use check::{check, recovered};
-use workload::Workload;
-
-pub(crate) const GROUPS: u32 = 2;
 
 /// Whether a journal write contains a trim block.
 fn holds_trim(store: &Store) -> bool {
