@@ -2,7 +2,7 @@
 //! only follower. Disk operations complete at once, and a turn is a millisecond.
 
 use std::mem::take;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
@@ -10,10 +10,12 @@ use ringwood_core::frame::client::{AppendReply, ScrubRequest, StatusRequest};
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome, ReadMode};
 use ringwood_core::frame::peer::{BlockRequest, Heartbeat};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId};
-use ringwood_core::log::block::blocks;
+use ringwood_core::log::block::{BlockHeader, blocks};
 use ringwood_core::log::ring::Ring;
+use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::{Effect, Input, Shape};
 
+use super::block::header_of;
 use super::node::TURN;
 use super::peer::{BULK, PEER, Peers, THIRD, THIRD_BULK, THIRD_DATA, beat, heartbeat, hello};
 use super::wire::record;
@@ -197,6 +199,15 @@ impl Bench {
         self.peers.blocks[&(group, index)].clone()
     }
 
+    pub(crate) fn sent_header(&self, group: u32, index: u64) -> BlockHeader {
+        header_of(&self.sent(group, index))
+    }
+
+    /// The last index that the node has acknowledged as a follower.
+    pub(crate) fn acked(&self, group: u32) -> u64 {
+        *self.peers.acked.get(&group).unwrap_or(&0)
+    }
+
     /// The highest index that the peers have received.
     pub(crate) fn last_sent(&self, group: u32) -> u64 {
         let mut sent = self.peers.blocks.range(..=(group, u64::MAX));
@@ -225,8 +236,14 @@ impl Bench {
         self.reply(request).outcome == Outcome::Committed.code()
     }
 
-    /// Appends records from offset `end` on until segment `number` exists, and returns the new end.
-    /// Each record is `size` bytes of its offset's low byte.
+    /// Commits one record for each offset: `size` bytes of the offset's low byte.
+    pub(crate) fn fill(&mut self, group: u32, offsets: Range<u64>, size: usize) {
+        for at in offsets {
+            assert!(self.commits(group, at, &record(size, at as u8)));
+        }
+    }
+
+    /// Like `fill`, from offset `end` on until segment `number` exists. Returns the new end.
     pub(crate) fn fill_to_segment(
         &mut self,
         group: u32,
@@ -269,7 +286,7 @@ impl Bench {
     pub(crate) fn read(
         &mut self,
         group: u32,
-        offsets: std::ops::Range<u64>,
+        offsets: Range<u64>,
         expected: impl Fn(u64) -> Vec<u8>,
     ) -> u64 {
         let mut at = offsets.start;
@@ -334,6 +351,10 @@ impl Bench {
 
     pub(crate) fn segment(&mut self, group: u32, number: u32) -> &mut Vec<u8> {
         self.disk.file_mut(File::Segment(GroupId(group), number))
+    }
+
+    pub(crate) fn segment_header(&mut self, group: u32, number: u32) -> SegmentHeader {
+        SegmentHeader::check(self.segment(group, number)).expect("a valid header")
     }
 
     pub(crate) fn delete_segment(&mut self, group: u32, number: u32) {

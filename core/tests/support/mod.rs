@@ -4,6 +4,7 @@
 //! [`Bench`] connects one node to scripted peers, for exchanges that a cluster rarely produces.
 
 mod bench;
+pub(crate) mod block;
 mod catalog;
 mod client;
 mod cluster;

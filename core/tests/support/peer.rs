@@ -10,13 +10,14 @@ use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::peer::{
     AppendEntries, AppendEntriesAck, Beat, BeatAck, BlockReply, BlockRequest, BlockSum, BlockSums,
-    Fragment, Heartbeat, HeartbeatAck, Referral, ReferralEnd, Restore, VoteReply,
+    Fragment, Heartbeat, HeartbeatAck, Referral, ReferralEnd, Restore, VoteReply, VoteRequest,
 };
 use ringwood_core::id::{ConnectionId, Nanos, NodeId};
-use ringwood_core::log::block::{Block, blocks};
+use ringwood_core::log::block::blocks;
 use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::WIRE_VERSION;
 
+use super::block::header_of;
 use super::wire::{assemble, encode};
 use super::{CLUSTER, SHAPE};
 
@@ -115,6 +116,48 @@ pub(crate) fn heartbeat(beats: Vec<Beat>) -> Heartbeat {
         timeout: TIMEOUT.0,
         beats,
         ..Heartbeat::default()
+    }
+}
+
+/// `prev` is the index and term of the block before the `count` new ones.
+pub(crate) fn append_entries(
+    group: u32,
+    term: u64,
+    prev: (u64, u64),
+    commit: u64,
+    count: usize,
+) -> AppendEntries {
+    AppendEntries {
+        term,
+        prev_index: prev.0,
+        prev_term: prev.1,
+        commit,
+        group,
+        count: count as u32,
+        skip: 0,
+    }
+}
+
+/// A request of a candidate whose log is newer than the node's.
+pub(crate) fn vote_request(group: u32, term: u64) -> VoteRequest {
+    VoteRequest {
+        term,
+        last_index: 1 << 40,
+        last_term: term - 1,
+        group,
+        pre: 0,
+        transfer: 0,
+    }
+}
+
+pub(crate) fn block_reply(request: &BlockRequest, count: usize) -> BlockReply {
+    BlockReply {
+        number: request.number,
+        first: request.first,
+        group: request.group,
+        count: count as u32,
+        skip: 0,
+        outcome: BlockOutcome::Found.code(),
     }
 }
 
@@ -291,13 +334,7 @@ impl Peers {
         if self.ignore_block_requests {
             return None;
         }
-        let BlockRequest {
-            number,
-            first,
-            last,
-            group,
-            ..
-        } = request;
+        let (group, first, last) = (request.group, request.first, request.last);
         let outcome = match self.block_outcome.unwrap_or(BlockOutcome::Found) {
             BlockOutcome::Found if first < self.log_start.0.max(1) => BlockOutcome::Trimmed,
             outcome => outcome,
@@ -313,31 +350,20 @@ impl Peers {
             payload.extend_from_slice(&self.blocks[&(group, index)]);
             count += 1;
         }
-        let reply = BlockReply {
-            number,
-            first,
-            group,
-            count,
-            skip: 0,
-            outcome: outcome.code(),
-        };
+        let mut reply = block_reply(&request, count);
+        reply.outcome = outcome.code();
         let connection = if peer == NodeId(2) { BULK } else { THIRD_BULK };
         Some((connection, encode(&reply, &payload)))
     }
 
     /// A peer's report of a block's checksum, if it has the block.
     pub(super) fn checksum(&self, peer: NodeId, group: u32, index: u64) -> Option<Reply> {
-        let block = Block::check(self.blocks.get(&(group, index))?).expect("a valid block");
+        let sum = header_of(self.blocks.get(&(group, index))?).sum;
         let flipped = match self.diverged.get(&peer) {
             Some(&(from, bits)) if group == 1 && index >= from => bits,
             _ => 0,
         };
-        Some(checksum_report(
-            peer,
-            group,
-            index,
-            block.header().sum ^ flipped,
-        ))
+        Some(checksum_report(peer, group, index, sum ^ flipped))
     }
 }
 

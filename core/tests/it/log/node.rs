@@ -1,16 +1,16 @@
 //! A fixture for the journal tests: one group's journal on a model disk, driven step by step.
 
-use bytes::BytesMut;
-use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::{Epoch, GroupId, Lsn, Offset, ProducerId, Sequence, Term};
-use ringwood_core::log::block::{AppendHeader, Block, BlockKind, write_record};
-use ringwood_core::log::builder::{BlockBuilder, BlockStart};
+use ringwood_core::id::{GroupId, Lsn, Offset, Term};
+use ringwood_core::log::block::{Block, BlockKind};
+use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::{Entry, Journal, Tail};
 
 use crate::log::disk::Disk;
+use crate::support::block::build_block;
+use crate::support::wire::record;
 
 pub(crate) const RING: Ring = Ring {
     file_size: 512 << 10,
@@ -46,16 +46,6 @@ impl Node {
     }
 
     pub(crate) fn block(&self, record_size: usize) -> Vec<u8> {
-        let mut payload = Vec::new();
-        write_record(&mut payload, &vec![0xAB; record_size]);
-        let header = AppendHeader {
-            payload_sum: crc32c(&payload),
-            payload_size: payload.len() as u32,
-            producer: ProducerId(1),
-            sequence: Sequence(self.tail.next_offset().0),
-            epoch: Epoch(0),
-            record_count: 1,
-        };
         let start = BlockStart {
             group: GROUP,
             kind: BlockKind::Records,
@@ -65,13 +55,7 @@ impl Node {
             previous_sum: self.tail.last_sum(),
             commit: self.tail.last_index(),
         };
-        let mut buffer = BytesMut::with_capacity(record_size + 4096);
-        let mut builder = BlockBuilder::begin(&mut buffer, start);
-        builder
-            .push(&mut buffer, &header, [&payload[..]].into_iter())
-            .expect("a valid append");
-        builder.finish(&mut buffer).expect("a block");
-        buffer.to_vec()
+        build_block(start, self.tail.next_offset().0, &record(record_size, 0xAB))
     }
 
     /// Writes one block and seals its run. Returns `None` if the journal has no room.

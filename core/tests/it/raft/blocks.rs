@@ -38,12 +38,7 @@ fn a_repeated_ack_waits_only_for_the_write_that_holds_its_blocks() {
 #[test]
 fn an_ack_of_old_blocks_waits_until_the_new_term_is_durable() {
     let mut raft = raft(2, &[1, 1]);
-    let beat = Beat {
-        term: Term(2),
-        commit: Index(0),
-        durable: Index(2),
-        round: 0,
-    };
+    let beat = heartbeat(2, 0, 2);
     let mut out = outbox(8192);
     let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
     assert_eq!(
@@ -88,12 +83,7 @@ fn a_heartbeat_commits_only_what_is_known_to_match() {
     let mut raft = raft(2, &[1, 1, 1]);
     append(&mut raft, 2, (1, 1), &[], 8192);
     raft.stored(Nanos(1), Lsn(12288), &mut outbox(12288));
-    let beat = Beat {
-        term: Term(2),
-        commit: Index(3),
-        durable: Index(3),
-        round: 0,
-    };
+    let beat = heartbeat(2, 3, 3);
     let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(12288));
     assert_eq!((raft.commit(), reply.durable), (Index(1), Index(1)));
     // A match with one term's leader does not carry over to the next term's.
@@ -124,12 +114,7 @@ fn the_leader_counts_itself_only_when_durable_but_can_commit_without_itself() {
 fn protocol_violations_are_counted_and_not_acknowledged() {
     let mut raft = raft(2, &[1, 1]);
     append(&mut raft, 1, (2, 1), &[], 4096);
-    let beat = Beat {
-        term: Term(1),
-        commit: Index(2),
-        durable: Index(2),
-        round: 0,
-    };
+    let beat = heartbeat(1, 2, 2);
     raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     assert_eq!(raft.commit(), Index(2));
     assert_eq!(
@@ -241,12 +226,7 @@ fn recent_headers_stay_in_memory_for_lagging_followers() {
 fn a_compacted_index_matches_because_it_is_committed() {
     let mut raft = raft(2, &[1, 1, 2, 2]);
     append(&mut raft, 2, (4, 2), &[], 4096);
-    let beat = Beat {
-        term: Term(2),
-        commit: Index(4),
-        durable: Index(4),
-        round: 0,
-    };
+    let beat = heartbeat(2, 4, 4);
     raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     assert_eq!(raft.commit(), Index(4));
     // Simulate a restart with the first three blocks compacted into segments.
@@ -370,12 +350,7 @@ fn catch_up_continues_after_the_last_chunk() {
 #[test]
 fn a_rejection_from_an_earlier_term_of_the_same_leader_is_ignored() {
     let mut follower = raft(2, &[1, 1]);
-    let beat = Beat {
-        term: Term(3),
-        commit: Index(0),
-        durable: Index(0),
-        round: 0,
-    };
+    let beat = heartbeat(3, 0, 0);
     follower.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     let (_, outputs) = append(&mut follower, 1, (2, 1), &[1], 4096);
     let Output::Send { message, .. } = outputs[0] else {

@@ -1,7 +1,7 @@
 //! Tests of `Raft::append_decided`: when a follower accepts committed blocks fetched from another replica.
 
 use ringwood_core::id::{Index, Lsn, Nanos, Term};
-use ringwood_core::raft::{After, AppendRequest, Beat, Output, Raft};
+use ringwood_core::raft::{After, AppendRequest, Output, Raft};
 
 use super::host::node;
 use super::single_replica::*;
@@ -93,12 +93,7 @@ fn fetched_blocks_must_continue_the_verified_prefix() {
     assert_eq!((raft.last(), raft.commit()), (Index(4), Index(0)));
     assert_eq!(raft.faults().disagreement_count, 1);
     // A heartbeat commits only through block 2, so the verified prefix has not changed.
-    let beat = Beat {
-        term: Term(3),
-        commit: Index(9),
-        durable: Index(9),
-        round: 0,
-    };
+    let beat = heartbeat(3, 9, 9);
     raft.on_beat(Nanos(3), node(1), &beat, &mut outbox(8192));
     assert_eq!(raft.commit(), Index(2));
 }

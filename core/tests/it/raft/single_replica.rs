@@ -3,7 +3,8 @@
 use ringwood_core::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
 use ringwood_core::log::{Base, Entry, HardState, Place, Tail};
 use ringwood_core::raft::{
-    After, AppendRequest, BlockId, Bounds, Config, Message, Outbox, Output, Raft, Role, Timeouts,
+    After, AppendRequest, Beat, BlockId, Bounds, Config, Message, Outbox, Output, Raft, Role,
+    Timeouts,
 };
 
 use super::host::node;
@@ -158,6 +159,15 @@ pub(crate) fn matched(term: u64, index: u64) -> Message {
         index,
         conflict_term: Term(0),
         prev_index: Index(0),
+    }
+}
+
+pub(crate) fn heartbeat(term: u64, commit: u64, durable: u64) -> Beat {
+    Beat {
+        term: Term(term),
+        commit: Index(commit),
+        durable: Index(durable),
+        round: 0,
     }
 }
 

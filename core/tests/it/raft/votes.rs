@@ -3,11 +3,16 @@
 use std::collections::BTreeSet;
 
 use ringwood_core::id::{Index, Lsn, Nanos, Term};
-use ringwood_core::raft::{After, Message, Output, Role, Timeouts};
+use ringwood_core::raft::{After, Message, Output, Raft, Role, Timeouts};
 
 use super::host::node;
 
 use super::single_replica::*;
+
+/// Whether `raft` grants a request that arrives at time `now`.
+fn grants(raft: &mut Raft, now: u64, from: u64, request: Message) -> bool {
+    granted(&step(raft, now, from, request, 4096))
+}
 
 #[test]
 fn acks_and_votes_of_older_terms_are_not_counted() {
@@ -60,46 +65,21 @@ fn a_follower_with_a_live_leader_votes_only_for_that_leader_or_a_transfer() {
     };
     for pre in [true, false] {
         let mut raft = contact();
-        assert!(!granted(&step(
-            &mut raft,
-            T - 1,
-            3,
-            vote_request(2, (9, 1), pre, false),
-            4096
-        )));
+        let request = vote_request(2, (9, 1), pre, false);
+        assert!(!grants(&mut raft, T - 1, 3, request));
         assert_eq!(raft.term(), Term(1), "a refused vote raises no term");
-        assert!(granted(&step(
-            &mut raft,
-            T + 1,
-            3,
-            vote_request(2, (9, 1), pre, false),
-            4096
-        )));
+        let request = vote_request(2, (9, 1), pre, false);
+        assert!(grants(&mut raft, T + 1, 3, request));
         let mut raft = contact();
-        assert!(granted(&step(
-            &mut raft,
-            2,
-            1,
-            vote_request(2, (9, 1), pre, false),
-            4096
-        )));
+        let request = vote_request(2, (9, 1), pre, false);
+        assert!(grants(&mut raft, 2, 1, request));
     }
-    assert!(granted(&step(
-        &mut contact(),
-        2,
-        3,
-        vote_request(2, (9, 1), false, true),
-        4096
-    )));
+    let request = vote_request(2, (9, 1), false, true);
+    assert!(grants(&mut contact(), 2, 3, request));
     let mut raft = contact();
     raft.on_peer_refused(Nanos(2), node(1), &mut outbox(4096));
-    assert!(granted(&step(
-        &mut raft,
-        2,
-        3,
-        vote_request(2, (9, 1), true, false),
-        4096
-    )));
+    let request = vote_request(2, (9, 1), true, false);
+    assert!(grants(&mut raft, 2, 3, request));
 }
 
 #[test]
@@ -131,22 +111,12 @@ fn a_leader_steps_down_for_a_vote_request_only_in_a_transfer() {
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
     for pre in [true, false] {
-        assert!(!granted(&step(
-            &mut raft,
-            now,
-            3,
-            vote_request(9, (9, 1), pre, false),
-            8192
-        )));
+        let request = vote_request(9, (9, 1), pre, false);
+        assert!(!granted(&step(&mut raft, now, 3, request, 8192)));
         assert!(raft.is_leader());
     }
-    assert!(granted(&step(
-        &mut raft,
-        now,
-        3,
-        vote_request(9, (9, 1), false, true),
-        8192
-    )));
+    let request = vote_request(9, (9, 1), false, true);
+    assert!(granted(&step(&mut raft, now, 3, request, 8192)));
     assert_eq!((raft.role(), raft.term()), (Role::Follower, Term(9)));
 }
 
@@ -169,13 +139,8 @@ fn logs_are_compared_by_term_and_then_by_length() {
 #[test]
 fn a_vote_is_repeated_to_the_same_candidate_and_refused_to_others() {
     let mut raft = raft(2, &[]);
-    assert!(granted(&step(
-        &mut raft,
-        0,
-        3,
-        vote_request(1, (0, 0), false, false),
-        4096
-    )));
+    let request = vote_request(1, (0, 0), false, false);
+    assert!(grants(&mut raft, 0, 3, request));
     let outputs = step(&mut raft, 0, 3, vote_request(1, (0, 0), false, false), 8192);
     assert!(granted(&outputs));
     assert_eq!(outputs.len(), 1, "nothing new is persisted");
@@ -186,26 +151,16 @@ fn a_vote_is_repeated_to_the_same_candidate_and_refused_to_others() {
             ..
         }
     ));
-    assert!(!granted(&step(
-        &mut raft,
-        0,
-        1,
-        vote_request(1, (9, 0), false, false),
-        8192
-    )));
+    let request = vote_request(1, (9, 0), false, false);
+    assert!(!granted(&step(&mut raft, 0, 1, request, 8192)));
 }
 
 #[test]
 fn granting_a_pre_vote_does_not_reset_the_election_timer() {
     let mut raft = raft(2, &[]);
     let deadline = raft.deadline();
-    assert!(granted(&step(
-        &mut raft,
-        5,
-        3,
-        vote_request(1, (0, 0), true, false),
-        4096
-    )));
+    let request = vote_request(1, (0, 0), true, false);
+    assert!(grants(&mut raft, 5, 3, request));
     assert_eq!((raft.deadline(), raft.term()), (deadline, Term(0)));
 }
 

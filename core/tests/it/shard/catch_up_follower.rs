@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ringwood_core::frame::code::BlockOutcome;
-use ringwood_core::frame::peer::{AppendEntries, BlockReply, BlockRequest, Referral};
+use ringwood_core::frame::peer::{BlockReply, BlockRequest, Referral};
 use ringwood_core::id::NodeId;
 
-use super::forged_blocks::checksum_of;
 use crate::support::Bench;
-use crate::support::peer::{BULK, THIRD, THIRD_BULK, beat, heartbeat};
+use crate::support::peer::{BULK, THIRD, THIRD_BULK, append_entries, beat, block_reply, heartbeat};
 use crate::support::wire::record;
 
 pub(super) const LOG: u32 = 1;
@@ -34,29 +33,16 @@ pub(super) fn follower() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
     bench.peers.blocks = history(1);
-    follow(&mut bench);
+    bench.send_heartbeat(TERM, LOG, 1);
+    send_after_no_op(&mut bench, &[]);
+    bench.turns(4);
     bench
 }
 
 /// The leader sends these blocks, starting at index 2.
 fn send_after_no_op(bench: &mut Bench, blocks: &[Bytes]) {
-    let body = AppendEntries {
-        term: TERM,
-        prev_index: 1,
-        prev_term: 1,
-        commit: 1,
-        group: LOG,
-        count: blocks.len() as u32,
-        skip: 0,
-    };
+    let body = append_entries(LOG, TERM, (1, 1), 1, blocks.len());
     bench.send(BULK, &body, &blocks.concat());
-}
-
-/// Makes node 2 the leader, with a match at index 1.
-fn follow(bench: &mut Bench) {
-    bench.send_heartbeat(TERM, LOG, 1);
-    send_after_no_op(bench, &[]);
-    bench.turns(4);
 }
 
 fn referral(bench: &Bench) -> Referral {
@@ -66,7 +52,7 @@ fn referral(bench: &Bench) -> Referral {
         last: LAST,
         source: 3,
         group: LOG,
-        sum: checksum_of(&bench.peers.blocks[&(LOG, LAST)]),
+        sum: bench.sent_header(LOG, LAST).sum,
     }
 }
 
@@ -78,8 +64,21 @@ pub(super) fn turns(bench: &mut Bench, count: usize) {
     }
 }
 
-pub(super) fn acked(bench: &Bench) -> u64 {
-    bench.peers.acked.get(&LOG).copied().unwrap_or_default()
+/// The blocks `first..=last` of the leader's log.
+pub(super) fn blocks(bench: &Bench, first: u64, last: u64) -> Vec<Bytes> {
+    (first..=last).map(|at| bench.sent(LOG, at)).collect()
+}
+
+/// The first index of each block request.
+fn requested(bench: &Bench) -> Vec<u64> {
+    let requests = bench.peers.block_requests.iter();
+    requests.map(|(_, request)| request.first).collect()
+}
+
+/// The numbers of block requests and of ended referrals.
+fn counts(bench: &Bench) -> (usize, usize) {
+    let peers = &bench.peers;
+    (peers.block_requests.len(), peers.referral_ends.len())
 }
 
 /// Refers the node to node 3, and returns its block request, which the test must answer.
@@ -94,14 +93,7 @@ pub(super) fn refer(bench: &mut Bench) -> BlockRequest {
 }
 
 pub(super) fn reply(bench: &mut Bench, request: &BlockRequest, blocks: &[Bytes]) {
-    let body = BlockReply {
-        number: request.number,
-        first: request.first,
-        group: LOG,
-        count: blocks.len() as u32,
-        skip: 0,
-        outcome: BlockOutcome::Found.code(),
-    };
+    let body = block_reply(request, blocks.len());
     bench.send(THIRD_BULK, &body, &blocks.concat());
     bench.turns(3);
 }
@@ -112,16 +104,10 @@ fn blocks_from_another_follower_are_acknowledged_to_the_leader() {
     let body = referral(&bench);
     bench.send(BULK, &body, &[]);
     turns(&mut bench, 10);
-    assert_eq!(acked(&bench), LAST);
+    assert_eq!(bench.acked(LOG), LAST);
     assert!(bench.peers.referral_ends.is_empty());
     // Each block is requested once, in order, from node 3.
-    let firsts: Vec<u64> = bench
-        .peers
-        .block_requests
-        .iter()
-        .map(|(_, request)| request.first)
-        .collect();
-    assert_eq!(firsts, [2, 6, 10], "four blocks to a chunk");
+    assert_eq!(requested(&bench), [2, 6, 10], "four blocks to a chunk");
     for (node, request) in &bench.peers.block_requests {
         assert_eq!(*node, NodeId(3));
         assert_eq!((request.last, request.sum), (LAST, body.sum));
@@ -142,7 +128,7 @@ fn the_next_chunk_waits_for_the_disk() {
     assert_eq!(bench.peers.block_requests.len(), 1);
     bench.stall_journal(false);
     turns(&mut bench, 4);
-    assert_eq!(acked(&bench), LAST);
+    assert_eq!(bench.acked(LOG), LAST);
 }
 
 #[test]
@@ -150,33 +136,19 @@ fn a_second_referral_does_not_request_stored_blocks_again() {
     // The transfer breaks off after one chunk.
     let mut bench = follower();
     let request = refer(&mut bench);
-    let first: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
+    let first = blocks(&bench, 2, 5);
     reply(&mut bench, &request, &first);
-    assert_eq!(acked(&bench), 5);
-    assert_eq!(
-        bench
-            .peers
-            .block_requests
-            .last()
-            .expect("the next chunk")
-            .1
-            .first,
-        6
-    );
+    assert_eq!(bench.acked(LOG), 5);
+    assert_eq!(requested(&bench), [2, 6]);
     // The second request gets no reply. The leader repeats its referral, with a stale first index.
     bench.peers.ignore_block_requests = false;
     let body = referral(&bench);
     bench.send(BULK, &body, &[]);
     turns(&mut bench, 6);
-    assert_eq!(acked(&bench), LAST);
-    let firsts: Vec<u64> = bench
-        .peers
-        .block_requests
-        .iter()
-        .map(|(_, request)| request.first)
-        .collect();
+    assert_eq!(bench.acked(LOG), LAST);
+
     assert_eq!(
-        firsts,
+        requested(&bench),
         [2, 6, 6, 10],
         "only the unanswered request should be repeated"
     );
@@ -200,7 +172,7 @@ fn a_source_without_the_blocks_ends_the_referral() {
             panic!("expected exactly one: {:?}", bench.peers.referral_ends)
         };
         assert_eq!((end.term, end.source, end.group), (TERM, 3, LOG));
-        assert_eq!(acked(&bench), 1);
+        assert_eq!(bench.acked(LOG), 1);
     }
 }
 
@@ -214,9 +186,9 @@ fn a_silent_source_ends_the_referral_after_a_second() {
     assert_eq!(bench.peers.referral_ends.len(), 1);
     // A late reply is ignored.
     let (_, request) = bench.peers.block_requests[0];
-    let late: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
+    let late = blocks(&bench, 2, 5);
     reply(&mut bench, &request, &late);
-    assert_eq!(acked(&bench), 1);
+    assert_eq!(bench.acked(LOG), 1);
 }
 
 #[test]
@@ -253,13 +225,13 @@ fn blocks_that_are_not_the_leaders_are_refused() {
         let mut bench = follower();
         let request = refer(&mut bench);
         reply(&mut bench, &request, &blocks_sent);
-        assert_eq!(acked(&bench), 1, "{name}: blocks were accepted");
+        assert_eq!(bench.acked(LOG), 1, "{name}: blocks were accepted");
         assert_eq!(bench.peers.referral_ends.len(), 1, "{name}");
         // The leader's own blocks are still accepted.
         let blocks = at(&own, 2..=5);
         send_after_no_op(&mut bench, &blocks);
         bench.turns(3);
-        assert_eq!(acked(&bench), 5, "{name}");
+        assert_eq!(bench.acked(LOG), 5, "{name}");
     }
 }
 
@@ -267,111 +239,61 @@ fn blocks_that_are_not_the_leaders_are_refused() {
 fn a_block_reply_must_match_the_source_and_number_of_the_request() {
     let mut bench = follower();
     let request = refer(&mut bench);
-    let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
-    let right = BlockReply {
-        number: request.number,
-        first: 2,
-        group: LOG,
-        count: 4,
-        skip: 0,
-        outcome: BlockOutcome::Found.code(),
-    };
-    bench.send(BULK, &right, &blocks.concat());
+    let payload = blocks(&bench, 2, 5).concat();
+    let right = block_reply(&request, 4);
+    bench.send(BULK, &right, &payload);
     for number in [0, request.number + 1, u64::MAX] {
-        bench.send(
-            THIRD_BULK,
-            &BlockReply { number, ..right },
-            &blocks.concat(),
-        );
+        bench.send(THIRD_BULK, &BlockReply { number, ..right }, &payload);
     }
     bench.turns(3);
-    assert_eq!(acked(&bench), 1);
-    bench.send(THIRD_BULK, &right, &blocks.concat());
-    bench.send(THIRD_BULK, &right, &blocks.concat());
+    assert_eq!(bench.acked(LOG), 1);
+    bench.send(THIRD_BULK, &right, &payload);
+    bench.send(THIRD_BULK, &right, &payload);
     bench.turns(3);
-    assert_eq!(acked(&bench), 5);
+    assert_eq!(bench.acked(LOG), 5);
 }
 
 #[test]
 fn an_unusable_referral_is_ended_or_ignored() {
     let good = referral(&follower());
     // Referrals that are stale, invalid or already satisfied are ignored.
+    let range = |first, last| Referral {
+        first,
+        last,
+        ..good
+    };
+    let from = |source| Referral { source, ..good };
+    let term = TERM - 1;
     let ignored = [
-        Referral {
-            term: TERM - 1,
-            ..good
-        },
+        Referral { term, ..good },
         Referral { group: 77, ..good },
-        Referral { first: 0, ..good },
-        Referral {
-            first: 9,
-            last: 8,
-            ..good
-        },
-        Referral { source: 0, ..good },
-        Referral { source: 1, ..good },
-        Referral { source: 2, ..good },
-        Referral {
-            source: u64::MAX,
-            ..good
-        },
-        Referral {
-            last: 1,
-            first: 1,
-            ..good
-        },
+        range(0, LAST),
+        range(9, 8),
+        range(1, 1),
+        from(0),
+        from(1),
+        from(2),
+        from(u64::MAX),
     ];
     for body in ignored {
         let mut bench = follower();
         bench.send(BULK, &body, &[]);
         turns(&mut bench, 3);
-        assert_eq!(
-            (
-                bench.peers.block_requests.len(),
-                bench.peers.referral_ends.len()
-            ),
-            (0, 0),
-            "{body:?}"
-        );
-        assert_eq!(acked(&bench), 1);
+        assert_eq!(counts(&bench), (0, 0), "{body:?}");
+        assert_eq!(bench.acked(LOG), 1);
     }
     let mut bench = follower();
     bench.send(THIRD_BULK, &good, &[]);
     turns(&mut bench, 3);
-    assert_eq!(
-        bench.peers.block_requests.len(),
-        0,
-        "node 3 is not the leader"
-    );
+    assert_eq!(counts(&bench).0, 0, "node 3 is not the leader");
     // These would leave a gap. The node ends them, so that the leader finds the match index again.
-    bench.send(BULK, &Referral { first: 3, ..good }, &[]);
-    bench.send(
-        BULK,
-        &Referral {
-            first: u64::MAX,
-            last: u64::MAX,
-            ..good
-        },
-        &[],
-    );
+    bench.send(BULK, &range(3, LAST), &[]);
+    bench.send(BULK, &range(u64::MAX, u64::MAX), &[]);
     turns(&mut bench, 3);
-    assert_eq!(
-        (
-            bench.peers.block_requests.len(),
-            bench.peers.referral_ends.len()
-        ),
-        (0, 2)
-    );
+    assert_eq!(counts(&bench), (0, 2));
     // An unreachable end with an arbitrary checksum is harmless, so this referral is followed.
-    bench.send(
-        BULK,
-        &Referral {
-            last: u64::MAX,
-            sum: 7,
-            ..good
-        },
-        &[],
-    );
+    let endless = range(2, u64::MAX);
+    bench.send(BULK, &Referral { sum: 7, ..endless }, &[]);
     bench.turns(2);
     assert_eq!(bench.peers.block_requests.len(), 1);
 }
@@ -386,13 +308,7 @@ fn a_referral_that_overtakes_its_leaders_first_heartbeat_is_ended() {
     };
     bench.send(BULK, &early, &[]);
     bench.turns(1);
-    assert_eq!(
-        (
-            bench.peers.block_requests.len(),
-            bench.peers.referral_ends.len()
-        ),
-        (0, 1)
-    );
+    assert_eq!(counts(&bench), (0, 1));
     assert_eq!(bench.peers.referral_ends[0].term, TERM + 1);
 }
 
@@ -402,9 +318,13 @@ fn a_new_leader_cancels_the_catch_up() {
     let request = refer(&mut bench);
     bench.send(THIRD, &heartbeat(vec![beat(LOG, TERM + 1, 1)]), &[]);
     bench.turns(3);
-    let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
+    let blocks = blocks(&bench, 2, 5);
     reply(&mut bench, &request, &blocks);
-    assert_eq!(acked(&bench), 1, "blocks of the old referral were accepted");
+    assert_eq!(
+        bench.acked(LOG),
+        1,
+        "blocks of the old referral were accepted"
+    );
     assert!(bench.peers.referral_ends.is_empty());
 }
 
@@ -434,15 +354,9 @@ fn blocks_from_another_follower_do_not_reset_the_election_timer() {
 fn blocks_from_the_leader_cancel_the_catch_up() {
     let mut bench = follower();
     refer(&mut bench);
-    let blocks: Vec<Bytes> = (2..6).map(|at| bench.sent(LOG, at)).collect();
+    let blocks = blocks(&bench, 2, 5);
     send_after_no_op(&mut bench, &blocks);
     turns(&mut bench, 120);
-    assert_eq!(acked(&bench), 5);
-    assert_eq!(
-        (
-            bench.peers.block_requests.len(),
-            bench.peers.referral_ends.len()
-        ),
-        (1, 0)
-    );
+    assert_eq!(bench.acked(LOG), 5);
+    assert_eq!(counts(&bench), (1, 0));
 }

@@ -25,15 +25,11 @@ fn leader_with_latency(has_reported: bool, latency: Nanos) -> (Bench, u64) {
     let mut bench = Bench::new();
     bench.peers.latency = latency;
     bench.join_third();
-    for at in 0..4 {
-        assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
-    }
+    bench.fill(LOG, 0..4, RECORD_SIZE);
     bench.turns(200);
-    let matched_before = bench.matched(LOG);
+    let matched = bench.matched(LOG);
     bench.peers.offline = Some(NodeId(2));
-    for at in 4..COUNT {
-        assert!(bench.commits(LOG, at, &record(RECORD_SIZE, at as u8)));
-    }
+    bench.fill(LOG, 4..COUNT, RECORD_SIZE);
     if has_reported {
         bench.report_checksum(NodeId(3), LOG, COUNT + 1);
         bench.turns(2);
@@ -42,7 +38,7 @@ fn leader_with_latency(has_reported: bool, latency: Nanos) -> (Bench, u64) {
         bench.peers.chunks.is_empty(),
         "blocks were sent to an offline node"
     );
-    (bench, matched_before)
+    (bench, matched)
 }
 
 fn reconnect(bench: &mut Bench) {
@@ -66,18 +62,15 @@ fn end_of(referral: &Referral) -> ReferralEnd {
 
 #[test]
 fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
-    let (mut bench, matched_before) = leader(true);
+    let (mut bench, matched) = leader(true);
     reconnect(&mut bench);
     let [referral] = bench.peers.referrals[..] else {
         panic!("expected exactly one: {:?}", bench.peers.referrals)
     };
-    assert_eq!(
-        (referral.first, referral.last),
-        (matched_before + 1, COUNT + 1)
-    );
+    assert_eq!((referral.first, referral.last), (matched + 1, COUNT + 1));
     assert_eq!((referral.source, referral.group), (3, LOG));
     // While the follower makes progress, the leader sends it no blocks.
-    let mut through = matched_before;
+    let mut through = matched;
     while through < COUNT + 1 {
         through = (through + 3).min(COUNT + 1);
         acknowledge(&mut bench, &referral, through);
@@ -94,15 +87,15 @@ fn a_follower_far_behind_is_referred_to_one_that_has_the_blocks() {
 
 #[test]
 fn the_leader_sends_the_rest_when_a_follower_ends_its_referral() {
-    let (mut bench, matched_before) = leader(true);
+    let (mut bench, matched) = leader(true);
     reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
-    acknowledge(&mut bench, &referral, matched_before + 9);
+    acknowledge(&mut bench, &referral, matched + 9);
     bench.send(PEER, &end_of(&referral), &[]);
     bench.turns(400);
     assert_eq!(
         bench.peers.chunks[0],
-        matched_before + 10,
+        matched + 10,
         "acknowledged blocks were sent again"
     );
     assert!(
@@ -120,7 +113,7 @@ fn the_leader_sends_the_rest_when_a_follower_ends_its_referral() {
 
 #[test]
 fn the_leader_sends_the_blocks_when_a_referral_makes_no_progress() {
-    let (mut bench, matched_before) = leader(true);
+    let (mut bench, matched) = leader(true);
     reconnect(&mut bench);
     bench.turns(1_900);
     assert_eq!(
@@ -128,7 +121,7 @@ fn the_leader_sends_the_blocks_when_a_referral_makes_no_progress() {
         (1, 0)
     );
     bench.turns(600);
-    assert_eq!(bench.peers.chunks[0], matched_before + 1);
+    assert_eq!(bench.peers.chunks[0], matched + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
     assert_eq!(bench.peers.referrals.len(), 1);
 }
@@ -137,13 +130,10 @@ fn the_leader_sends_the_blocks_when_a_referral_makes_no_progress() {
 fn a_source_must_have_reported_a_matching_checksum() {
     // Node 3 has reported no checksum, or a different one.
     for differs in [false, true] {
-        let (mut bench, matched_before) = leader(false);
+        let (mut bench, matched) = leader(false);
         if differs {
-            bench
-                .peers
-                .diverged
-                .insert(NodeId(3), (matched_before + 5, 1));
-            bench.report_checksum(NodeId(3), LOG, matched_before + 1);
+            bench.peers.diverged.insert(NodeId(3), (matched + 5, 1));
+            bench.report_checksum(NodeId(3), LOG, matched + 1);
             bench.turns(2);
             bench.report_checksum(NodeId(3), LOG, COUNT + 1);
             bench.turns(2);
@@ -151,7 +141,7 @@ fn a_source_must_have_reported_a_matching_checksum() {
         reconnect(&mut bench);
         bench.turns(400);
         assert!(bench.peers.referrals.is_empty());
-        assert_eq!(bench.peers.chunks[0], matched_before + 1);
+        assert_eq!(bench.peers.chunks[0], matched + 1);
         if !differs {
             assert_eq!(bench.matched(LOG), COUNT + 1);
         }
@@ -172,11 +162,11 @@ fn nothing_is_read_for_an_offline_follower() {
 
 #[test]
 fn no_referral_is_made_over_a_high_latency_link() {
-    let (mut bench, matched_before) = leader_with_latency(true, Nanos::from_millis(30));
+    let (mut bench, matched) = leader_with_latency(true, Nanos::from_millis(30));
     reconnect(&mut bench);
     bench.turns(400);
     assert!(bench.peers.referrals.is_empty());
-    assert_eq!(bench.peers.chunks[0], matched_before + 1);
+    assert_eq!(bench.peers.chunks[0], matched + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
 }
 
@@ -193,25 +183,12 @@ fn an_unexpected_referral_end_is_ignored() {
     bench.send(PEER, &stray, &[]);
     reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
+    let end = end_of(&referral);
     for term in [referral.term - 1, referral.term + 1] {
-        bench.send(
-            PEER,
-            &ReferralEnd {
-                term,
-                ..end_of(&referral)
-            },
-            &[],
-        );
+        bench.send(PEER, &ReferralEnd { term, ..end }, &[]);
     }
     for source in [0, 1, 2, u64::MAX] {
-        bench.send(
-            PEER,
-            &ReferralEnd {
-                source,
-                ..end_of(&referral)
-            },
-            &[],
-        );
+        bench.send(PEER, &ReferralEnd { source, ..end }, &[]);
     }
     bench.turns(100);
     assert_eq!(
@@ -222,15 +199,15 @@ fn an_unexpected_referral_end_is_ignored() {
 
 #[test]
 fn a_reconnect_repeats_the_referral_with_the_same_source() {
-    let (mut bench, matched_before) = leader(true);
+    let (mut bench, matched) = leader(true);
     reconnect(&mut bench);
     let referral = bench.peers.referrals[0];
-    acknowledge(&mut bench, &referral, matched_before + 6);
+    acknowledge(&mut bench, &referral, matched + 6);
     bench.turns(2);
     bench.step(Input::PeerConnected(NodeId(2)));
     bench.turns(60);
     assert_eq!(bench.peers.referrals.len(), 2);
     let again = bench.peers.referrals[1];
-    assert_eq!((again.first, again.source), (matched_before + 7, 3));
+    assert_eq!((again.first, again.source), (matched + 7, 3));
     assert!(bench.peers.chunks.is_empty());
 }

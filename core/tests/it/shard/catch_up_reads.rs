@@ -5,8 +5,8 @@ use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::ANSWER_COUNT_MAX;
 
-use super::forged_blocks::checksum_of;
 use crate::support::Bench;
+use crate::support::block::header_of;
 use crate::support::peer::BULK;
 use crate::support::wire::record;
 
@@ -59,7 +59,7 @@ fn appends_continue_while_one_chunk_is_read_at_a_time() {
 fn block_requests_beyond_the_limit_are_refused_as_busy() {
     let mut bench = leader();
     let last = bench.sent(1, 40);
-    let sum = checksum_of(&last);
+    let sum = header_of(&last).sum;
     let count = ANSWER_COUNT_MAX as u64 + 9;
     for number in 0..count {
         let request = BlockRequest {

@@ -198,9 +198,7 @@ fn an_uncached_block_is_read_from_its_segment_for_comparison() {
     bench.join_third();
     let count = bench.fill_to_segment(LOG, 0, 0, 20_000);
     let count = count + 20;
-    for at in count - 20..count {
-        assert!(bench.commits(LOG, at, &record(20_000, at as u8)));
-    }
+    bench.fill(LOG, count - 20..count, 20_000);
     bench.turns(TURNS_PER_SECOND);
     bench.restart();
     let read_size = bench.disk.segment_read_size;

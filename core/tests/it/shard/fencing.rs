@@ -25,11 +25,9 @@ fn records(request: u64) -> Records {
 
 fn options(operation: Operation, token: u64) -> Options {
     let mut options = Options::default();
-    (
-        options.conditions.operation,
-        options.conditions.token,
-        options.conditions.has_attributes,
-    ) = (operation, token, true);
+    options.conditions.operation = operation;
+    options.conditions.token = token;
+    options.conditions.has_attributes = true;
     options
 }
 
@@ -67,27 +65,16 @@ fn the_token_and_the_retry_window_survive_a_trim_and_new_replicas() {
     cluster.fill(group, 0..30);
     let sequenced = options(Operation::Sequenced, 34);
     assert_eq!(call(&mut cluster, group, records(1), sequenced), Ok(30));
-    assert_eq!(
-        call(
-            &mut cluster,
-            group,
-            Records::NONE,
-            options(Operation::Fence, 35)
-        ),
-        Ok(35)
-    );
+    let fence = options(Operation::Fence, 35);
+    assert_eq!(call(&mut cluster, group, Records::NONE, fence), Ok(35));
     cluster.trim(group, 32);
     cluster.retarget(group, &[2, 3]);
     cluster.settle();
     (2..4).for_each(|node| cluster.restart(node));
     for token in [0, 34] {
+        let append = options(Operation::Append, token);
         assert_eq!(
-            call(
-                &mut cluster,
-                group,
-                records(2),
-                options(Operation::Append, token)
-            ),
+            call(&mut cluster, group, records(2), append),
             Err(AppendError::StaleToken { current: 35 })
         );
     }
@@ -96,15 +83,8 @@ fn the_token_and_the_retry_window_survive_a_trim_and_new_replicas() {
         call(&mut cluster, group, records(2), sequenced),
         Err(AppendError::SequenceConflict)
     );
-    assert_eq!(
-        call(
-            &mut cluster,
-            group,
-            records(2),
-            options(Operation::Append, 35)
-        ),
-        Ok(32)
-    );
+    let append = options(Operation::Append, 35);
+    assert_eq!(call(&mut cluster, group, records(2), append), Ok(32));
 }
 
 #[test]

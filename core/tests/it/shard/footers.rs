@@ -5,12 +5,13 @@ use ringwood_core::frame::code::FetchOutcome;
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{Index, Term};
 use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_POINT_DISTANCE};
-use ringwood_core::log::block::{BlockHeader, blocks};
+use ringwood_core::log::block::BlockHeader;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 use ringwood_core::shard::Effect;
 
 use crate::support::Bench;
+use crate::support::block::{header_of, positions};
 use crate::support::wire::record;
 
 const LOG: u32 = 1;
@@ -32,16 +33,8 @@ fn walk(file: &[u8]) -> Walked {
     let state = SegmentState::check(&header, &first[SECTOR_SIZE..]).expect("a state");
     let end = file.len() - SEGMENT_FOOTER_SIZE;
     let footer = SegmentFooter::check(&file[end..]).expect("a footer");
-    let (mut at, mut found) = (head_size, Vec::new());
-    while at < end {
-        match blocks(&file[at..end]).next() {
-            Some(Ok(block)) => {
-                found.push((at as u64, *block.header()));
-                at += block.bytes().len();
-            }
-            _ => at = (at / SECTOR_SIZE + 1) * SECTOR_SIZE,
-        }
-    }
+    let block = |at: usize| (at as u64, header_of(&file[at..]));
+    let found = positions(&file[..end]).into_iter().map(block).collect();
     Walked {
         header,
         state,
@@ -69,18 +62,11 @@ fn a_footer_matches_the_blocks_of_its_segment() {
         let (first, last) = (walked.blocks[0].1, walked.blocks.last().expect("blocks").1);
         assert_eq!(footer.header, Some(header));
         assert_eq!((header.segment, footer.segment), (number, number));
-        assert_eq!(
-            (footer.first_index, footer.first_offset),
-            (first.index, first.first_offset)
-        );
-        assert_eq!(
-            (footer.last_index, footer.last_term),
-            (last.index, last.term)
-        );
-        assert_eq!(
-            (footer.last_sum, footer.next_offset),
-            (last.sum, last.next_offset())
-        );
+        assert_eq!(footer.first_index, first.index);
+        assert_eq!(footer.first_offset, first.first_offset);
+        assert_eq!(footer.last_index, last.index);
+        assert_eq!((footer.last_term, footer.last_sum), (last.term, last.sum));
+        assert_eq!(footer.next_offset, last.next_offset());
         let sums: Vec<u8> = walked
             .blocks
             .iter()

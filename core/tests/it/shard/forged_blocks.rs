@@ -1,18 +1,15 @@
 //! A client stores records that look like blocks, and the disk corrupts the block around them. The
 //! search for the next valid block finds the forgeries first, and must never accept one.
 
-use bytes::BytesMut;
 use ringwood_core::frame::code::BlockOutcome;
-use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::{Epoch, GroupId, Index, Offset, ProducerId, Sequence, Term};
-use ringwood_core::log::block::{
-    APPEND_HEADER_SIZE, AppendHeader, BLOCK_HEADER_SIZE, Block, BlockKind,
-};
-use ringwood_core::log::builder::{BlockBuilder, BlockStart};
+use ringwood_core::id::{GroupId, Index, Offset, Term};
+use ringwood_core::log::block::{APPEND_HEADER_SIZE, BLOCK_HEADER_SIZE, Block, BlockKind};
+use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 
-use super::rebuild::{LOG, positions};
+use super::rebuild::LOG;
+use crate::support::block::{build_block, header_of, positions};
 use crate::support::wire::record;
 use crate::support::{Bench, SHAPE};
 
@@ -35,27 +32,7 @@ fn block(index: u64, first_offset: u64, previous_sum: u32, payload: &[u8]) -> Ve
         previous_sum,
         commit: Index(0),
     };
-    build_block(start, payload)
-}
-
-/// Builds a block with one record, or a no-op.
-pub(super) fn build_block(start: BlockStart, payload: &[u8]) -> Vec<u8> {
-    let mut run = BytesMut::with_capacity(payload.len() + 4096);
-    let mut builder = BlockBuilder::begin(&mut run, start);
-    if start.kind == BlockKind::Records {
-        let append = AppendHeader {
-            payload_sum: crc32c(payload),
-            payload_size: payload.len() as u32,
-            producer: ProducerId(9),
-            sequence: Sequence(0),
-            epoch: Epoch(0),
-            record_count: 1,
-        };
-        let pushed = builder.push(&mut run, &append, [payload].into_iter());
-        pushed.expect("a well-formed record");
-    }
-    builder.finish(&mut run).expect("a whole block");
-    run.to_vec()
+    build_block(start, 0, payload)
 }
 
 /// A record of `size` bytes that contains `blocks`, aligned so that a scan finds them.
@@ -85,7 +62,7 @@ impl Fixture {
             let at = records.len() as u64;
             // The leader's first block is a no-op.
             let next = match at + 2 == index {
-                true => special(checksum_of(&bench.sent(LOG, index - 1))),
+                true => special(bench.sent_header(LOG, index - 1).sum),
                 false => record(RECORD_SIZE, at as u8),
             };
             if bench.commits(LOG, at, &next) {
@@ -104,7 +81,7 @@ impl Fixture {
     /// The position of block `index` in segment 0.
     fn position(&self, index: u64) -> usize {
         let at = positions(&self.intact)[index as usize - 1];
-        assert_eq!(index_of(&self.intact[at..]), index);
+        assert_eq!(header_of(&self.intact[at..]).index.0, index);
         at
     }
 
@@ -148,20 +125,12 @@ impl Fixture {
     }
 }
 
-pub(super) fn checksum_of(block: &[u8]) -> u32 {
-    Block::check(block).expect("a valid block").header().sum
-}
-
-fn index_of(block: &[u8]) -> u64 {
-    Block::check(block).expect("a valid block").header().index.0
-}
-
 /// The index of the last block of segment 0, which is the same in every fixture.
 fn last_index() -> u64 {
     let fixture = Fixture::new(Bench::new(), 0, &|_| Vec::new());
     let positions = positions(&fixture.intact);
     let last = positions.last().expect("the segment has blocks");
-    index_of(&fixture.intact[*last..])
+    header_of(&fixture.intact[*last..]).index.0
 }
 
 #[test]
@@ -203,7 +172,7 @@ fn a_chain_of_forged_blocks_is_not_accepted() {
         let mut link = previous_sum;
         for index in 6..9 {
             let next = block(index, 2, link, &record(300, 0xDD));
-            link = checksum_of(&next);
+            link = header_of(&next).sum;
             blocks.extend_from_slice(&next);
         }
         record_with(&blocks, RECORD_SIZE)

@@ -1,15 +1,13 @@
 //! Fair sharing of a follower's journal between two logs, one of which arrives faster than its
 //! segments can be written.
 
-use bytes::{Bytes, BytesMut};
-use ringwood_core::frame::peer::{AppendEntries, Beat, Heartbeat};
-use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::{Epoch, Index, ProducerId, Sequence, Term};
-use ringwood_core::log::block::{AppendHeader, BLOCK_HEADER_SIZE, BlockHeader, BlockKind, blocks};
-use ringwood_core::log::builder::{BlockBuilder, BlockStart};
+use ringwood_core::frame::peer::{Beat, Heartbeat};
+use ringwood_core::id::Index;
+use ringwood_core::log::block::{BlockHeader, BlockKind};
 
 use crate::support::Bench;
-use crate::support::peer::{BULK, PEER, TIMEOUT};
+use crate::support::block::{build_block, header_of, start_after};
+use crate::support::peer::{BULK, PEER, TIMEOUT, append_entries};
 use crate::support::wire::record;
 
 const BUSY: u32 = 1;
@@ -26,17 +24,12 @@ struct Log {
     group: u32,
     base: BlockHeader,
     last: BlockHeader,
-    blocks: Vec<Bytes>,
+    blocks: Vec<Vec<u8>>,
 }
 
 impl Log {
     fn of(bench: &Bench, group: u32) -> Self {
-        let block = bench.sent(group, bench.last_sent(group));
-        let base = *blocks(&block)
-            .next()
-            .expect("a block")
-            .expect("valid")
-            .header();
+        let base = bench.sent_header(group, bench.last_sent(group));
         Self {
             group,
             base,
@@ -47,42 +40,15 @@ impl Log {
 
     fn append(&mut self) {
         let payload = record(40_000, self.blocks.len() as u8);
-        let mut run = BytesMut::with_capacity(2 * payload.len() + BLOCK_HEADER_SIZE);
-        let start = BlockStart {
-            group: self.last.group,
-            kind: BlockKind::Records,
-            index: self.last.index.next(),
-            term: Term(TERM),
-            first_offset: self.last.next_offset(),
-            previous_sum: self.last.sum,
-            commit: self.base.index,
-        };
-        let header = AppendHeader {
-            payload_sum: crc32c(&payload),
-            payload_size: payload.len() as u32,
-            producer: ProducerId(9),
-            sequence: Sequence(self.blocks.len() as u64),
-            epoch: Epoch(1),
-            record_count: 1,
-        };
-        let mut block = BlockBuilder::begin(&mut run, start);
-        let pieces = [&payload[..]].into_iter();
-        block
-            .push(&mut run, &header, pieces)
-            .expect("a valid append");
-        self.last = block.finish(&mut run).expect("the block has an append");
-        self.blocks.push(run.freeze());
+        let start = start_after(&self.last, BlockKind::Records, TERM, self.base.index.0);
+        let block = build_block(start, self.blocks.len() as u64, &payload);
+        self.last = header_of(&block);
+        self.blocks.push(block);
     }
 
     /// The last index that the follower has acknowledged.
     fn acked(&self, bench: &Bench) -> Index {
-        let acked = bench
-            .peers
-            .acked
-            .get(&self.group)
-            .copied()
-            .unwrap_or_default();
-        self.base.index.max(Index(acked))
+        self.base.index.max(Index(bench.acked(self.group)))
     }
 
     /// Sends `count` blocks after the acknowledged index, which is also the commit index.
@@ -93,15 +59,8 @@ impl Log {
                 self.append();
             }
             let is_first = prev == self.base.index.0;
-            let request = AppendEntries {
-                term: TERM,
-                prev_index: prev,
-                prev_term: if is_first { self.base.term.0 } else { TERM },
-                commit: acked.0,
-                group: self.group,
-                count: 1,
-                skip: 0,
-            };
+            let prev_term = if is_first { self.base.term.0 } else { TERM };
+            let request = append_entries(self.group, TERM, (prev, prev_term), acked.0, 1);
             let block = self.blocks[(prev - self.base.index.0) as usize].clone();
             bench.send(BULK, &request, &block);
         }

@@ -1,58 +1,31 @@
 //! After a stall of the event loop, vote requests and heartbeats are waiting together.
 
 use ringwood_core::frame::Lane;
-use ringwood_core::frame::peer::{Beat, Heartbeat, VoteRequest};
+use ringwood_core::frame::peer::VoteRequest;
 use ringwood_core::id::Nanos;
 
 use crate::support::Bench;
-use crate::support::peer::{PEER, THIRD, TIMEOUT};
+use crate::support::peer::{THIRD, vote_request};
 
 const GROUP: u32 = 1;
 const TERM: u64 = 1_000;
-
-fn heartbeat(round: u64) -> Heartbeat {
-    let beat = Beat {
-        term: TERM,
-        commit: 0,
-        durable: 0,
-        round,
-        group: GROUP,
-    };
-    Heartbeat {
-        sent_at: round,
-        timeout: TIMEOUT.0,
-        beats: vec![beat],
-        ..Heartbeat::default()
-    }
-}
-
-/// A pre-vote request from node 3, which cannot reach the leader.
-fn vote_request() -> VoteRequest {
-    VoteRequest {
-        term: TERM + 1,
-        last_index: 1 << 40,
-        last_term: TERM,
-        group: GROUP,
-        pre: 1,
-        transfer: 0,
-    }
-}
 
 /// Returns the votes granted after a stall, with or without a waiting heartbeat from the leader.
 fn grants(has_heartbeat: bool) -> u64 {
     let mut bench = Bench::new();
     bench.peers.are_silent = true;
     bench.connect(THIRD, 3, Lane::Control);
-    for round in 1..20 {
-        bench.send(PEER, &heartbeat(round), &[]);
+    for _ in 1..20 {
+        bench.send_heartbeat(TERM, GROUP, 0);
         bench.turn();
     }
     let granted = bench.peers.votes_granted;
     bench.now = bench.now.after(Nanos::from_millis(1_000));
     // Connections are not ordered among each other, so the request may be processed first.
-    bench.send(THIRD, &vote_request(), &[]);
+    let request = vote_request(GROUP, TERM + 1);
+    bench.send(THIRD, &VoteRequest { pre: 1, ..request }, &[]);
     if has_heartbeat {
-        bench.send(PEER, &heartbeat(20), &[]);
+        bench.send_heartbeat(TERM, GROUP, 0);
     }
     bench.turns(3);
     bench.peers.votes_granted - granted

@@ -2,8 +2,8 @@
 
 use ringwood_core::frame::code::FetchOutcome;
 
-use super::rebuild::positions;
 use crate::support::Bench;
+use crate::support::block::positions;
 use crate::support::wire::record;
 
 const LOG: u32 = 1;

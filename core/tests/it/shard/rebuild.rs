@@ -4,9 +4,9 @@
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::block::blocks;
 use ringwood_core::shard::{Effect, Shortage};
 
+use crate::support::block::positions;
 use crate::support::wire::record;
 use crate::support::{Bench, File};
 
@@ -43,21 +43,6 @@ pub(super) fn read_all(bench: &mut Bench, count: u64) {
         bench.turns(100);
     }
     panic!("{at} of {count} records were read");
-}
-
-/// The positions of a segment's valid blocks.
-pub(super) fn positions(file: &[u8]) -> Vec<usize> {
-    let (mut at, mut positions) = (SECTOR_SIZE, Vec::new());
-    while at < file.len() {
-        match blocks(&file[at..]).next() {
-            Some(Ok(block)) => {
-                positions.push(at);
-                at += block.bytes().len();
-            }
-            _ => at = (at / SECTOR_SIZE + 1) * SECTOR_SIZE,
-        }
-    }
-    positions
 }
 
 /// Damages a file, given the positions of its blocks.

@@ -2,19 +2,47 @@
 //! a trimmed log: peers may lack its oldest blocks, so the rebuilt file may start later.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
-use ringwood_core::id::{GroupId, Index, NodeId, Term};
+use ringwood_core::id::{GroupId, NodeId, UnixSeconds};
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::block::{Block, BlockHeader};
+use ringwood_core::log::block::Block;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
 
-use super::rebuild::positions;
 use super::snapshots::request_blocks;
+use crate::support::block::positions;
 use crate::support::wire::record;
-use crate::support::{Bench, File};
+use crate::support::{Bench, CLUSTER, File};
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
+
+/// Builds the head of a peer's segment whose first block is `index`.
+pub(super) fn peer_head(bench: &Bench, index: u64) -> Vec<u8> {
+    let mut producers = Producers::default();
+    for before in 1..index {
+        producers.note_block(&Block::check(&bench.sent(LOG, before)).expect("a valid block"));
+    }
+    let last = bench.sent_header(LOG, index - 1);
+    let state = SegmentState {
+        voters: [1, 2, 3].map(NodeId).to_vec(),
+        producers: producers.snapshot_at(last.index),
+    };
+    let (place, state) = state.encode(last.index, last.term);
+    let header = SegmentHeader {
+        cluster: CLUSTER,
+        node_tag: 99,
+        group: last.group,
+        segment: 7,
+        first_index: last.index.next(),
+        first_offset: last.next_offset(),
+        previous_term: last.term,
+        previous_sum: last.sum,
+        previous_size: 8192,
+        made_at: UnixSeconds(0),
+        state: place,
+    };
+    [&header.encode()[..], &state].concat()
+}
 
 /// A log with `count` records in segments up to 3, trimmed to `start` in the middle of segment 2.
 struct Fixture {
@@ -39,7 +67,7 @@ impl Fixture {
     fn untrimmed() -> Self {
         let mut bench = Bench::new();
         let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
-        let header = SegmentHeader::check(bench.segment(LOG, 2)).expect("a header");
+        let header = bench.segment_header(LOG, 2);
         Self {
             bench,
             start: 0,
@@ -48,51 +76,17 @@ impl Fixture {
         }
     }
 
-    fn block(&self, index: u64) -> BlockHeader {
-        *Block::check(&self.bench.sent(LOG, index))
-            .expect("a valid block")
-            .header()
-    }
-
     /// The index of the block that contains the log's first offset.
     fn first(&self) -> u64 {
-        let holds = |index: &u64| self.block(*index).next_offset().0 > self.start;
+        let holds = |index: &u64| self.bench.sent_header(LOG, *index).next_offset().0 > self.start;
         (1..)
             .find(holds)
             .expect("the log has records after the trim")
     }
 
-    /// Builds the head of a peer's segment whose first block is `index`.
-    fn head(&self, index: u64) -> Vec<u8> {
-        let mut producers = Producers::default();
-        for before in 1..index {
-            let bytes = self.bench.sent(LOG, before);
-            producers.note_block(&Block::check(&bytes).expect("a valid block"));
-        }
-        let before = Index(index - 1);
-        let last = (index > 1).then(|| self.block(before.0));
-        let term = last.map_or(Term(0), |last| last.term);
-        let state = SegmentState {
-            voters: [1, 2, 3].map(NodeId).to_vec(),
-            producers: producers.snapshot_at(before),
-        };
-        let (place, bytes) = state.encode(before, term);
-        let header = SegmentHeader {
-            node_tag: 99,
-            segment: 7,
-            first_index: Index(index),
-            first_offset: self.block(index).first_offset,
-            previous_term: term,
-            previous_sum: last.map_or(0, |last| last.sum),
-            state: place,
-            ..self.header
-        };
-        [&header.encode()[..], &bytes].concat()
-    }
-
     /// Makes the peer drop all blocks before `index`.
     fn trim_peer(&mut self, index: u64) {
-        self.bench.peers.log_start = (index, self.head(index));
+        self.bench.peers.log_start = (index, peer_head(&self.bench, index));
     }
 
     fn wait(&mut self) {
@@ -200,22 +194,11 @@ fn the_first_segment_of_a_trimmed_log_is_rebuilt_from_the_log_start() {
                     (old.first_index.0..=first).contains(&first_index),
                     "{what}: {first_index}"
                 );
-                let known = SegmentHeader::check(&fixture.head(first_index)).expect("a header");
-                assert_eq!(
-                    (
-                        new.state,
-                        new.first_offset,
-                        new.previous_term,
-                        new.previous_sum
-                    ),
-                    (
-                        known.state,
-                        known.first_offset,
-                        known.previous_term,
-                        known.previous_sum
-                    ),
-                    "{what}"
-                );
+                let known = SegmentHeader::check(&peer_head(&fixture.bench, first_index));
+                let start = |it: SegmentHeader| {
+                    (it.state, it.first_offset, it.previous_term, it.previous_sum)
+                };
+                assert_eq!(start(new), start(known.expect("a header")), "{what}");
             }
         }
     }
@@ -228,13 +211,16 @@ fn a_rebuild_never_drops_untrimmed_records() {
     let first = fixture.first();
     let positions = positions(fixture.bench.segment(LOG, 2));
     fixture.bench.segment(LOG, 2)[positions[3] + 80] ^= 1;
-    for (kept, head) in [(first + 1, fixture.head(first + 1)), (first, Vec::new())] {
+    for (kept, head) in [
+        (first + 1, peer_head(&fixture.bench, first + 1)),
+        (first, Vec::new()),
+    ] {
         fixture.bench.peers.log_start = (kept, head);
         fixture.bench.restart();
         fixture.scrub();
         let alarm = fixture.bench.alarms().concat();
         assert!(alarm.contains("node-2 has trimmed it"), "{alarm}");
-        let header = SegmentHeader::check(fixture.bench.segment(LOG, 2)).expect("a header");
+        let header = fixture.bench.segment_header(LOG, 2);
         assert!(header.first_index.0 < first);
     }
     // The rebuild succeeds once the peer offers a usable start.
@@ -246,7 +232,7 @@ fn a_rebuild_never_drops_untrimmed_records() {
 #[test]
 fn a_request_for_trimmed_blocks_returns_the_first_segment_head() {
     let mut fixture = Fixture::new();
-    let last = fixture.block(fixture.first());
+    let last = fixture.bench.sent_header(LOG, fixture.first());
     let own = fixture.bench.segment(LOG, 2).clone();
     let first = fixture.header.first_index.0;
     for below in [0, 1, first - 1] {
@@ -329,7 +315,7 @@ fn a_trimmed_log_recovers_from_the_loss_of_all_segments() {
 fn a_header_copy_is_found_next_to_unreadable_sectors() {
     let mut fixture = Fixture::new();
     // With only one segment left, its head is the only record of where it starts.
-    let header = SegmentHeader::check(fixture.bench.segment(LOG, 3)).expect("a header");
+    let header = fixture.bench.segment_header(LOG, 3);
     fixture.bench.send_trim(LOG, header.first_offset.0);
     fixture.wait();
     assert_eq!(fixture.bench.segments(LOG), [3]);

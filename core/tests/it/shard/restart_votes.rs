@@ -3,10 +3,9 @@
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::greeting::Hello;
-use ringwood_core::frame::peer::VoteRequest;
 
 use crate::support::Bench;
-use crate::support::peer::{PEER, THIRD, hello};
+use crate::support::peer::{PEER, THIRD, hello, vote_request};
 
 const GROUP: u32 = 1;
 
@@ -16,7 +15,7 @@ fn restarted() -> Bench {
     bench.peers.are_silent = true;
     bench.restart_unconnected();
     bench.peers.votes_granted = 0;
-    bench.send(THIRD, &hello(3, Lane::Control), &[]);
+    bench.connect(THIRD, 3, Lane::Control);
     request_votes(&mut bench, 20);
     assert_eq!(
         bench.peers.votes_granted, 0,
@@ -28,26 +27,15 @@ fn restarted() -> Bench {
 /// Sends `count` vote requests, 10 ms apart.
 fn request_votes(bench: &mut Bench, count: usize) {
     for _ in 0..count {
-        bench.send(THIRD, &vote_request(), &[]);
+        bench.send(THIRD, &vote_request(GROUP, 1_000), &[]);
         bench.turns(10);
-    }
-}
-
-fn vote_request() -> VoteRequest {
-    VoteRequest {
-        term: 1_000,
-        last_index: 1 << 40,
-        last_term: 999,
-        group: GROUP,
-        pre: 0,
-        transfer: 0,
     }
 }
 
 #[test]
 fn a_restarted_node_votes_once_all_peers_have_connected_or_timed_out() {
     let mut bench = restarted();
-    bench.send(PEER, &hello(2, Lane::Control), &[]);
+    bench.connect(PEER, 2, Lane::Control);
     request_votes(&mut bench, 1);
     assert!(bench.peers.votes_granted > 0, "all peers have connected");
     let mut bench = restarted();

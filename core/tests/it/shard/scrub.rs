@@ -4,7 +4,8 @@ use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::limits::SECTOR_SIZE;
 
 use super::journal_fixture::corrupt;
-use super::rebuild::{LOG, cold, positions, read_on};
+use super::rebuild::{LOG, cold, read_on};
+use crate::support::block::positions;
 
 /// Selects the byte to corrupt, given a segment's bytes and the positions of its blocks.
 type Hit = fn(&[u8], &[usize]) -> usize;

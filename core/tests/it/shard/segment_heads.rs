@@ -4,8 +4,9 @@
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::SegmentHeader;
 
-use super::rebuild::{LOG, cold, positions, read_all};
+use super::rebuild::{LOG, cold, read_all};
 use crate::support::Bench;
+use crate::support::block::positions;
 
 /// Damages a file while its node is stopped. `None` deletes the file.
 type Loss = fn(Vec<u8>) -> Option<Vec<u8>>;

@@ -17,7 +17,7 @@ const RECORD_SIZE: usize = 40_000;
 fn leader() -> (Bench, u64) {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
-    let header = SegmentHeader::check(bench.segment(LOG, 2)).expect("a header");
+    let header = bench.segment_header(LOG, 2);
     let start = header.first_offset.0 + 3;
     let request = bench.send_trim(LOG, start);
     bench.turns(8);
@@ -117,7 +117,7 @@ fn an_installed_snapshot_replaces_the_log_and_survives_restarts() {
         // Installing it twice has the same result.
         bench.send(BULK, &body, &head);
         bench.turns(4);
-        assert_eq!(bench.peers.acked.get(&LOG), Some(&base));
+        assert_eq!(bench.acked(LOG), base);
         assert!(bench.segments(LOG).is_empty());
     }
     for _ in 0..2 {

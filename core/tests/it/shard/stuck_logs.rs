@@ -1,12 +1,11 @@
 //! One log cannot commit or cannot leave the journal. The ring must keep wrapping for the others.
 
 use ringwood_core::frame::code::{BlockOutcome, NotCommittedReason, Outcome};
-use ringwood_core::frame::peer::VoteRequest;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shortage;
 
 use super::journal_fixture::{corrupt, record_at};
-use crate::support::peer::PEER;
+use crate::support::peer::{PEER, vote_request};
 use crate::support::wire::record;
 use crate::support::{Bench, RING};
 
@@ -220,14 +219,8 @@ fn a_full_disk_stops_appends_but_not_votes() {
     let end = bench.disk.journal_file_count + 9;
     let mut term = 1_000;
     while bench.disk.journal_file_count < end {
-        let request = VoteRequest {
-            term,
-            last_index: 1 << 40,
-            last_term: term - 1,
-            group: STUCK,
-            pre: 0,
-            transfer: 1,
-        };
+        let mut request = vote_request(STUCK, term);
+        request.transfer = 1;
         let granted = bench.peers.votes_granted;
         bench.send(PEER, &request, &[]);
         bench.turns(3);

@@ -2,7 +2,6 @@
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, TrimOutcome};
 use ringwood_core::id::{GroupId, UnixSeconds};
-use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::{Effect, Input, Retention, Shortage};
 
 use crate::support::Bench;
@@ -10,12 +9,6 @@ use crate::support::wire::record;
 
 const LOG: u32 = 1;
 const RECORD_SIZE: usize = 40_000;
-
-/// Offset of the first record of a segment.
-fn first_offset(bench: &mut Bench, number: u32) -> u64 {
-    let header = SegmentHeader::check(bench.segment(LOG, number)).expect("a header");
-    header.first_offset.0
-}
 
 fn trim(bench: &mut Bench, before: u64) -> TrimOutcome {
     let request = bench.send_trim(LOG, before);
@@ -37,7 +30,7 @@ fn a_trim_takes_effect_at_once_and_deletes_whole_segments() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
     // A trim within segment 2 deletes segments 0 and 1 only.
-    let start = first_offset(&mut bench, 2) + 7;
+    let start = bench.segment_header(LOG, 2).first_offset.0 + 7;
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_begins_at(&mut bench, start);
     assert_eq!(bench.segments(LOG), [2, 3]);
@@ -80,7 +73,7 @@ fn an_uncommitted_trim_has_no_effect() {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.peers.unacked.insert(LOG);
-    let start = first_offset(&mut bench, 1);
+    let start = bench.segment_header(LOG, 1).first_offset.0;
     let request = bench.send_trim(LOG, start);
     bench.turns(8);
     assert!(
@@ -103,7 +96,7 @@ fn a_crash_before_the_deletion_deletes_after_the_restart() {
     let mut bench = Bench::new();
     bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.delay(|operation| matches!(operation, Effect::SegmentRemove { .. }));
-    let start = first_offset(&mut bench, 1);
+    let start = bench.segment_header(LOG, 1).first_offset.0;
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_eq!(bench.segments(LOG), [0, 1, 2]);
     assert_begins_at(&mut bench, start);
@@ -125,7 +118,7 @@ fn a_full_disk_is_freed_by_a_trim() {
     }
     let refused = bench.append(LOG, sequence, &record(RECORD_SIZE, 0));
     assert_eq!(bench.reply(refused).outcome, Outcome::NotCommitted.code());
-    let start = first_offset(&mut bench, 2);
+    let start = bench.segment_header(LOG, 2).first_offset.0;
     assert_eq!(trim(&mut bench, start), TrimOutcome::Done);
     assert_eq!(bench.segments(LOG), [2]);
     bench.disk.shortage = None;
@@ -136,41 +129,14 @@ fn a_full_disk_is_freed_by_a_trim() {
 
 #[test]
 fn retention_deletes_segments_by_size_or_by_age() {
-    for (retention, date, kept) in [
-        (
-            Retention {
-                bytes: Some(7 << 20),
-                seconds: None,
-            },
-            0,
-            1,
-        ),
-        (
-            Retention {
-                bytes: None,
-                seconds: Some(1000),
-            },
-            2_000_500,
-            0,
-        ),
-        (
-            Retention {
-                bytes: None,
-                seconds: Some(1000),
-            },
-            2_002_000,
-            3,
-        ),
+    for (bytes, seconds, date, kept) in [
+        (Some(7 << 20), None, 0, 1),
+        (None, Some(1000), 2_000_500, 0),
+        (None, Some(1000), 2_002_000, 3),
         // Without a wall-clock date, nothing expires.
-        (
-            Retention {
-                bytes: None,
-                seconds: Some(1000),
-            },
-            0,
-            0,
-        ),
+        (None, Some(1000), 0, 0),
     ] {
+        let retention = Retention { bytes, seconds };
         let mut bench = Bench::new();
         bench.config.retention.insert(GroupId(LOG), retention);
         // The retention setting takes effect at the restart, so nothing is deleted before it.

@@ -2,18 +2,18 @@
 //! in elections until it has fetched the blocks.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome};
-use ringwood_core::frame::peer::AppendEntries;
-use ringwood_core::id::{GroupId, Index, NodeId, Term, UnixSeconds};
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::block::{Block, BlockKind};
-use ringwood_core::log::builder::BlockStart;
-use ringwood_core::log::producers::Producers;
-use ringwood_core::log::segment::{SegmentHeader, SegmentState};
+use ringwood_core::log::block::BlockKind;
+use ringwood_core::log::segment::SegmentHeader;
 
-use super::forged_blocks::build_block;
 use super::journal_fixture::{COUNT, LOG, corrupt, leader, read_on, record_at};
-use crate::support::peer::BULK;
-use crate::support::{Bench, CLUSTER};
+use super::rebuild_start::peer_head;
+use crate::support::Bench;
+use crate::support::block::{build_block, header_of, start_after};
+use crate::support::peer::{BULK, append_entries};
+
+/// The index of the first record's block, after the leader's no-op.
+const FIRST_INDEX: u64 = 2;
 
 #[test]
 fn any_set_of_lost_blocks_is_fetched_and_the_node_leads_again() {
@@ -71,24 +71,12 @@ fn filling_a_gap_keeps_the_matching_blocks_after_it() {
         bench.restart();
         assert_eq!(read_on(&mut bench, 0), 0);
         let gap = FIRST_INDEX + lost;
-        let term_at = |index: u64| {
-            let block = bench.sent(LOG, index);
-            Block::check(&block).expect("a valid block").header().term.0
-        };
-        let request = |prev: u64, prev_term: u64, count: u32| AppendEntries {
-            term: 100,
-            prev_index: prev,
-            prev_term,
-            commit: 0,
-            group: LOG,
-            count,
-            skip: 0,
+        let request = |prev: u64, count| {
+            let prev_term = bench.sent_header(LOG, prev).term.0;
+            append_entries(LOG, 100, (prev, prev_term), 0, count)
         };
         let last = FIRST_INDEX + COUNT - 1;
-        let (first, after) = (
-            request(gap - 1, term_at(gap - 1), 1),
-            request(last, term_at(last), 0),
-        );
+        let (first, after) = (request(gap - 1, 1), request(last, 0));
         let block = bench.sent(LOG, gap);
         for _ in 0..2 {
             bench.send(BULK, &first, &block);
@@ -96,7 +84,7 @@ fn filling_a_gap_keeps_the_matching_blocks_after_it() {
         bench.turns(4);
         bench.send(BULK, &after, &[]);
         bench.turns(2);
-        assert_eq!(bench.peers.acked.get(&LOG), Some(&last), "lost {lost}");
+        assert_eq!(bench.acked(LOG), last, "lost {lost}");
     }
 }
 
@@ -115,21 +103,12 @@ fn a_partly_filled_gap_leaves_the_log_end_unsure() {
         alarms.len() == 1 && alarms[0].contains(why)
     };
     assert!(is_unsure(&mut bench, "blocks 3 to 4 are lost"));
-    let before = bench.sent(LOG, FIRST_INDEX);
-    let before = *Block::check(&before).expect("a valid block").header();
-    let part = AppendEntries {
-        term: 100,
-        prev_index: before.index.0,
-        prev_term: before.term.0,
-        commit: 0,
-        group: LOG,
-        count: 1,
-        skip: 0,
-    };
+    let before = bench.sent_header(LOG, FIRST_INDEX);
+    let part = append_entries(LOG, 100, (FIRST_INDEX, before.term.0), 0, 1);
     let block = bench.sent(LOG, FIRST_INDEX + 1);
     bench.send(BULK, &part, &block);
     bench.turns(4);
-    assert_eq!(bench.peers.acked.get(&LOG), Some(&(FIRST_INDEX + 1)));
+    assert_eq!(bench.acked(LOG), FIRST_INDEX + 1);
     for _ in 0..3 {
         assert!(is_unsure(&mut bench, "blocks at its end may be lost"));
         bench.restart();
@@ -161,36 +140,19 @@ fn a_truncated_block_does_not_hide_the_loss_of_its_replacement() {
     let mut previous = bench.sent(LOG, last);
     let mut blocks = Vec::new();
     for index in last + 1..=last + 4 {
-        let header = *Block::check(&previous).expect("a valid block").header();
-        let start = BlockStart {
-            group: GroupId(LOG),
-            kind: BlockKind::NoOp,
-            index: Index(index),
-            term: Term(NEXT_TERM),
-            first_offset: header.next_offset(),
-            previous_sum: header.sum,
-            commit: Index(last),
-        };
-        previous = build_block(start, &[]).into();
+        let start = start_after(&header_of(&previous), BlockKind::NoOp, NEXT_TERM, last);
+        previous = build_block(start, 0, &[]).into();
         bench.peers.blocks.insert((LOG, index), previous.clone());
         blocks.push(previous.clone());
     }
     let mut prev = (last, 1);
     for part in [&blocks[..3], &blocks[3..]] {
-        let request = AppendEntries {
-            term: NEXT_TERM,
-            prev_index: prev.0,
-            prev_term: prev.1,
-            commit: last,
-            group: LOG,
-            count: part.len() as u32,
-            skip: 0,
-        };
+        let request = append_entries(LOG, NEXT_TERM, prev, last, part.len());
         bench.send(BULK, &request, &part.concat());
         bench.turns(2);
         prev = (last + 3, NEXT_TERM);
     }
-    assert_eq!(bench.peers.acked.get(&LOG), Some(&(last + 4)));
+    assert_eq!(bench.acked(LOG), last + 4);
     // Store a later term, so that the lost flush cannot have held the latest vote.
     bench.send_heartbeat(NEXT_TERM + 1, LOG, last);
     bench.turns(2);
@@ -204,40 +166,6 @@ fn a_truncated_block_does_not_hide_the_loss_of_its_replacement() {
     );
 }
 
-/// The index of the first record's block, after the leader's no-op.
-const FIRST_INDEX: u64 = 2;
-
-/// Builds the head of a peer's segment that starts at offset `first`.
-fn head(bench: &Bench, first: u64) -> Vec<u8> {
-    let base = Index(FIRST_INDEX + first - 1);
-    let mut producers = Producers::default();
-    for index in 1..=base.0 {
-        let bytes = bench.sent(LOG, index);
-        producers.note_block(&Block::check(&bytes).expect("a valid block"));
-    }
-    let bytes = bench.sent(LOG, base.0);
-    let last = *Block::check(&bytes).expect("a valid block").header();
-    let state = SegmentState {
-        voters: [1, 2, 3].map(NodeId).to_vec(),
-        producers: producers.snapshot_at(base),
-    };
-    let (place, state) = state.encode(base, last.term);
-    let header = SegmentHeader {
-        cluster: CLUSTER,
-        node_tag: 99,
-        group: GroupId(LOG),
-        segment: 3,
-        first_index: base.next(),
-        first_offset: last.next_offset(),
-        previous_term: last.term,
-        previous_sum: last.sum,
-        previous_size: 8192,
-        made_at: UnixSeconds(0),
-        state: place,
-    };
-    [&header.encode()[..], &state].concat()
-}
-
 /// A leader with a committed trim to `start`, and a corrupt record at `lost`, below it. Its peer
 /// has deleted the trimmed blocks.
 fn trimmed(start: u64, lost: u64) -> Bench {
@@ -247,7 +175,7 @@ fn trimmed(start: u64, lost: u64) -> Bench {
     // The next block's header records that the trim is committed.
     assert!(bench.commits(LOG, COUNT, &record_at(COUNT)));
     assert_eq!(corrupt(&mut bench, lost), 1);
-    bench.peers.log_start = (FIRST_INDEX + start, head(&bench, start));
+    bench.peers.log_start = (FIRST_INDEX + start, peer_head(&bench, FIRST_INDEX + start));
     bench
 }
 
@@ -288,7 +216,7 @@ fn a_peers_log_start_is_ignored_unless_it_fits_the_local_log() {
             bench.peers.log_start.1[..4096].copy_from_slice(&header.encode());
         },
         // The peer starts after this node's first untrimmed offset.
-        |bench| bench.peers.log_start = (FIRST_INDEX + 5, head(bench, 5)),
+        |bench| bench.peers.log_start = (FIRST_INDEX + 5, peer_head(bench, FIRST_INDEX + 5)),
         // The peer sends no head.
         |bench| bench.peers.log_start.1.clear(),
     ];
