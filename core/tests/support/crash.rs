@@ -1,5 +1,7 @@
 //! Crash images: the disks that a crash can leave while operations are pending.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::Store;
@@ -118,13 +120,27 @@ impl Node {
 impl Disk {
     /// Returns a copy of this disk that `pieces` have reached.
     pub(crate) fn with<'p>(&self, pieces: impl IntoIterator<Item = &'p Piece>) -> Self {
-        let mut image = self.clone();
-        for piece in pieces {
-            match piece {
-                Piece::Write(file, position, bytes) => image.write(*file, *position, bytes),
-                Piece::Remove(file) => image.remove(*file),
+        let mut image = Self::default();
+        image.reset(self, pieces);
+        image
+    }
+
+    /// Like `base.with(pieces)`, but reuses this disk's memory, which is faster for many images.
+    pub(crate) fn reset<'p>(&mut self, base: &Self, pieces: impl IntoIterator<Item = &'p Piece>) {
+        for (file, mut spare) in std::mem::replace(self, base.clone()).files {
+            if let (Some(buffer), Some(shared)) =
+                (Rc::get_mut(&mut spare), self.files.get_mut(&file))
+            {
+                buffer.clear();
+                buffer.extend_from_slice(shared.as_slice());
+                *shared = spare;
             }
         }
-        image
+        for piece in pieces {
+            match piece {
+                Piece::Write(file, position, bytes) => self.write(*file, *position, bytes),
+                Piece::Remove(file) => self.remove(*file),
+            }
+        }
     }
 }

@@ -92,10 +92,11 @@ fn explore(workload: &Workload, coverage: &mut Coverage) {
     let new_sizes: Vec<Piece> = pieces.iter().filter_map(new_size).collect();
     let grown = (!new_sizes.is_empty()).then(|| node.disk.with(&new_sizes));
     coverage.note(node);
+    let mut image = node.disk.clone();
     for subset in 0..1_u32 << pieces.len() {
         for base in [&node.disk].into_iter().chain(&grown) {
             let kept = (0..pieces.len()).filter(|at| subset & 1 << at != 0);
-            let image = base.with(kept.map(|at| &pieces[at]));
+            image.reset(base, kept.map(|at| &pieces[at]));
             check(workload, &image, &truth, &recovered(&image));
             // Sometimes open a whole shard, which also validates the segment headers.
             if coverage.states.is_multiple_of(37) {
