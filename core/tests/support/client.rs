@@ -1,4 +1,4 @@
-//! A minimal client for each node, which sends single frames and keeps the replies. It never retries.
+//! Each node's minimal client, which sends single frames and keeps the replies. It never retries.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ pub(super) const CLIENT: ConnectionId = ConnectionId(0);
 pub(crate) struct Client {
     pub(super) is_connected: bool,
     pub(crate) last_request: u64,
-    /// By request id.
+    /// Replies to appends, by request id.
     pub(crate) appends: BTreeMap<u64, AppendReply>,
-    /// By request id.
+    /// Replies to trims, by request id.
     pub(crate) trims: BTreeMap<u64, TrimReply>,
     /// The replies since the last fetch was sent, with their blocks, by request id.
     pub(crate) fetches: BTreeMap<u64, (FetchReply, Vec<u8>)>,

@@ -63,7 +63,7 @@ pub(crate) struct Peers {
     /// Each peer's match index, by group.
     pub(crate) matched: BTreeMap<(NodeId, u32), u64>,
 
-    /// By group and index.
+    /// Received blocks, by group and index.
     pub(crate) blocks: BTreeMap<(u32, u64), Bytes>,
     /// The first index of each `AppendEntries` on the bulk lane.
     pub(crate) chunks: Vec<u64>,

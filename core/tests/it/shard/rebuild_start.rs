@@ -243,7 +243,7 @@ fn a_request_for_trimmed_blocks_returns_the_first_segment_head() {
     let (outcome, blocks) = request_blocks(&mut fixture.bench, first, last.index.0, last.sum);
     assert_eq!(outcome, BlockOutcome::Found);
     assert!(blocks.starts_with(&fixture.bench.sent(LOG, first)));
-    // A peer whose checksum does not match gets no head.
+    // The segment head is not sent to a peer whose checksum does not match.
     let end = fixture.bench.last_sent(LOG);
     let (outcome, head) = request_blocks(&mut fixture.bench, 0, end, 0);
     assert!(head.is_empty() && outcome == BlockOutcome::Absent);

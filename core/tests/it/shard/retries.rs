@@ -15,9 +15,9 @@ fn appended(bench: &mut Bench, sequence: u64) -> AppendReply {
     reply
 }
 
-/// A client trusts a refusal only from a leader whose term is at least the highest in any reply. A
-/// leader between the block's term and the current one may lack the block, which was uncommitted
-/// then. If the reply carried the block's term, the client would trust that leader's refusal.
+/// A client trusts a refusal only if the refusing leader's term is at least that of every reply it
+/// has seen. Suppose the reply carried the block's original term. Then a stale leader of a term in
+/// between, which may lack the block, could convince the client that the append was not stored.
 #[test]
 fn the_reply_to_a_retry_carries_the_current_term() {
     let mut bench = Bench::new();

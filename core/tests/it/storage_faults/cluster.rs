@@ -32,7 +32,7 @@ pub(super) struct CheckedCluster {
 
 #[derive(Clone, Default)]
 struct Acknowledged {
-    /// By offset.
+    /// The value of each record, indexed by offset.
     records: Vec<Vec<u8>>,
     /// The first offset that was not trimmed.
     first: u64,
