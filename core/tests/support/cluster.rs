@@ -79,24 +79,30 @@ impl Cluster {
         (self.random >> 33) as usize % bound
     }
 
-    /// Kills a node. Its peers receive what it had sent, and then see its connections close.
+    /// Stops a node, and closes its connections. With a catalog, only the process dies: its frames
+    /// still arrive, and new connections are refused. Without one, the machine fails and they are lost.
     pub(crate) fn crash(&mut self, node: usize) {
         self.nodes[node].crash();
         self.progress.applied.remove(&node);
         self.links.retain(|(from, to)| *from != node && *to != node);
         for peer in 0..self.nodes.len() {
-            if self.nodes[peer].is_open() {
-                self.nodes[peer].deliver();
-                for lane in LANES {
-                    self.step(peer, Input::ConnectionClosed(connection(node, lane)));
-                }
-                // After a refused connection, a peer knows that the process is gone. Tests of fixed
-                // logs cover the harder case, in which it must wait for a timeout.
-                match self.has_catalog() {
-                    true => self.step(peer, Input::PeerRefused(id(node))),
-                    false => self.step(peer, Input::PeerLost(id(node))),
-                }
+            if !self.nodes[peer].is_open() {
+                continue;
             }
+            let connections = LANES.map(|lane| connection(node, lane));
+            let last = if self.has_catalog() {
+                self.nodes[peer].deliver();
+                Input::PeerRefused(id(node))
+            } else {
+                self.nodes[peer]
+                    .inbox
+                    .retain(|(from, _)| !connections.contains(from));
+                Input::PeerLost(id(node))
+            };
+            for input in connections.map(Input::ConnectionClosed) {
+                self.step(peer, input);
+            }
+            self.step(peer, last);
         }
     }
 
