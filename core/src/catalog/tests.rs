@@ -1,4 +1,5 @@
 mod placement;
+mod topics;
 
 use std::time::Duration;
 
