@@ -21,6 +21,8 @@ use crate::transport::conn;
 const CALL_COUNT_MAX: usize = 1024;
 /// Memory for the unanswered calls of one shard.
 const CALLS_SIZE_MAX: usize = 32 << 20;
+/// Further memory that only nodes may use, so that users cannot keep a listener from renewing its leases.
+const NODE_CALLS_SIZE: usize = 4 << 20;
 /// What a call is charged in addition to its body.
 const CALL_OVERHEAD: usize = 1024;
 
@@ -116,7 +118,11 @@ impl ControlLink {
         call: Call,
     ) -> Result<(), &'static str> {
         let (shard, size) = (self.shard, call.body.len() + CALL_OVERHEAD);
-        if self.calls_size + size > CALLS_SIZE_MAX
+        let size_max = match principal {
+            Principal::Node(_) => CALLS_SIZE_MAX + NODE_CALLS_SIZE,
+            _ => CALLS_SIZE_MAX,
+        };
+        if self.calls_size + size > size_max
             || self.call_counts.get(&connection) == Some(&CALL_COUNT_MAX)
         {
             return Err("too many catalog requests at once");
@@ -238,6 +244,13 @@ mod tests {
         };
         assert_eq!(fill(&mut link, 1, 0), CALL_COUNT_MAX);
         assert_eq!(fill(&mut link, 2, 1 << 20), 30);
+        fill(&mut link, 3, 0);
+        let call = Call {
+            request: 0,
+            body: vec![0; 1 << 20],
+        };
+        let node = Principal::Node("n1".into());
+        assert_eq!(link.forward(ConnectionId(4), Nanos(0), node, call), Ok(()));
         while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {
             link.finish(caller);
         }

@@ -1,8 +1,10 @@
 //! Handles events on accepted connections: accept, receive, timeout and close.
 
+use ringwood_core::catalog::access::Principal;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
-use ringwood_core::limits::SEGMENT_OPEN_MAX;
+use ringwood_core::limits::{CLIENT_COUNT_MAX, SEGMENT_OPEN_MAX};
+use ringwood_core::router::guard::Credential;
 use ringwood_core::shard::Input;
 use rustix::process::{Resource, getrlimit};
 
@@ -17,6 +19,9 @@ const ACCEPT_PAUSE: Nanos = Nanos::from_millis(50);
 
 /// Descriptors reserved for segments, other files and peer connections.
 const RESERVED_COUNT: u64 = SEGMENT_OPEN_MAX as u64 + 64;
+
+/// Client connections that only nodes may use, for the catalog and the Kafka listener.
+const NODE_CLIENT_COUNT: usize = 64;
 
 /// One shard's client limit. Not cached, because the descriptor limit can change at run time.
 fn client_count_max(shard_count: usize) -> usize {
@@ -143,10 +148,26 @@ impl EventLoop {
         }
     }
 
-    /// Rejects a new client if it would use a reserved descriptor.
+    /// Rejects a new client if it would use a reserved descriptor, or is a user and would leave no room for nodes.
     fn on_client(&mut self, now: Nanos, id: ConnectionId) {
-        if self.connections.client_count() > client_count_max(self.mesh.shard_count()) {
+        let is_user = self.connections.find(id).is_some_and(|it| {
+            matches!(
+                it.remote.credential,
+                Credential::Accepted(Principal::User(_))
+            )
+        });
+        let by_descriptors = client_count_max(self.mesh.shard_count());
+        let reserved = if is_user {
+            NODE_CLIENT_COUNT.min(by_descriptors / 8)
+        } else {
+            0
+        };
+        let count = self.connections.client_count() + reserved;
+        if count > by_descriptors {
             let detail = "too many clients for this node's limit on open files";
+            self.refuse(now, id, RefusedReason::Overloaded, detail);
+        } else if is_user && count > CLIENT_COUNT_MAX {
+            let detail = "too many clients; the remaining connections are reserved for nodes";
             self.refuse(now, id, RefusedReason::Overloaded, detail);
         }
     }

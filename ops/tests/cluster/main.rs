@@ -5,6 +5,7 @@
 
 mod appends;
 mod bench;
+mod catalog_limits;
 mod clients;
 mod compat;
 mod corruption;

@@ -1,0 +1,204 @@
+//! What the Kafka listener needs from a node: long log names, close retention, and room that users cannot take.
+
+use std::fs;
+use std::time::Duration;
+
+use ringwood_core::catalog::{Action, Catalog};
+use ringwood_core::id::UnixSeconds;
+use ringwood_core::lease::{CLAIM_COUNT_MAX, Command};
+use ringwood_core::limits::LOG_NAME_SIZE_MAX;
+use ringwood_net::client::Client;
+use ringwood_net::client::admin::{Change, LogOptions};
+use rustix::process::{Resource, Rlimit, prlimit};
+use tokio::runtime::Runtime;
+
+use crate::compat::release;
+use crate::fleet::Fleet;
+use crate::nodes::{command, eventually, succeed, unused_address};
+use crate::pid_of;
+
+fn stop(fleet: &mut Fleet, name: &str) {
+    fleet.running.remove(name).unwrap().end();
+}
+
+#[test]
+fn a_log_with_the_longest_name_works_with_every_command() {
+    let mut fleet = Fleet::start(1, "--logs a");
+    let name = "x".repeat(LOG_NAME_SIZE_MAX);
+    fleet.fails(2, &format!("log create {name}x"), "1 to 264 characters");
+    fleet.run(&format!("log create {name}"));
+    fleet.feed(&format!("append {name}"), "one\ntwo\n");
+    fleet.run(&format!("log trim {name} --before 1"));
+    fleet.run(&format!("log alter {name} --retain-for 7d"));
+    fleet.run(&format!("user grant alice read --logs {name}"));
+    for args in [
+        "status -o json",
+        "log list",
+        "user list",
+        &format!("log describe {name}"),
+    ] {
+        assert!(fleet.run(args).contains(&name), "{args}");
+    }
+    fleet.join("n2", "");
+    fleet.change("member replace n1 n2");
+    stop(&mut fleet, "n1");
+    stop(&mut fleet, "n2");
+    fleet.run("verify n2");
+    assert!(fleet.run("inspect n2").contains(&name));
+
+    fleet.serve("n2", &format!("--retain-for {name}=1d"));
+    assert_eq!(fleet.run(&format!("read {name} --from 1")), "two\n");
+    for old in ["0.1.0", "0.1.1"].into_iter().filter_map(release) {
+        let run = |args: &str, stdin| {
+            let args = format!("{args} --endpoints {}", fleet.addresses["n2"]);
+            succeed(&mut command(&old, &args), stdin)
+        };
+        run("append a", "old\n");
+        assert!(run("read a", "").ends_with("old\n"));
+    }
+    fleet.run(&format!("log fence {name} 1"));
+    fleet.run(&format!("log delete {name} --yes"));
+}
+
+#[test]
+fn a_0_1_1_cluster_gets_long_names_and_settings_by_upgrading() {
+    let Some(old) = release("0.1.1") else { return };
+    let mut fleet = Fleet::start_with(&old, 1, "--logs a");
+    let runtime = Runtime::new().unwrap();
+    for lease in ["jobs/a", "kafka/a", "locks/a"] {
+        fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
+    }
+    let client = runtime.block_on(fleet.client());
+    let leases = runtime
+        .block_on(client.leases_with_prefix("kafka/"))
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(leases.into_iter().map(|it| it.name)),
+        ["kafka/a"]
+    );
+
+    stop(&mut fleet, "n1");
+    fleet.serve("n1", "");
+    let create = format!("log create {}", "x".repeat(65));
+    let settings = [("a".into(), Some("1".into()))].into();
+    let alter = Change::AlterLogs(vec!["a".into()], LogOptions::default()).with_settings(settings);
+    fleet.fails(5, &create, "cluster upgrade");
+    let refused = runtime.block_on(client.apply(&alter)).unwrap_err();
+    assert!(refused.to_string().contains("cluster upgrade"), "{refused}");
+    fleet.run("cluster upgrade");
+    fleet.run(&create);
+    runtime.block_on(client.apply(&alter)).unwrap();
+}
+
+#[test]
+fn the_listener_gets_its_leases_when_the_table_is_full() {
+    let mut fleet = Fleet::start(1, "--logs a");
+    fleet.run("log create b");
+    stop(&mut fleet, "n1");
+    // Taking this many leases through the node would need most of a minute.
+    let files = ["n1/catalog", "n1/catalog.copy"].map(|it| fleet.dir(it));
+    let mut catalog = Catalog::decode(&fs::read(&files[0]).unwrap()).unwrap();
+    for number in 0..CLAIM_COUNT_MAX {
+        let acquire = Command::Acquire {
+            name: format!("jobs/{number}"),
+            claim: 1,
+            holder: "h".into(),
+            ttl_ms: 3_600_000,
+            queue: false,
+        };
+        let entry = catalog.entry(0, UnixSeconds(0), Action::Lease(acquire));
+        catalog.apply(entry).unwrap();
+    }
+    let state = catalog.encode();
+    files.iter().for_each(|it| fs::write(it, &state).unwrap());
+
+    fleet.serve("n1", &format!("--kafka {}", unused_address()));
+    fleet.fails(
+        5,
+        "lease acquire more --holder h --ttl 1h --timeout 60s",
+        "limit of 100000",
+    );
+    let runtime = Runtime::new().unwrap();
+    let client = runtime.block_on(fleet.client());
+    eventually(
+        "the listener has its address and the coordinator's role",
+        || {
+            let leases = runtime.block_on(client.leases_with_prefix("kafka/"));
+            leases.is_ok_and(|leases| leases.len() == 2)
+        },
+    );
+}
+
+#[test]
+fn users_leave_connections_for_the_nodes_own_clients() {
+    let mut fleet = Fleet::init(1, "--logs a");
+    fleet.run("cert init");
+    fleet.run(&format!(
+        "cert issue --node n1 --host {}",
+        fleet.addresses["n1"]
+    ));
+    fleet.serve("n1", "--tls-cert certs/n1.crt");
+    fleet.tls = Some("admin".into());
+    fleet.await_health();
+    // Half of the descriptors are for clients.
+    let limit = Rlimit {
+        current: Some(128),
+        maximum: Some(128),
+    };
+    prlimit(
+        Some(pid_of(&fleet.running["n1"].0)),
+        Resource::Nofile,
+        limit,
+    )
+    .unwrap();
+    let runtime = Runtime::new().unwrap();
+    let user = Client::builder()
+        .endpoints(fleet.endpoints())
+        .tls(fleet.load_tls("admin"));
+    let mut clients = Vec::new();
+    eventually("a user is refused", || {
+        match runtime.block_on(
+            user.clone()
+                .request_timeout(Duration::from_secs(1))
+                .connect(),
+        ) {
+            Ok(client) => clients.push(client),
+            Err(error) => return error.to_string().contains("too many clients"),
+        }
+        false
+    });
+    fleet.tls = Some("n1".into());
+    fleet.run("lease acquire kafka/a --holder h --ttl 1h");
+}
+
+#[test]
+fn a_log_with_a_granularity_serves_and_stores_little_more_than_its_size_limit() {
+    let fleet = Fleet::start(1, "--logs a");
+    let runtime = Runtime::new().unwrap();
+    let client = runtime.block_on(fleet.client());
+    let options = LogOptions::default().retain_size(Some(1_000_000));
+    runtime
+        .block_on(client.create_logs(["coarse"], options))
+        .unwrap();
+    let options = options.segment_size(Some(1 << 20));
+    runtime
+        .block_on(client.create_logs(["fine"], options))
+        .unwrap();
+    let first_offset = |log: &str| -> u64 {
+        let described = fleet.json(&format!("log describe {log}"));
+        described["first_offset"].as_str().unwrap().parse().unwrap()
+    };
+    for log in ["coarse", "fine"] {
+        fleet.run(&format!("append {log} --count 300 --size 100000"));
+    }
+    eventually("at most 2 MB are served", || first_offset("fine") >= 280);
+    let files = fleet.dir(&format!("n1/log-{}", client.log_id("fine").unwrap()));
+    eventually("at most 4 MB are stored", || {
+        let sizes = fs::read_dir(&files)
+            .unwrap()
+            .filter_map(|it| it.ok()?.metadata().ok());
+        sizes.map(|it| it.len()).sum::<u64>() <= 4_000_000
+    });
+    assert!(first_offset("fine") <= 290);
+    assert_eq!(first_offset("coarse"), 0);
+}
