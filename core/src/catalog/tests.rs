@@ -546,7 +546,7 @@ fn golden_requests_give_the_golden_decisions() {
 }
 
 #[test]
-fn a_leftover_node_of_an_earlier_cluster_with_the_same_names_is_not_believed() {
+fn the_state_of_an_earlier_cluster_with_the_same_names_is_refused() {
     let earlier = Cluster::new(5, 3);
     let mut current = founding(3);
     current

@@ -37,7 +37,7 @@ pub enum TagPolicy {
 }
 
 impl TagPolicy {
-    fn judge(&mut self, header: &FrameHeader) -> Result<(), Refusal> {
+    fn check(&mut self, header: &FrameHeader) -> Result<(), Refusal> {
         let found = header.cluster_tag;
         let unknown = found == ClusterTag::UNKNOWN;
         let (accepted, expected) = match *self {
@@ -168,7 +168,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     fn collect_extended_append(&mut self) -> Result<Option<FrameHeader>, Refusal> {
         let kind = Kind::Append;
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
-        self.policy.judge(&header)?;
+        self.policy.check(&header)?;
         self.gate.judge(kind)?;
         if !v2::append::is_valid(&header) {
             return Err(Refusal::Malformed { kind });
@@ -181,7 +181,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     fn collect_batch(&mut self) -> Result<Option<FrameHeader>, Refusal> {
         let kind = v2::REPORTED_KIND;
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
-        self.policy.judge(&header)?;
+        self.policy.check(&header)?;
         if header.body_size as usize > batch::BODY_SIZE_MAX || header.payload_sum != 0 {
             return Err(Refusal::Malformed { kind });
         }
@@ -219,7 +219,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         let size_max = size_max.ok_or(Refusal::UnknownKind { found: code })?;
         let kind = v2::REPORTED_KIND;
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
-        self.policy.judge(&header)?;
+        self.policy.check(&header)?;
         let size = header.body_size as usize;
         if size > size_max || header.payload_size != 0 || header.payload_sum != 0 {
             return Err(Refusal::Malformed { kind });
@@ -415,7 +415,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
         if let Some(bytes) = self.first::<HEADER_SIZE>() {
             let header = FrameHeader::read(&bytes)?;
-            self.policy.judge(&header)?;
+            self.policy.check(&header)?;
             if !bugs::is_on(Bug::BuffersBeforeHandshake) {
                 self.gate.judge(header.kind)?;
             }

@@ -263,7 +263,7 @@ codes! {
         WrongCluster = 5 "wrong_cluster",
         /// The hello is missing or repeated.
         HelloMisplaced = 6 "hello_misplaced",
-        /// The node that says hello is not a member.
+        /// The calling node is not a member.
         UnknownNode = 7 "unknown_node",
         /// The node is known under another incarnation: its directory was emptied or swapped.
         WrongIncarnation = 8 "wrong_incarnation",
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_means_nothing_but_the_default_read() {
+    fn only_the_default_read_mode_has_code_zero() {
         assert_eq!(Outcome::from_code(0), None);
         assert_eq!(NotCommittedReason::from_code(0), None);
         assert_eq!(FetchOutcome::from_code(0), None);

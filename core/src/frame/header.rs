@@ -12,7 +12,7 @@
 //! ```
 //!
 //! `header_sum` covers bytes 8 to 31. Magic, `header_sum` and `version` keep their place and
-//! meaning in all versions, so that a program can tell a frame of the future from a damaged one.
+//! meaning in all versions, so that a program can distinguish a newer frame from a corrupt one.
 
 use std::fmt;
 
@@ -43,7 +43,7 @@ const CLUSTER_TAG_AT: usize = BODY_SUM_AT + size_of::<u32>();
 /// Bytes of a header.
 pub const HEADER_SIZE: usize = CLUSTER_TAG_AT + size_of::<u32>();
 
-/// Bytes of the largest frame of all.
+/// Bytes of the largest frame.
 pub const FRAME_SIZE_MAX: usize =
     HEADER_SIZE + padded(FRAME_BODY_SIZE_MAX) + padded(FRAME_PAYLOAD_SIZE_MAX);
 
@@ -134,7 +134,7 @@ impl FrameHeader {
         let found = bytes[KIND_AT];
         let kind = Kind::from_code(found).ok_or(Refusal::UnknownKind { found })?;
         let header = Self::read_as(kind, bytes);
-        header.judge()?;
+        header.validate()?;
         Ok(header)
     }
 
@@ -151,7 +151,7 @@ impl FrameHeader {
     }
 
     /// Checks the sizes and the payload checksum field against the kind's limits.
-    pub(super) fn judge(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
         let Self {
             kind,
             body_size,
@@ -192,7 +192,7 @@ impl FrameHeader {
     /// If a reader would refuse the header, which is a bug in the sender.
     #[must_use]
     pub fn write(&self) -> [u8; HEADER_SIZE] {
-        assert_eq!(self.judge(), Ok(()), "this frame would be refused");
+        assert_eq!(self.validate(), Ok(()), "this frame would be refused");
         self.write_as(self.kind.code())
     }
 
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_is_judged_under_a_right_sum() {
+    fn each_field_is_validated_even_with_a_correct_checksum() {
         assert_eq!(
             changed(VERSION_AT, &[2]),
             Err(Refusal::UnknownVersion { found: 2 })
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn no_kind_promises_more_than_a_frame_may_hold() {
+    fn every_kind_fits_the_frame_size_limit() {
         for kind in Kind::ALL {
             assert!(body_size_max(*kind) <= FRAME_BODY_SIZE_MAX);
             assert!(body_size_min(*kind) > 0 && body_size_min(*kind) <= body_size_max(*kind));

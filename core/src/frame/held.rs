@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_the_bound_a_lease_ends_at_once() {
+    fn chunks_beyond_the_limit_are_released_at_once() {
         let mut held = Held::new();
         for number in 0..LEASE_COUNT_MAX {
             held.push(vec![number as u8], 0);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_chunk_is_given_back_at_once() {
+    fn an_empty_chunk_is_released_at_once() {
         let mut held = Held::new();
         held.push(Vec::new(), 0);
         assert_eq!(held.take_released().count(), 1);
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "never taken")]
-    fn a_caller_that_never_takes_leases_back_is_stopped() {
+    fn too_many_untaken_chunks_panic() {
         let mut held = Held::new();
         for _ in 0..=RELEASED_COUNT_MAX {
             held.push(Vec::new(), 0);

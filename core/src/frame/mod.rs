@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_lets_in_what_its_lane_brings_and_no_answers() {
+    fn a_gate_accepts_the_kinds_of_its_lane_except_replies() {
         let passing = |gate: Gate| {
             let kinds = Kind::ALL.iter().copied();
             kinds

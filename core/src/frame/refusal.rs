@@ -41,7 +41,7 @@ pub enum Refusal {
     },
     /// The body is longer than its kind allows. Nothing was allocated for it.
     BodyOversized {
-        /// What the frame claims to be.
+        /// The declared kind.
         kind: Kind,
         /// The declared size.
         size: u32,
@@ -50,7 +50,7 @@ pub enum Refusal {
     },
     /// The payload is longer than its kind allows. Nothing was allocated for it.
     PayloadOversized {
-        /// What the frame claims to be.
+        /// The declared kind.
         kind: Kind,
         /// The declared size.
         size: u32,
@@ -59,21 +59,21 @@ pub enum Refusal {
     },
     /// The frame belongs to another cluster.
     WrongCluster {
-        /// Tag of this cluster; unknown if any but "unknown" would do.
+        /// This cluster's tag; `UNKNOWN` if any other tag is accepted.
         expected: ClusterTag,
         /// Tag named.
         found: ClusterTag,
     },
     /// The kind is not allowed on this connection. The body was not read.
     Misplaced {
-        /// What the frame claims to be.
+        /// The declared kind.
         kind: Kind,
         /// What the connection is for; none before its hello.
         lane: Option<Lane>,
     },
     /// Body checksum mismatch.
     BodySum {
-        /// What the frame claims to be.
+        /// The declared kind.
         kind: Kind,
         /// The stored checksum.
         named: u32,
@@ -82,14 +82,14 @@ pub enum Refusal {
     },
     /// The body has a valid checksum but an invalid structure.
     Malformed {
-        /// What the frame claims to be.
+        /// The declared kind.
         kind: Kind,
     },
     /// The stream ended within a frame.
     Truncated {
         /// Bytes of the frame that did arrive.
         held: usize,
-        /// Bytes that it needed, as far as known: a header's if not even that arrived.
+        /// The frame's size, or a header's if the header is incomplete.
         needed: usize,
     },
 }
@@ -133,7 +133,7 @@ pub enum Reserved {
 }
 
 impl Refusal {
-    /// What to tell the other side before the connection is closed.
+    /// The reason to send before the connection is closed.
     #[must_use]
     pub const fn reason(&self) -> RefusedReason {
         match self {

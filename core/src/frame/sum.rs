@@ -1,4 +1,4 @@
-//! The one checksum of Ringwood: CRC-32C, of frames, blocks, flushes and segments alike.
+//! CRC-32C, the checksum of frames, blocks, flushes and segments.
 //!
 //! All checksums are computed here. They detect corruption, but do not authenticate.
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_value_of_the_catalogue_comes_out() {
+    fn the_standard_check_value_matches() {
         assert_eq!(crc32c(b"123456789"), 0xE306_9283);
         assert_eq!(crc32c(b""), 0);
         assert_eq!(Sum::new().value(), 0);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_in_pieces_is_the_sum_of_the_whole() {
+    fn an_incremental_checksum_equals_that_of_the_whole() {
         let bytes: Vec<u8> = (0..700_u32).map(|i| (i * 17 % 249) as u8).collect();
         for cut in 0..bytes.len() {
             let mut sum = Sum::new();

@@ -204,7 +204,7 @@ impl Control {
                 self.moved.notify_waiters();
                 self.notify();
             }
-            // The handshakes report which of the two nodes is the odd one.
+            // The handshakes report which of the two nodes is misconfigured.
             Ok(false) | Err(FollowError::OtherFounding) => {}
             Err(error) => self.on_follow_error(error).await,
         }

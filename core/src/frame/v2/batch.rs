@@ -210,7 +210,7 @@ fn entry(batch: &FrameHeader, bytes: &[u8]) -> Option<FrameHeader> {
     let size = header.body_size as usize;
     let is_valid = match prefix[0] {
         append::KIND => append::is_valid(&header),
-        _ => header.judge().is_ok(),
+        _ => header.validate().is_ok(),
     };
     let padding = rest.get(size..padded(size))?;
     (is_valid && zero == 0 && padding.iter().all(|byte| *byte == 0)).then_some(header)

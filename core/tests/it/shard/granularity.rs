@@ -2,7 +2,7 @@
 
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Retention, Shape};
-use ringwood_core::topology::Granularity;
+use ringwood_core::topology::{Granularity, Level};
 
 use super::cluster::Cluster;
 
@@ -23,7 +23,8 @@ fn a_log_keeps_its_size_limit_and_about_one_granule_more() {
         ..Shape::SMALL
     };
     for seed in 0..8 {
-        let mut cluster = Cluster::seeded(3, shape, seed);
+        let mut cluster = Cluster::before_upgrade(3, shape, seed);
+        cluster.publish(|topology| topology.level = Level::V1);
         let group = cluster.create(&[0, 1, 2]);
         // The small limits lie within the headers in memory, and the large ones within segments.
         let limit = (10_000 << (seed % 5)) + cluster.below(10_000) as u64;
