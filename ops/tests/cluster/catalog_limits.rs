@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 use crate::compat::release;
 use crate::fleet::Fleet;
 use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::pid_of;
+use crate::{feed, pid_of};
 
 fn stop(fleet: &mut Fleet, name: &str) {
     fleet.running.remove(name).unwrap().end();
@@ -154,18 +154,13 @@ fn users_leave_connections_for_the_nodes_own_clients() {
     let runtime = Runtime::new().unwrap();
     let user = Client::builder()
         .endpoints(fleet.endpoints())
+        .request_timeout(Duration::from_secs(1))
         .tls(fleet.load_tls("admin"));
     let mut clients = Vec::new();
     eventually("a user is refused", || {
-        match runtime.block_on(
-            user.clone()
-                .request_timeout(Duration::from_secs(1))
-                .connect(),
-        ) {
-            Ok(client) => clients.push(client),
-            Err(error) => return error.to_string().contains("too many clients"),
-        }
-        false
+        clients.extend((0..8).flat_map(|_| runtime.block_on(user.clone().connect())));
+        let output = feed(&mut fleet.command("lease list --timeout 1s"), b"");
+        !output.status.success() && clients.len() >= 56
     });
     fleet.tls = Some("n1".into());
     fleet.run("lease acquire kafka/a --holder h --ttl 1h");

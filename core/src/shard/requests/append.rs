@@ -212,10 +212,14 @@ impl Requests<'_> {
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
         match verdict {
-            Verdict::Duplicate { .. }
+            Verdict::Duplicate { index, .. }
                 if is_sequenced && group.producers().has_other_payload(&header) =>
             {
-                Err(conflict)
+                // The other append may yet be truncated, and callers rely on its being stored.
+                match index <= group.raft().commit() {
+                    true => Err(conflict),
+                    false => Err(AppendRefusal::overloaded()),
+                }
             }
             Verdict::Refuse(ProducerRefusal::Reshaped) if is_sequenced => Err(conflict),
             Verdict::Refuse(ProducerRefusal::Unknown) if is_sequenced => {
