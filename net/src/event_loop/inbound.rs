@@ -148,7 +148,7 @@ impl EventLoop {
         }
     }
 
-    /// Rejects a new client if it would use a reserved descriptor, or is a user and would leave no room for nodes.
+    /// Rejects a new client if it would use a reserved descriptor, or a connection reserved for nodes.
     fn on_client(&mut self, now: Nanos, id: ConnectionId) {
         let is_user = self.connections.find(id).is_some_and(|it| {
             matches!(

@@ -218,7 +218,7 @@ impl Requests<'_> {
                 // The other append may yet be truncated, and callers rely on its being stored.
                 match index <= group.raft().commit() {
                     true => Err(conflict),
-                    false => Err(AppendRefusal::overloaded()),
+                    false => Err(AppendRefusal::uncommitted()),
                 }
             }
             Verdict::Refuse(ProducerRefusal::Reshaped) if is_sequenced => Err(conflict),

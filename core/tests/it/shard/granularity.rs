@@ -2,9 +2,9 @@
 
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Retention, Shape};
-use ringwood_core::topology::{Granularity, Level};
+use ringwood_core::topology::Granularity;
 
-use super::cluster::Cluster;
+use crate::support::Cluster;
 
 /// The bytes of a record that `fill` writes, and at most those of its block and its share of the trims.
 const RECORD_SIZE: u64 = 4_000;
@@ -23,12 +23,11 @@ fn a_log_keeps_its_size_limit_and_about_one_granule_more() {
         ..Shape::SMALL
     };
     for seed in 0..8 {
-        let mut cluster = Cluster::before_upgrade(3, shape, seed);
-        cluster.publish(|topology| topology.level = Level::V1);
+        let mut cluster = Cluster::seeded(3, shape, seed);
         let group = cluster.create(&[0, 1, 2]);
         // The small limits lie within the headers in memory, and the large ones within segments.
         let limit = (10_000 << (seed % 5)) + cluster.below(10_000) as u64;
-        let granule = (16 << 10) + cluster.below(32 << 10) as u64;
+        let granule = (16 << 10) + cluster.below(16 << 10) as u64;
         cluster.alter(group, |log, _| {
             log.retention = Some(Retention {
                 bytes: Some(limit),

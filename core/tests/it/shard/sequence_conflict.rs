@@ -4,8 +4,8 @@ use ringwood_core::client::{AppendError, Message, Options, RecordsBuilder};
 use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::Nanos;
 
-use super::cluster::Cluster;
-use super::cluster::remote::Remote;
+use crate::support::Cluster;
+use crate::support::remote::Remote;
 
 #[test]
 fn a_conflict_with_an_uncommitted_append_is_not_reported_until_that_commits() {
