@@ -9,7 +9,7 @@ use rustix::process::{Signal, kill_process};
 
 use crate::compat::released;
 use crate::nodes::{CURRENT, Nodes, command, succeed};
-use crate::{PATIENCE, Served, feed, json, pid_of, stderr, tempdir};
+use crate::{HANG_TIMEOUT, Served, feed, json, pid_of, stderr, tempdir};
 
 #[track_caller]
 fn assert_refused(nodes: &Nodes, args: &str, stdin: &str, cause: &str) {
@@ -26,7 +26,11 @@ async fn connect(nodes: &Nodes, append_timeout: Duration) -> Client {
     let builder = Client::builder()
         .endpoints(&nodes.addresses)
         .append_timeout(append_timeout);
-    builder.request_timeout(PATIENCE).connect().await.unwrap()
+    builder
+        .request_timeout(HANG_TIMEOUT)
+        .connect()
+        .await
+        .unwrap()
 }
 
 #[test]
@@ -141,7 +145,7 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a --shards 1");
     let mut served = nodes.serve_all(CURRENT, "");
-    let client = connect(&nodes, PATIENCE).await;
+    let client = connect(&nodes, HANG_TIMEOUT).await;
     // This waits for the upgrade that follows the first election.
     client.fence("a", 0).await.unwrap();
     let round = async || {
@@ -195,13 +199,13 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
     let home = tempdir();
     let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,b,c --shards 1");
     let mut served = nodes.serve_all(CURRENT, "");
-    let client = connect(&nodes, PATIENCE).await;
+    let client = connect(&nodes, HANG_TIMEOUT).await;
     let mut set = client.fetch_set(1 << 20);
     ["a", "b", "c", "none"]
         .into_iter()
         .for_each(|log| set.seek(log, 0));
     assert_eq!(
-        set.fetch(PATIENCE).await,
+        set.fetch(HANG_TIMEOUT).await,
         [("none".into(), Err(FetchError::UnknownLog))]
     );
     assert_eq!(set.fetch(Duration::from_millis(20)).await, []);
@@ -216,7 +220,7 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
                 .offset(),
             Some(offset)
         );
-        let [(name, Ok(read))] = &set.fetch(PATIENCE).await[..] else {
+        let [(name, Ok(read))] = &set.fetch(HANG_TIMEOUT).await[..] else {
             panic!("one log has records")
         };
         assert_eq!(

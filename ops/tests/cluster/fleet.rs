@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use crate::nodes::{
     CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
 };
-use crate::{PATIENCE, Served, feed, pid_of, stderr, tempdir};
+use crate::{HANG_TIMEOUT, Served, feed, pid_of, stderr, tempdir};
 
 pub(crate) struct Fleet {
     pub(crate) running: BTreeMap<String, Served>,
@@ -75,8 +75,8 @@ impl Fleet {
     fn builder(&self) -> ClientBuilder {
         let builder = Client::builder()
             .endpoints(self.endpoints())
-            .append_timeout(PATIENCE)
-            .request_timeout(PATIENCE);
+            .append_timeout(HANG_TIMEOUT)
+            .request_timeout(HANG_TIMEOUT);
         self.tls
             .iter()
             .map(|name| self.load_tls(name))
@@ -202,7 +202,7 @@ impl Fleet {
     pub(crate) fn await_health(&self) {
         let started = std::time::Instant::now();
         while !self.succeeds("status") {
-            if started.elapsed() > PATIENCE {
+            if started.elapsed() > HANG_TIMEOUT {
                 self.run("status");
             }
             std::thread::sleep(Duration::from_millis(50));

@@ -11,7 +11,7 @@ use ringwood_net::gossip::MemberState;
 use serde_json::Value;
 
 use crate::nodes::{CURRENT, Nodes, command, eventually, unused_address};
-use crate::{PATIENCE, Served, compat, feed, json, next_line, stderr, tempdir};
+use crate::{HANG_TIMEOUT, Served, compat, feed, json, next_line, stderr, tempdir};
 
 fn states(view: &Value) -> String {
     let members = view["members"].as_array().unwrap().iter();
@@ -85,7 +85,7 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     let mut await_third = |state: MemberState| {
         eventually("the embedder is notified", || {
             subscription
-                .changes(PATIENCE)
+                .changes(HANG_TIMEOUT)
                 .unwrap()
                 .iter()
                 .any(|it| it.name == "n3" && it.state == state)
@@ -108,10 +108,10 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
 
     embedded.stop().unwrap();
     assert_eq!(
-        subscription.changes(PATIENCE).unwrap()[0].state,
+        subscription.changes(HANG_TIMEOUT).unwrap()[0].state,
         MemberState::Left
     );
-    assert_eq!(subscription.changes(PATIENCE), None);
+    assert_eq!(subscription.changes(HANG_TIMEOUT), None);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use crate::nodes::{
     CURRENT, Nodes, command, eventually, skip_journal_fill, succeed, unused_address,
 };
 use crate::raw_clients::wire::Wire;
-use crate::{PATIENCE, Served, feed, stderr, tempdir};
+use crate::{HANG_TIMEOUT, Served, feed, stderr, tempdir};
 
 /// A cluster of one node, with the log `a`.
 fn single(home: &Path, name: &str) -> (Served, String) {
@@ -48,7 +48,7 @@ fn assert_refused(output: &Output, args: &[&str]) {
 /// Sends bytes on a new connection, and returns the first reply that `pick` takes.
 fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option<T>) -> T {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     socket.write_all(bytes).unwrap();
     let mut assembler = Assembler::<Vec<u8>>::new(TagPolicy::Learn);
     loop {

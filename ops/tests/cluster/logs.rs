@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::fleet::Fleet;
 use crate::nodes::eventually;
-use crate::{PATIENCE, compat};
+use crate::{HANG_TIMEOUT, compat};
 
 #[test]
 fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
@@ -74,7 +74,7 @@ async fn running_clients_learn_of_logs_and_never_mix_two_of_one_name() {
     let mut fleet = Fleet::start(1, "--logs first");
     let builder = Client::builder()
         .endpoints(fleet.endpoints())
-        .request_timeout(PATIENCE);
+        .request_timeout(HANG_TIMEOUT);
     fleet.kill("n1");
     let node = Node::builder(fleet.dir("n1")).start().unwrap();
     let mut leaderships = node.watch_leadership();

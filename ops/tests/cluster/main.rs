@@ -58,7 +58,7 @@ use crate::nodes::{eventually, reserve_ports};
 use crate::skip::skip;
 
 /// The timeout of every wait. It is long enough for a busy machine, so only a hang reaches it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `ringwood dev` on free ports.
 struct Dev {
@@ -153,7 +153,7 @@ impl Dev {
                 return status;
             }
             assert!(
-                started.elapsed() < PATIENCE,
+                started.elapsed() < HANG_TIMEOUT,
                 "timed out at exit code {exit:?}: {status:#}"
             );
             std::thread::sleep(Duration::from_millis(20));
@@ -261,7 +261,10 @@ impl Served {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(started.elapsed() < PATIENCE, "the process does not exit");
+            assert!(
+                started.elapsed() < HANG_TIMEOUT,
+                "the process does not exit"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -497,7 +500,7 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
         .unwrap();
     let silent = TcpStream::connect(&dev.endpoints).unwrap();
     for stream in [&mut noise, &mut http] {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         let mut answer = Vec::new();
         // The node must close or reset the connection.
         if let Err(error) = stream.read_to_end(&mut answer) {

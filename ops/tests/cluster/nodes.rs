@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::{PATIENCE, Served, feed, next_line, stderr};
+use crate::{HANG_TIMEOUT, Served, feed, next_line, stderr};
 
 /// The binary under test.
 pub(crate) const CURRENT: &str = env!("CARGO_BIN_EXE_ringwood");
@@ -142,7 +142,7 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(
-            started.elapsed() < PATIENCE,
+            started.elapsed() < HANG_TIMEOUT,
             "timed out waiting until {what}"
         );
         std::thread::sleep(Duration::from_millis(50));

@@ -57,7 +57,7 @@ fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_h
     let nodes = Nodes::init(CURRENT, home.path(), 1, "--shards 3 --logs a,b");
     let _served = nodes.serve_all(CURRENT, "");
     let mut wire = Wire::greet(&nodes.addresses[0]);
-    wire.set_timeout(crate::PATIENCE);
+    wire.set_timeout(crate::HANG_TIMEOUT);
     let frames: Vec<_> = (1..=40)
         .map(|producer| append_frame(&mut wire, 2, producer))
         .collect();

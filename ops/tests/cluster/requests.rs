@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::fleet::Fleet;
 use crate::nodes::{CURRENT, command, eventually, unused_address};
-use crate::{PATIENCE, Served};
+use crate::{HANG_TIMEOUT, Served};
 
 /// A command whose first catalog write is held back by a proxy in front of `n1`.
 struct Delayed {
@@ -74,7 +74,7 @@ impl Delayed {
                 .unwrap(),
         );
         let (write, node, replies) = held
-            .recv_timeout(PATIENCE)
+            .recv_timeout(HANG_TIMEOUT)
             .expect("the command sends a write");
         Self {
             command,
@@ -100,7 +100,7 @@ impl Delayed {
         while !is_reply(
             &self
                 .replies
-                .recv_timeout(PATIENCE)
+                .recv_timeout(HANG_TIMEOUT)
                 .expect("the node replies"),
         ) {}
     }

@@ -19,7 +19,7 @@ use ringwood_core::frame::writer::FrameWriter;
 use ringwood_net::config::Identity;
 use ringwood_net::security::{Session, Tls};
 
-use crate::PATIENCE;
+use crate::HANG_TIMEOUT;
 use crate::fleet::Fleet;
 use crate::nodes::{eventually, skip_journal_fill, start};
 
@@ -86,7 +86,7 @@ struct Raw {
 impl Raw {
     fn connect(address: &str, tls: &Tls, node: &Identity) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         let (writer, assembler) = (
             FrameWriter::new(ClusterTag::of(node.cluster)),
             Assembler::new(TagPolicy::Learn),

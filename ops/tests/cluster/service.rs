@@ -7,7 +7,7 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use crate::nodes::{CURRENT, Nodes, command, skip_journal_fill, start};
-use crate::{PATIENCE, feed, pid_of, stderr, tempdir};
+use crate::{HANG_TIMEOUT, feed, pid_of, stderr, tempdir};
 
 #[test]
 fn records_acknowledged_on_epoll_survive_a_kill_and_a_change_of_backend() {
@@ -77,7 +77,7 @@ fn systemd_is_notified_when_the_node_is_ready_and_when_it_stops() {
     let short = tempfile::tempdir().unwrap();
     let path = short.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     let next = || {
         let mut message = [0; 64];
         let size = socket.recv(&mut message).unwrap();

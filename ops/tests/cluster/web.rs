@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::fleet::Fleet;
 use crate::nodes::{CURRENT, command, eventually, unused_address};
-use crate::{PATIENCE, Served, next_line};
+use crate::{HANG_TIMEOUT, Served, next_line};
 
 /// A path below `ops`.
 fn source(path: &str) -> PathBuf {
@@ -55,7 +55,7 @@ fn exchange(
 
 fn connect(address: &str) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     stream
 }
 

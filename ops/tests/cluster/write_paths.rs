@@ -15,7 +15,7 @@ use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
 use crate::offline::{document, dump, number, run};
 use crate::raw_clients::wire::{Answer, Wire};
 use crate::rebuild::fill;
-use crate::{PATIENCE, Served, feed, json, tempdir};
+use crate::{HANG_TIMEOUT, Served, feed, json, tempdir};
 
 /// Cycles between two checks. They write more than the journal holds.
 const ROUND_LENGTH: usize = 6;
@@ -42,8 +42,12 @@ impl Workload {
 
     async fn append(self, endpoints: Vec<String>, offsets: Range<u64>) {
         let builder = Client::builder().endpoints(endpoints);
-        let builder = builder.append_timeout(2 * PATIENCE);
-        let client = builder.request_timeout(PATIENCE).connect().await.unwrap();
+        let builder = builder.append_timeout(2 * HANG_TIMEOUT);
+        let client = builder
+            .request_timeout(HANG_TIMEOUT)
+            .connect()
+            .await
+            .unwrap();
         let mut pending = VecDeque::new();
         for offset in offsets.clone() {
             for log in 0..self.log_count {
@@ -183,7 +187,11 @@ impl Campaign {
         self.offsets.start = self.offsets.end;
         block_on(async {
             let builder = Client::builder().endpoints(self.nodes.addresses.clone());
-            let client = builder.request_timeout(PATIENCE).connect().await.unwrap();
+            let client = builder
+                .request_timeout(HANG_TIMEOUT)
+                .connect()
+                .await
+                .unwrap();
             let mut trims = tokio::task::JoinSet::new();
             for log in 0..self.workload.log_count {
                 let (client, end) = (client.clone(), self.offsets.end);

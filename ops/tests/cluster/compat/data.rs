@@ -13,7 +13,7 @@ use super::{assert_log, lines, release, released};
 use crate::nodes::{
     CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
 };
-use crate::{PATIENCE, Served, feed, json, skip, stderr, tempdir};
+use crate::{HANG_TIMEOUT, Served, feed, json, skip, stderr, tempdir};
 
 /// Uses a single node, so that no peer can replace what the new binary fails to read.
 fn open_released_directory(end: fn(Served)) {
@@ -190,7 +190,9 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
     let dir = &nodes.dirs[0];
     let connect = async || {
         let builder = Client::builder().endpoints(&nodes.addresses);
-        let builder = builder.append_timeout(PATIENCE).request_timeout(PATIENCE);
+        let builder = builder
+            .append_timeout(HANG_TIMEOUT)
+            .request_timeout(HANG_TIMEOUT);
         builder.connect().await.unwrap()
     };
     let record = |log: usize, offset: u64| {
@@ -215,7 +217,7 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
     ] {
         let started = Instant::now();
         while !has_file(folder, suffix) {
-            assert!(started.elapsed() < PATIENCE, "no file in {folder}");
+            assert!(started.elapsed() < HANG_TIMEOUT, "no file in {folder}");
             let mut pending = Vec::new();
             for &log in &targets {
                 pending.push(client.enqueue(&logs[log], record(log, ends[log])).await);

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::Brokers;
 use crate::nodes::{command, eventually, reserve_ports, succeed};
-use crate::{Dev, PATIENCE, Served, next_line, tempdir};
+use crate::{Dev, HANG_TIMEOUT, Served, next_line, tempdir};
 
 pub(crate) fn has_clients() -> bool {
     let works = |command: &mut Command| command.output().is_ok_and(|it| it.status.success());
@@ -79,7 +79,7 @@ fn dev_serves_kcat_and_survives_malformed_requests() {
         b"GET / HTTP/1.1\r\n\r\n",
     ] {
         let mut stream = TcpStream::connect(&broker).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         stream.write_all(request).unwrap();
         assert_eq!(stream.read(&mut [0]).unwrap(), 0);
     }
