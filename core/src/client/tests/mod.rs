@@ -16,11 +16,12 @@ use bytes::{Bytes, BytesMut};
 use super::*;
 use crate::frame::assembler::Assembler;
 use crate::frame::client::{
-    Append, AppendReply, Fetch, FetchReply, StatusRequest, Transfer, TrimRequest,
+    Append, AppendReply, Fetch, FetchReply, Status, StatusRequest, Transfer, TrimRequest,
 };
-use crate::frame::code::{self, Durability, NotCommittedReason as Reason, ReadMode};
-use crate::frame::greeting::{Hello, LogName, NodeAddress};
-use crate::frame::message::Message;
+use crate::frame::code::{self, Durability, FetchOutcome, NotCommittedReason as Reason, ReadMode};
+use crate::frame::greeting::{Hello, LogName, NodeAddress, Welcome};
+use crate::frame::header::ClusterTag;
+use crate::frame::message::{Body, Message};
 use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
 use crate::id::{ClusterId, Epoch, Offset, ProducerId};
 

@@ -109,7 +109,7 @@ fn lost_ranges_of(
                 list.extend(lost_ranges);
             }
         }
-        // The list is written no later than the first complete flush.
+        // The list of lost ranges is written no later than the first complete flush.
         if header.complete {
             break;
         }

@@ -314,7 +314,7 @@ mod tests {
     fn the_rate_is_limited_during_appends() {
         let mut chunks = with_debt();
         let due = chunks.deadline(Nanos(11 * MS)).expect("a chunk is queued");
-        // A megabyte at 64 MiB/s.
+        // The next chunk waits as long as a megabyte takes at 64 MiB/s.
         assert_eq!(due, Nanos(MS + 1_000 * MS / 64 + 1).min(Nanos(11 * MS)));
         for ms in 2..=16 {
             chunks.count(Nanos(ms * MS), Lsn(4096), false);

@@ -28,7 +28,7 @@ struct PartialBlock {
 
 #[derive(Debug, Default)]
 pub(crate) struct Fragments {
-    /// The oldest first.
+    /// The partial blocks that this node has received, oldest first.
     own: Vec<PartialBlock>,
     /// The partial blocks that peers last reported.
     reported: Vec<(NodeId, Fragment)>,
