@@ -30,6 +30,10 @@ pub struct Entry {
 /// What an entry does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "entries are applied one at a time"
+)]
 pub enum Action {
     /// Starts the catalog and enables the formats that release 0.1.0 cannot read.
     Found {

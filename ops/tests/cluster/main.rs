@@ -409,7 +409,7 @@ fn status_follows_nodes_that_are_killed_and_restarted() {
     assert_eq!(twice.status.code(), Some(5), "{}", stderr(&twice));
     assert!(stderr(&twice).starts_with("error: "));
     // So is a `serve` whose node name or voters do not match the directory.
-    for args in [["--node", "node-3"], ["--voters", "stranger=127.0.0.1:1"]] {
+    for args in [["--node", "node-3"], ["--voters", "outsider=127.0.0.1:1"]] {
         let other = feed(
             ringwood("")
                 .arg("serve")

@@ -31,7 +31,7 @@ use crate::shard::{LogName, Voter};
 use crate::topology::Topology;
 
 /// Reader, appender and owner have their right on `app`; `all` has admin on every prefix.
-const ROLES: &str = "stranger monitor reader appender owner all admin node";
+const ROLES: &str = "outsider monitor reader appender owner all admin node";
 const KNOWN: &str = "monitor reader appender owner all admin node";
 const OWNERS: &str = "owner all admin node";
 const ADMINS: &str = "admin node";

@@ -56,7 +56,7 @@ enum Event {
     /// The client, the request's id and the node.
     Stamp(usize, u64, usize, Stamp),
     Reply(usize, u64, usize, Result<Outcome, CallError>),
-    Commit(Entry),
+    Commit(Box<Entry>),
 }
 
 #[derive(Debug)]
@@ -118,7 +118,7 @@ pub(super) fn run(seed: u64) -> usize {
             Event::AtNode(node, message) => world.at_node(node, message),
             Event::Stamp(client, id, node, stamp) => world.on_stamp(client, id, node, stamp),
             Event::Reply(client, id, node, result) => world.on_reply(client, id, node, result),
-            Event::Commit(entry) => world.commit(entry),
+            Event::Commit(entry) => world.commit(*entry),
         }
     }
     world.now = world.now.after(SECOND);
@@ -477,7 +477,7 @@ impl World {
                     "no request is proposed after its caller's timeout\n{write:?}"
                 );
                 let entry = catalog.entry(write.id, UnixSeconds(0), *action);
-                self.send(Event::Commit(entry));
+                self.send(Event::Commit(Box::new(entry)));
                 let waiter = self.next_id();
                 self.nodes[node].waiters.insert(waiter, write);
                 self.schedule(

@@ -48,7 +48,7 @@ fn dev_prints_exports_that_work_and_stays_secure() {
 #[test]
 fn each_role_may_do_only_what_its_grants_allow() {
     let mut fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
-    let roles = ["stranger", "reader", "appender", "owner"];
+    let roles = ["outsider", "reader", "appender", "owner"];
     for (user, right) in roles.iter().zip(["", "read", "append", "admin"]) {
         fleet.run(&format!("cert issue --user {user}"));
         if !right.is_empty() {
@@ -208,8 +208,8 @@ fn each_role_may_do_only_what_its_grants_allow() {
 
     // A node's certificate can appoint a new administrator, in case the old one's is lost.
     fleet.fails(5, "user delete admin --yes", "last administrator");
-    fleet.run("--tls-cert certs/n1.crt user grant stranger admin --cluster");
-    fleet.run("--tls-cert certs/stranger.crt user delete admin --yes");
+    fleet.run("--tls-cert certs/n1.crt user grant outsider admin --cluster");
+    fleet.run("--tls-cert certs/outsider.crt user delete admin --yes");
     assert_eq!(
         feed(&mut fleet.command("status"), b"").status.code(),
         Some(8)
