@@ -54,7 +54,7 @@ impl Rng {
     pub(crate) fn tail(&mut self, mean: Nanos) -> Nanos {
         let halvings = u64::from(self.next().leading_zeros());
         let part = self.below(1024);
-        // 1024 / ln 2: each halving is worth ln 2 of the mean.
+        // The probability halves with every `mean * ln 2` of duration, and 1477 is 1024 / ln 2.
         Nanos(mean.0 * (halvings * 1024 + part) / 1477)
     }
 

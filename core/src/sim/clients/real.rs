@@ -89,7 +89,7 @@ pub(crate) struct RealClient {
     cursor: u64,
     /// Until an append with this token or a later one commits, the client has not recovered.
     awaited_append: Option<u64>,
-    /// Likewise for a successful read.
+    /// Until a read with this token or a later one succeeds, the client has not recovered.
     awaited_read: Option<u64>,
     is_stopped: bool,
 }

@@ -110,7 +110,7 @@ pub struct Entry {
 /// Running nodes that are connected, directly or through each other.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Side {
-    /// The nodes.
+    /// Their numbers, counted from 1.
     pub nodes: Vec<usize>,
     /// One of them reaches a majority of the cluster directly, so it can be elected.
     pub has_quorum: bool,
