@@ -1,8 +1,10 @@
 //! The Kafka listeners of real nodes.
 
+mod clients;
 mod fetch;
 mod groups;
 mod memory;
+mod oracle;
 mod produce;
 pub(crate) mod python;
 pub(crate) mod raw;
