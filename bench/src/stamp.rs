@@ -1,5 +1,6 @@
 //! Writes the send time into records, so that readers in this process can time their delivery.
 
+use std::io;
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
@@ -7,6 +8,7 @@ use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 
 use crate::target::Target;
+use crate::workload::{self, Measured, Plan};
 
 /// A shorter record has no room for the tag and the time, and is not timed.
 const STAMP_SIZE: usize = 16;
@@ -23,6 +25,14 @@ impl<T: Target> Target for Stamped<'_, T> {
 
     fn offer(&self, lane: usize, record: Bytes) -> impl Future<Output = T::Pending> {
         self.0.offer(lane, stamp(record, clock::now()))
+    }
+}
+
+/// Runs a plan. With `stamps`, its records carry their send time.
+pub(crate) async fn run(target: &impl Target, plan: &Plan, stamps: bool) -> io::Result<Measured> {
+    match stamps {
+        true => workload::run(&Stamped(target), plan).await,
+        false => workload::run(target, plan).await,
     }
 }
 

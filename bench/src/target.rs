@@ -7,8 +7,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use ringwood_net::client::{Client, NodeReport, Outcome, Pending};
 
-use crate::stamp::Stamped;
-use crate::workload::{self, Measured, Plan};
+use crate::stamp;
+use crate::workload::{Measured, Plan};
 
 /// Accepts many concurrent appends. Used by one thread.
 pub trait Target {
@@ -36,7 +36,7 @@ impl ClusterTarget {
         Self { clients, logs }
     }
 
-    /// Runs [`workload::run`] on this cluster. With `stamps`, records carry their send time.
+    /// Runs [`workload::run`](crate::workload::run) on this cluster. With `stamps`, records carry their send time.
     ///
     /// The future is boxed so that this crate compiles the load loop. The binary is less optimised.
     #[doc(hidden)]
@@ -46,12 +46,7 @@ impl ClusterTarget {
         plan: &'a Plan,
         stamps: bool,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(async move {
-            match stamps {
-                true => workload::run(&Stamped(self), plan).await,
-                false => workload::run(self, plan).await,
-            }
-        })
+        Box::pin(stamp::run(self, plan, stamps))
     }
 
     /// Fetches every node's status through the first client.

@@ -20,9 +20,9 @@ use tokio::task::JoinSet;
 pub use self::cluster::{Cluster, Partition};
 use self::producer::{Pending, Producer};
 pub(crate) use self::reader::Reader;
-use crate::stamp::Stamped;
+use crate::stamp;
 use crate::target::Target;
-use crate::workload::{self, Measured, Plan};
+use crate::workload::{Measured, Plan};
 
 /// For `Report::durability`. What it guarantees depends on the broker.
 pub const DURABILITY: &str = "acks=all";
@@ -67,12 +67,7 @@ impl KafkaTarget {
         plan: &'a Plan,
         stamps: bool,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(async move {
-            match stamps {
-                true => workload::run(&Stamped(self), plan).await,
-                false => workload::run(self, plan).await,
-            }
-        })
+        Box::pin(stamp::run(self, plan, stamps))
     }
 }
 

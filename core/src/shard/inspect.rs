@@ -73,7 +73,7 @@ impl Shard {
     }
 
     /// Whether a peer reported a loss that recovery had not found.
-    pub(crate) fn is_told_of_loss(&self) -> bool {
+    pub(crate) fn has_peer_reported_loss(&self) -> bool {
         self.replicas.has_lost()
     }
 

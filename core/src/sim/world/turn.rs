@@ -176,7 +176,7 @@ impl World<'_> {
         marks.fragments_joined += process.shard.joined_count() - joined;
         marks.steps += 1;
         assert!(
-            !process.shard.is_told_of_loss()
+            !process.shard.has_peer_reported_loss()
                 || marks.damages + marks.writes_lost + marks.starts_misread > 0,
             "a node reports data loss on an intact disk"
         );

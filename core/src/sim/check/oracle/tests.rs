@@ -310,14 +310,18 @@ fn invalid_state_transitions_are_detected() {
             &voted,
             follower(hard(3, 2), &MORE, 1),
         ),
-        ("leaders are elected", &voted, leader(3, &MORE, 1)),
+        (
+            "only a candidate becomes leader",
+            &voted,
+            leader(3, &MORE, 1),
+        ),
         ("a leader only appends", &leads, leader(3, &COMMITTED, 1)),
         (
             "a leader changes no block",
             &leads,
             leader(3, &[COMMITTED[0], (1, 12), (1, 13)], 1),
         ),
-        ("a leader does not run against itself", &leads, candidate()),
+        ("a leader does not campaign", &leads, candidate()),
         ("a term has one leader", &follower_of(2), follower_of(3)),
         (
             "rounds never go down",
