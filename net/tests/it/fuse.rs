@@ -471,6 +471,7 @@ fn large_record(offset: u64) -> Vec<u8> {
 }
 
 /// Appends records until `is_enough` returns true, retrying refused ones.
+#[track_caller]
 fn append_until(nodes: &Nodes, next: &mut u64, mut is_enough: impl FnMut(u64) -> bool) {
     let started = Instant::now();
     while !is_enough(*next) {
@@ -547,6 +548,18 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
     assert!(left >= size, "only {left} of {size} synced bytes survived");
     nodes.processes.restart(FAULTY);
 
+    // A leader refuses appends once 96 MiB wait for a full disk, so the earlier backlog must shrink first.
+    let log = nodes.disk.home().join("log-1");
+    let segments = || -> u64 {
+        let files = std::fs::read_dir(&log).unwrap();
+        let sizes = files.map(|file| file?.metadata().map(|file| file.len()));
+        sizes.sum::<std::io::Result<_>>().unwrap()
+    };
+    let appended = next * large_record(0).len() as u64;
+    eventually("the segments catch up", || {
+        segments() + (70 << 20) > appended
+    });
+
     // The disk is full when the leader dies. The node must still vote and accept blocks into its
     // journal.
     nodes.move_leader(1);
@@ -558,13 +571,6 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
             .any(|alarm| alarm.starts_with("disk full"))
     };
     append_until(&nodes, &mut next, |_| is_full());
-    // On a fast machine the second segment is already full, so measure the size of all segments.
-    let log = nodes.disk.home().join("log-1");
-    let segments = || -> u64 {
-        let files = std::fs::read_dir(&log).unwrap();
-        let sizes = files.map(|file| file?.metadata().map(|file| file.len()));
-        sizes.sum::<std::io::Result<_>>().unwrap()
-    };
     let left = segments();
     nodes.processes.kill(1);
     let end = next + 10;
