@@ -104,7 +104,7 @@ impl Connection<'_> {
         mut login: Login,
         queue: mpsc::Sender<Box<Queued<'a>>>,
     ) -> Option<()> {
-        let (broker, mut producer) = (self.broker, Producer::default());
+        let (broker, mut producer) = (self.broker, Producer::new(&self.broker.memory.producers));
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;

@@ -16,6 +16,8 @@ pub(crate) const ELEMENT_SIZE: usize = 256;
 pub(crate) struct Budget {
     /// Requests that are being received, or that wait for their turn.
     pub(crate) requests: Rc<Pool>,
+    /// What connections remember of idempotent producers.
+    pub(crate) producers: Rc<Pool>,
     /// Records that wait for their commit. A log without a quorum can fill only its own part.
     pub(crate) appends: Rc<Pool>,
     /// Requests that are being answered, and their unsent replies.
@@ -31,7 +33,8 @@ pub(crate) struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Self {
-            requests: Pool::new(80 * MIB, 40 * MIB),
+            requests: Pool::new(64 * MIB, 32 * MIB),
+            producers: Pool::new(16 * MIB, 8 * MIB),
             appends: Pool::new(64 * MIB, 8 * MIB),
             replies: Pool::new(48 * MIB, 24 * MIB),
             records: Pool::new(64 * MIB, 32 * MIB),

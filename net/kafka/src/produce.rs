@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{InitProducerIdResponse, ProduceResponse};
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, GROUP_COUNT_MAX, PRODUCER_WINDOW};
+use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, PRODUCER_WINDOW};
 use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason, PendingBatch};
 use ringwood_net::clock;
 use ringwood_net::security::Right;
@@ -21,7 +21,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use crate::access::User;
-use crate::memory::Owner;
+use crate::memory::{Charge, Owner, Pool};
 use crate::names::log_name;
 use crate::settings::Rules;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
@@ -34,12 +34,16 @@ const SEQUENCE_PERIOD: u64 = 1 << 31;
 const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
 /// After this time, a client has sent a failed batch again, perhaps to another listener.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
+/// The memory of a [`Stream`], with its window and its entry in the map.
+const STREAM_SIZE: usize = 256;
 /// The length that precedes each record in an append.
 const RECORD_PREFIX_SIZE: usize = 4;
 
 /// The state of one connection.
-#[derive(Default)]
 pub(crate) struct Producer {
+    memory: Rc<Pool>,
+    /// The user of the latest request.
+    owner: Owner,
     /// By log, producer id and epoch.
     streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
@@ -52,6 +56,7 @@ struct Stream {
     window: Arc<Semaphore>,
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
+    _memory: Charge,
 }
 
 /// A batch's place in its stream.
@@ -116,12 +121,21 @@ fn split(mut messages: Vec<Message>) -> Vec<Vec<Message>> {
 }
 
 impl Producer {
+    pub(crate) fn new(memory: &Rc<Pool>) -> Self {
+        Self {
+            memory: Rc::clone(memory),
+            owner: Owner::Anonymous,
+            streams: BTreeMap::new(),
+        }
+    }
+
     pub(crate) async fn submit(
         &mut self,
         broker: &Broker,
         user: &User,
         request: Produce,
     ) -> Submitted {
+        self.owner.clone_from(&user.owner);
         let mut submitted = Submitted {
             wants_reply: request.acks != 0,
             window: Vec::new(),
@@ -241,18 +255,26 @@ impl Producer {
         })
     }
 
+    /// Without memory, a stream lasts for only one batch, which then has to ask the log for its sequence.
     fn stream(&mut self, group: GroupId, id: u64, epoch: u32) -> Rc<Stream> {
-        if self.streams.len() > GROUP_COUNT_MAX {
+        let key = (group, id, epoch);
+        if let Some(stream) = self.streams.get(&key) {
+            return Rc::clone(stream);
+        }
+        if self.memory.free(&self.owner) == 0 {
             self.streams.clear();
         }
-        let stream = self.streams.entry((group, id, epoch)).or_insert_with(|| {
-            Rc::new(Stream {
-                near: Cell::new(None),
-                window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
-                failed: Cell::new(None),
-            })
+        let has_room = self.memory.free(&self.owner) > 0;
+        let stream = Rc::new(Stream {
+            near: Cell::new(None),
+            window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
+            failed: Cell::new(None),
+            _memory: self.memory.charge(&self.owner, STREAM_SIZE),
         });
-        Rc::clone(stream)
+        if has_room {
+            self.streams.insert(key, Rc::clone(&stream));
+        }
+        stream
     }
 }
 
@@ -426,6 +448,21 @@ fn error_of(error: AppendError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connections_remember_only_as_many_producers_as_the_budget_holds() {
+        let memory = Pool::new(10 * STREAM_SIZE, 10 * STREAM_SIZE);
+        let mut connections = [(); 5].map(|()| Producer::new(&memory));
+        for connection in &mut connections {
+            (0..10).for_each(|id| drop(connection.stream(GroupId(1), id, 0)));
+        }
+        assert_eq!(
+            connections.each_ref().map(|it| it.streams.len()),
+            [10, 0, 0, 0, 0]
+        );
+        connections[0].stream(GroupId(1), 10, 0);
+        assert_eq!(memory.free(&Owner::Anonymous), 9 * STREAM_SIZE);
+    }
 
     #[test]
     fn sequences_are_widened_across_the_wrap_in_both_directions() {
