@@ -204,7 +204,7 @@ impl Broker {
         replaces: bool,
         is_dry_run: bool,
     ) -> AlterConfigsResponse {
-        self.refresh().await;
+        let caught_up = self.catch_up().await;
         let mut response = AlterConfigsResponse::default();
         for Resource {
             kind,
@@ -229,6 +229,7 @@ impl Broker {
                         "a setting is given twice, or without a value",
                     ));
                 }
+                caught_up.clone()?;
                 let old = settings::of(&*self.partition(&name, 0).await?);
                 let base = if replaces {
                     Settings::new()

@@ -97,13 +97,32 @@ impl Broker {
             .apply(change)
             .await?
             .revision;
+        self.await_topology(revision).await;
+        Ok(())
+    }
+
+    /// Whether this node's topology reaches a revision in time.
+    async fn await_topology(&self, revision: u64) -> bool {
         let mut updates = self.topology.clone();
-        let _ = timeout(
+        let reached = timeout(
             CATALOG_TIMEOUT,
             updates.wait_for(|it| it.revision >= revision),
-        )
-        .await;
-        Ok(())
+        );
+        matches!(reached.await, Ok(Ok(_)))
+    }
+
+    /// Waits until this listener has every committed change, so that a new one can be derived from its state.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        let (overview, ()) = tokio::join!(self.client.overview(), self.refresh());
+        let overview = overview?;
+        match overview.problem {
+            Some(problem) => Err(Error::new(Code::RequestTimedOut, problem)),
+            None if self.await_topology(overview.revision).await => Ok(()),
+            None => Err(Error::new(
+                Code::RequestTimedOut,
+                "this node lags behind the catalog",
+            )),
+        }
     }
 
     pub(crate) fn default_replicas(&self) -> usize {
@@ -227,12 +246,13 @@ impl Broker {
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     ) -> CreatePartitionsResponse {
-        self.refresh().await;
+        let caught_up = self.catch_up().await;
         let mut response = CreatePartitionsResponse::default();
         for (topic, unique) in by_name(topics) {
             let grown = async {
                 unique?;
                 user.check_topic(Right::Admin, &topic.name)?;
+                caught_up.clone()?;
                 let first = self.partition(&topic.name, 0).await?;
                 let logs = new_logs(
                     &topic,
