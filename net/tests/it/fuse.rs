@@ -586,7 +586,8 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
         let group = nodes.group(FAULTY)?;
         (group.end_offset == next).then_some(())
     });
-    assert_eq!(segments(), left, "a segment grew on a full disk");
+    // Recovery cuts a segment back to its last checkpoint, so it may have shrunk.
+    assert!(segments() <= left, "a segment grew on a full disk");
     nodes.disk.faults.fill(false);
     wait_for("recovery", || {
         (nodes.alarms(FAULTY).is_empty() && segments() > left).then_some(())
