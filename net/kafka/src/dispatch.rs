@@ -77,7 +77,9 @@ impl Broker {
             Query::InitProducerId { is_transactional } => {
                 encode(header, produce::init_producer(is_transactional))
             }
-            Query::ListOffsets(topics) => encode(header, self.list_offsets(user, topics).await),
+            Query::ListOffsets { topics, .. } => {
+                encode(header, self.list_offsets(user, topics).await)
+            }
             Query::DeleteRecords(topics) => encode(header, self.delete_records(user, topics).await),
             Query::CreateTopics { topics, is_dry_run } => {
                 let response = self.create_topics(user, topics, is_dry_run).await;

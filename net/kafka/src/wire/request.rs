@@ -108,7 +108,10 @@ pub(crate) enum Query {
         is_transactional: bool,
     },
     Fetch(Fetch),
-    ListOffsets(ByPartition<i64>),
+    ListOffsets {
+        topics: ByPartition<i64>,
+        is_committed_only: bool,
+    },
     DeleteRecords(ByPartition<i64>),
     CreateTopics {
         topics: Vec<NewTopic>,
@@ -160,6 +163,7 @@ pub(crate) struct Fetch {
     pub(crate) wait: Duration,
     pub(crate) size_min: usize,
     pub(crate) size_max: usize,
+    pub(crate) is_committed_only: bool,
     pub(crate) session: i32,
     /// The offset and the size limit.
     pub(crate) topics: ByPartition<(i64, usize), TopicRef>,
@@ -252,10 +256,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
             is_transactional: !r.string()?.is_empty(),
         },
         ApiKey::Fetch => Query::Fetch(fetch(r)?),
-        ApiKey::ListOffsets => {
-            let (_replica, _isolation) = (r.i32()?, r.since(2, Reader::i8)?);
-            Query::ListOffsets(by_partition(r, |r| r.since(4, Reader::i32).and(r.i64()))?)
-        }
+        ApiKey::ListOffsets => Query::ListOffsets {
+            is_committed_only: r.i32().and(r.since(2, Reader::bool))?,
+            topics: by_partition(r, |r| r.since(4, Reader::i32).and(r.i64()))?,
+        },
         ApiKey::DeleteRecords => Query::DeleteRecords(by_partition(r, Reader::i64)?),
         ApiKey::CreateTopics => Query::CreateTopics {
             topics: r.structs(|r| {
@@ -330,7 +334,7 @@ fn metadata(r: &mut Reader) -> Option<Metadata> {
 
 fn fetch(r: &mut Reader) -> Option<Fetch> {
     let _replica = if r.version < 15 { r.i32()? } else { 0 };
-    let (wait, size_min, size_max, _isolation) = (millis(r)?, size(r)?, size(r)?, r.i8()?);
+    let (wait, size_min, size_max, is_committed_only) = (millis(r)?, size(r)?, size(r)?, r.bool()?);
     let (session, _epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
     let position = |r: &mut Reader| {
         let (_leader_epoch, offset) = (r.since(9, Reader::i32)?, r.i64()?);
@@ -341,6 +345,7 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
         wait,
         size_min,
         size_max,
+        is_committed_only,
         session,
         topics: by_topic(r, |r| topic(r, 13), position)?,
     })
