@@ -10,8 +10,12 @@ use bytes::Bytes;
 use super::Message;
 use crate::id::{GroupId, Index, Offset};
 use crate::log::block::Block;
+use crate::log::block::batch::Batch;
 use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader, blocks};
+
+/// Reading stops after the stored Kafka batch with which their records reach this many bytes of memory.
+const DECODED_SIZE_MAX: usize = 16 << 20;
 
 /// The result of a fetch.
 #[derive(Clone, Debug)]
@@ -26,13 +30,22 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// Returns the consecutive records starting at `from`, as slices of `blocks`. There may be none.
+    /// Returns the consecutive records starting at `from`. There may be none. Of compressed records, it
+    /// returns about the first 16 MiB.
     ///
     /// # Errors
     ///
     /// If a block is corrupt, belongs to another log, or does not continue at the expected offset.
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
         let blocks = self.checked(group, from)?;
+        if blocks.iter().any(Block::needs_expansion) {
+            let messages = Part::decode_all(self.split(&blocks, from), from.0);
+            let record = |it: StoredMessage| Record {
+                offset: Offset(it.offset),
+                bytes: it.message.value.unwrap_or_default(),
+            };
+            return Ok(messages.into_iter().map(record).collect());
+        }
         let records = blocks
             .iter()
             .flat_map(Block::records)
@@ -48,21 +61,48 @@ impl Fetched {
     /// Like [`records`](Self::records), with attributes and terms.
     #[doc(hidden)]
     pub fn messages(&self, group: GroupId, from: Offset) -> Result<Vec<StoredMessage>, BadBlocks> {
-        let mut messages = Vec::new();
-        for block in self.checked(group, from)? {
-            let (first, term) = (block.header().first_offset.0, block.header().term.0);
-            let all = block
-                .appends()
-                .flat_map(|append| append.messages())
-                .zip(first..)
-                .filter(|(_, offset)| *offset >= from.0);
-            messages.extend(all.map(|(message, offset)| StoredMessage {
-                offset,
-                term,
-                message: message.share(&self.blocks),
-            }));
+        Ok(Part::decode_all(self.parts(group, from)?, from.0))
+    }
+
+    /// Like [`messages`](Self::messages), but Kafka batches stay as they are stored.
+    #[doc(hidden)]
+    pub fn parts(&self, group: GroupId, from: Offset) -> Result<Vec<Part>, BadBlocks> {
+        Ok(self.split(&self.checked(group, from)?, from))
+    }
+
+    fn split(&self, blocks: &[Block<'_>], from: Offset) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for block in blocks {
+            let term = block.header().term.0;
+            for append in block.appends() {
+                let offset = append.first_offset.0;
+                if offset + u64::from(append.header.record_count) <= from.0 {
+                    continue;
+                }
+                if let Some(batch) = append.batch() {
+                    let batch = batch.share(&self.blocks);
+                    parts.push(Part::Batch {
+                        offset,
+                        term,
+                        batch,
+                    });
+                    continue;
+                }
+                let wanted = (offset..)
+                    .zip(append.messages())
+                    .filter(|it| it.0 >= from.0);
+                let messages = wanted.map(|(offset, message)| StoredMessage {
+                    offset,
+                    term,
+                    message: message.share(&self.blocks),
+                });
+                match parts.last_mut() {
+                    Some(Part::Messages(earlier)) => earlier.extend(messages),
+                    _ => parts.push(Part::Messages(messages.collect())),
+                }
+            }
         }
-        Ok(messages)
+        parts
     }
 
     /// For a search by time: the offsets of the block that holds `from`, and whether the log may have
@@ -138,6 +178,63 @@ impl Fetched {
                 sum: header.sum,
                 previous_sum: header.previous_sum,
             })
+    }
+}
+
+/// Consecutive records that were read.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum Part {
+    /// Native records; at least one.
+    Messages(Vec<StoredMessage>),
+    /// A stored Kafka batch, which may start before the requested offset.
+    Batch {
+        /// The offset of its first record.
+        offset: u64,
+        /// The term of the leader that wrote it.
+        term: u64,
+        /// The batch, with base offset 0.
+        batch: Batch,
+    },
+}
+
+impl Part {
+    /// The offset after its last record.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        match self {
+            Self::Messages(messages) => messages.last().map_or(0, |it| it.offset + 1),
+            Self::Batch { offset, batch, .. } => offset + u64::from(batch.count()),
+        }
+    }
+
+    /// The records from offset `from`, up to [`DECODED_SIZE_MAX`].
+    fn decode_all(parts: Vec<Self>, from: u64) -> Vec<StoredMessage> {
+        let (mut all, mut size) = (Vec::new(), 0);
+        for part in parts {
+            match part {
+                _ if size >= DECODED_SIZE_MAX => break,
+                Self::Messages(messages) if all.is_empty() => all = messages,
+                Self::Messages(messages) => all.extend(messages),
+                Self::Batch {
+                    offset,
+                    term,
+                    batch,
+                } => {
+                    let wanted = (offset..).zip(batch.messages()).filter(|it| it.0 >= from);
+                    all.extend(wanted.map(|(offset, message)| {
+                        let headers = size_of_val(&message.headers[..]);
+                        size += size_of::<StoredMessage>() + headers + message.size();
+                        StoredMessage {
+                            offset,
+                            term,
+                            message,
+                        }
+                    }));
+                }
+            }
+        }
+        all
     }
 }
 

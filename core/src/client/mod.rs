@@ -45,10 +45,10 @@ pub use append_error::{AppendError, check_batch};
 #[doc(hidden)]
 pub use direct::{Options, Sequencing};
 pub use effects::{Effect, Effects};
-#[doc(hidden)]
-pub use fetched::BlockMark;
 pub use fetched::StoredMessage;
 pub use fetched::{BadBlocks, Fetched, Record};
+#[doc(hidden)]
+pub use fetched::{BlockMark, Part};
 pub use input::{Config, Input};
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
@@ -149,7 +149,7 @@ impl Client {
         self.session.conflict()
     }
 
-    /// Offers wire version 2, and so connects to each log's own shard. The caller must pass
+    /// Offers wire versions 2 and 3, and so connects to each log's own shard. The caller must pass
     /// version 2 messages to [`step_v2`](Self::step_v2).
     #[doc(hidden)]
     pub fn enable_v2(&mut self) {

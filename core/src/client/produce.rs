@@ -256,7 +256,7 @@ impl Producer {
                 && count + records.record_count() as usize <= APPEND_RECORD_COUNT_MAX
                 && waiting.since.since(since) <= AGE_SPREAD_MAX
                 && waiting.conditions == conditions
-                && conditions.if_end.is_none();
+                && conditions.is_mergeable();
             if !parts.is_empty() && !fits {
                 break;
             }

@@ -160,6 +160,14 @@ impl RecordsBuilder {
         self.record_count += 1;
     }
 
+    /// Adds the payload of a Kafka batch, which must be alone in its append.
+    #[doc(hidden)]
+    pub fn push_batch(&mut self, payload: Bytes, record_count: u32) {
+        assert_eq!(self.record_count, 0, "a batch fills its append");
+        (self.size, self.record_count) = (payload.len(), record_count);
+        self.chunks.push(payload);
+    }
+
     /// The records framed.
     ///
     /// # Panics

@@ -168,7 +168,7 @@ impl Session {
     }
 
     pub(super) fn enable_v2(&mut self) {
-        self.version_max = v2::VERSION;
+        self.version_max = v2::VERSION_3;
     }
 
     pub(super) fn settings(&self) -> &BTreeMap<NodeId, Settings> {

@@ -30,7 +30,7 @@ use crate::limits::{FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX};
 
 /// The value of `Hello::version_max` from a caller that reads these messages.
 pub const VERSION: u8 = 2;
-/// The same from a node that supports feature level 2. It adds no message.
+/// The same from a node that supports feature level 2, or from a client that reads its blocks.
 pub(crate) const VERSION_3: u8 = 3;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.

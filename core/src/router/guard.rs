@@ -13,6 +13,7 @@ use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, TransferOutc
 use crate::frame::greeting::Refused;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, DETAIL_SIZE_MAX, Message};
+use crate::frame::v2::append::Conditions;
 use crate::frame::v2::{self, DENIED, Received};
 use crate::frame::writer::FrameWriter;
 use crate::id::{GroupId, NodeId};
@@ -160,6 +161,11 @@ impl Guard {
             Received::V2(v2::Message::Call(_)) => return Verdict::Allow,
             Received::V2(message) => (Rule::Always(need_of_v2(message)), None),
             Received::V1(frame) => match frame.message() {
+                Ok(message @ Message::Append(_))
+                    if Conditions::of(frame).is_some_and(|it| it.needs_node()) =>
+                {
+                    (Rule::Always(Need::Node), Some(message))
+                }
                 Ok(message) => (rule_of(&message), Some(message)),
                 Err(refusal) => return self.refused(refusal.reason().code(), &refusal.to_string()),
             },

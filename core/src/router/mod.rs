@@ -36,8 +36,8 @@ pub struct Envelope {
 
 #[derive(Debug)]
 enum Content {
-    /// A request that arrived on a connection of the sender, and whether its client reads wire version 2.
-    Request(ConnectionId, OwnedFrame, bool),
+    /// A request that arrived on a connection of the sender, and its client's wire version.
+    Request(ConnectionId, OwnedFrame, u8),
     /// That connection has ended.
     Closed(ConnectionId),
     /// A reply for a connection of the receiver, and what replaces it if too much is queued.
@@ -194,10 +194,10 @@ impl Router {
         let owner = self.placement.shard_of(GroupId(group.to_native()));
         if owner != self.me {
             *self.proxied.entry(connection).or_default() |= 1 << owner.0;
-            let is_v2 = shard.is_v2_client(connection);
+            let version = shard.client_version(connection);
             self.send(
                 owner,
-                Content::Request(connection, OwnedFrame::copy(frame), is_v2),
+                Content::Request(connection, OwnedFrame::copy(frame), version),
             );
         }
         owner != self.me
@@ -221,9 +221,9 @@ impl Router {
         let proxy =
             |real: ConnectionId| ConnectionId((u64::from(from.0) + 1) << PROXY_SHIFT | real.0);
         match content {
-            Content::Request(connection, frame, is_v2) => {
+            Content::Request(connection, frame, version) => {
                 let (connection, frame) = (proxy(connection), &frame.frame());
-                shard.open_proxy(connection, is_v2);
+                shard.open_proxy(connection, version);
                 shard.step(now, Input::Frame { connection, frame }, effects);
             }
             Content::Closed(connection) => {

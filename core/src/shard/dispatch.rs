@@ -238,7 +238,10 @@ impl Shard {
                         self.cx.reply(connection, &refusal);
                     }
                 }
-                Message::Fetch(body) => self.requests().on_fetch(slot, connection, body),
+                Message::Fetch(body) => {
+                    let version = self.peers.client_version(connection);
+                    self.requests().on_fetch(slot, connection, version, body)
+                }
                 Message::TrimRequest(body) => self.requests().on_trim(slot, connection, body),
                 Message::Transfer(body) => self.replication().on_transfer(connection, body),
                 _ => unreachable!("no other request has a kind"),

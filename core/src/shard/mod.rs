@@ -55,6 +55,8 @@ pub use config::{Config, WIRE_VERSION, directory_tag};
 pub use effects::{Effect, Effects, LoadId, Outgoing, Read, SegmentWriteId, Source};
 pub use input::{Input, Shortage};
 pub use open::OpenError;
+#[doc(hidden)]
+pub use requests::DeferredReply;
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
 #[doc(hidden)]
@@ -68,6 +70,7 @@ use crate::frame::message::Body;
 use crate::frame::{Gate, Lane};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::arena::Region;
+use crate::log::block::expand::Expansion;
 use crate::topology::Report;
 use common::Context;
 use peers::{Party, Peers, PeersState, gate_of};
@@ -253,6 +256,24 @@ impl Shard {
         self.cx.encoder.frame(reply)
     }
 
+    /// A fetch that waits for [`send_expanded`](Self::send_expanded). Take them all after each turn.
+    #[doc(hidden)]
+    pub fn take_expansion(&mut self) -> Option<(DeferredReply, Expansion)> {
+        self.requests.expansions.pop_front()
+    }
+
+    /// Answers a fetch with the result of its expansion, or with `None` tells the client to retry.
+    #[doc(hidden)]
+    pub fn send_expanded(
+        &mut self,
+        reply: DeferredReply,
+        blocks: Option<Bytes>,
+        effects: &mut Effects,
+    ) {
+        let payload = blocks.map(|it| [it].into_iter().collect());
+        effects.push(reply.into_effect(payload, &mut self.cx.encoder));
+    }
+
     /// The corrupt segments that are not rebuilt yet, in no particular order.
     pub fn wounded_segments(&self) -> impl Iterator<Item = (GroupId, u32)> + '_ {
         let segments = self.repair.corrupt_segments();
@@ -260,12 +281,12 @@ impl Shard {
     }
 
     /// Admits a client whose requests another shard forwards.
-    pub(crate) fn open_proxy(&mut self, connection: ConnectionId, is_v2: bool) {
-        self.peers.open_proxy(connection, is_v2);
+    pub(crate) fn open_proxy(&mut self, connection: ConnectionId, version: u8) {
+        self.peers.open_proxy(connection, version);
     }
 
-    pub(crate) fn is_v2_client(&self, connection: ConnectionId) -> bool {
-        self.peers.is_v2_client(connection)
+    pub(crate) fn client_version(&self, connection: ConnectionId) -> u8 {
+        self.peers.client_version(connection)
     }
 
     pub(crate) fn reply<B: Body>(

@@ -200,6 +200,9 @@ impl Node {
         let mut effects = Effects::default();
         let shard = self.shard.as_mut().expect("the node runs");
         let result = call(shard, self.now, &mut effects);
+        while let Some((reply, expansion)) = shard.take_expansion() {
+            shard.send_expanded(reply, Some(expansion.run()), &mut effects);
+        }
         effects.list.into_iter().for_each(|it| self.perform(it));
         result
     }

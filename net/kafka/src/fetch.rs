@@ -8,7 +8,7 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Client, FetchError, Messages, ReadMode};
+use ringwood_net::client::{Client, FetchError, Parts, ReadMode};
 use ringwood_net::security::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -43,7 +43,7 @@ struct Partition {
     group: GroupId,
     next: u64,
     size_max: usize,
-    has_append_times: bool,
+    format: batch::Format,
     records: Vec<u8>,
     first_offset: Option<u64>,
     end_offset: Option<u64>,
@@ -78,14 +78,13 @@ pub(crate) fn read(
     log: &str,
     from: u64,
     size_max: usize,
-) -> impl Future<Output = Result<Messages, FetchError>> + use<> {
+) -> impl Future<Output = Result<Parts, FetchError>> + use<> {
     let (client, log, size_max) = (
         client.clone(),
         log.to_owned(),
         size_max.min(FETCH_SIZE_MAX as usize),
     );
-    let fetch =
-        move |mode| client.fetch_messages(&log, from, size_max as u32, Duration::ZERO, mode);
+    let fetch = move |mode| client.fetch_parts(&log, from, size_max as u32, Duration::ZERO, mode);
     let first = fetch(ReadMode::Committed);
     async move {
         match first.await {
@@ -124,7 +123,9 @@ impl Fetcher {
         for (topic, partitions) in &request.topics {
             let name = broker.resolve(topic).await;
             let name = name.and_then(|name| user.check_topic(Right::Read, &name).map(|()| name));
-            response.add_topic(&name, partitions).await;
+            response
+                .add_topic(&name, partitions, request.reads_zstd)
+                .await;
             names.push(name);
         }
         let first = response
@@ -186,13 +187,23 @@ impl Partition {
 }
 
 impl Response<'_> {
-    async fn add_topic(&mut self, name: &Result<String, Code>, wanted: &[(i32, (i64, usize))]) {
-        let (broker, mut has_append_times) = (self.broker, false);
+    async fn add_topic(
+        &mut self,
+        name: &Result<String, Code>,
+        wanted: &[(i32, (i64, usize))],
+        reads_zstd: bool,
+    ) {
+        let (broker, mut format) = (self.broker, batch::Format::default());
         if let Ok(name) = name {
             broker
                 .expect_named(wanted.iter().map(|it| log_name(name, it.0)))
                 .await;
-            has_append_times = broker.rules(name).await.is_ok_and(|it| it.has_append_times);
+            let rules = broker.rules(name).await.unwrap_or_default();
+            format = batch::Format {
+                has_append_times: rules.has_append_times,
+                is_uncompressed: rules.is_uncompressed,
+                reads_zstd,
+            };
         }
         for &(index, (offset, size_max)) in wanted {
             let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
@@ -205,7 +216,7 @@ impl Response<'_> {
                     log,
                     next: u64::try_from(offset).map_err(|_| Code::OffsetOutOfRange)?,
                     size_max,
-                    has_append_times,
+                    format,
                     ..Partition::default()
                 })
             });
@@ -315,22 +326,24 @@ impl Response<'_> {
         }
     }
 
-    fn add(&mut self, at: usize, read: &Messages) {
+    fn add(&mut self, at: usize, read: &Parts) {
         let (room, it) = (self.room(), &mut self.partitions[at]);
-        let new = &read.messages[read
-            .messages
-            .partition_point(|message| message.offset < it.next)..];
-        let before = it.records.len();
-        let limit = batch::Limit {
+        let (before, from, mut is_cut) = (it.records.len(), it.next, false);
+        let mut limit = batch::Limit {
             size: it.size_max.min(before + room),
             needs_one: self.size == 0 && self.memory.available() > 0,
         };
-        let count = batch::encode(new, limit, it.has_append_times, &mut it.records);
-        it.next += count as u64;
+        for part in read.parts.iter().filter(|part| part.end() > from) {
+            it.next = batch::append(part, it.next, limit, it.format, &mut it.records);
+            (is_cut, limit.needs_one) = (it.next < part.end(), false);
+            if is_cut {
+                break;
+            }
+        }
         it.set_offsets(read.first_offset..read.end_offset.max(it.next));
         self.size += it.records.len() - before;
         self.memory.set(self.size);
-        if count < new.len() {
+        if is_cut {
             self.on_full(at);
         } else if it.next >= read.end_offset {
             self.broker

@@ -14,7 +14,7 @@ use kafka_protocol::messages::list_offsets_response::{
 use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::GROUP_COUNT_MAX;
-use ringwood_net::client::FetchError;
+use ringwood_net::client::{FetchError, ReadMode};
 use ringwood_net::security::Right;
 use tokio::time::timeout;
 
@@ -125,23 +125,34 @@ impl Broker {
     async fn find_time(&self, log: &str, time: i64) -> Result<Found, FetchError> {
         let _slot = self.memory.searches.acquire().await;
         while let Some(offset) = self.client.offset_at_time(log, time).await? {
-            match read(&self.client, log, offset, 1).await {
+            match self.timestamp_at(log, offset).await {
                 Err(FetchError::Trimmed { .. }) => {}
-                read => {
-                    let time = read?.messages.first().and_then(|it| it.message.timestamp);
-                    return Ok(Some((offset, time)));
-                }
+                time => return Ok(Some((offset, time?))),
             }
         }
         Ok(None)
+    }
+
+    async fn timestamp_at(&self, log: &str, offset: u64) -> Result<Option<i64>, FetchError> {
+        let mode = ReadMode::Linearizable;
+        let read = self
+            .client
+            .fetch_messages(log, offset, 1, Duration::ZERO, mode);
+        Ok(read
+            .await?
+            .messages
+            .first()
+            .and_then(|it| it.message.timestamp))
     }
 
     /// The first record with the highest timestamp. Starting from the last record's, it doubles its
     /// step until no record is that much later, and then halves it.
     async fn find_highest_time(&self, log: &str) -> Result<Found, FetchError> {
         let end = self.client.end_offset(log).await?;
-        let last = read(&self.client, log, end.saturating_sub(1), 1).await.ok();
-        let start = last.and_then(|it| it.messages.first()?.message.timestamp);
+        let start = self
+            .timestamp_at(log, end.saturating_sub(1))
+            .await
+            .unwrap_or(None);
         let mut best = self.find_time(log, start.unwrap_or(0).max(0)).await?;
         let (mut step, mut is_growing) = (1_i64, true);
         while step > 0

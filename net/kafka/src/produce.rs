@@ -12,8 +12,12 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{InitProducerIdResponse, ProduceResponse};
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, PRODUCER_WINDOW};
-use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason, PendingBatch};
+use ringwood_core::limits::PRODUCER_WINDOW;
+use ringwood_core::log::block::batch::{
+    self as kafka, APPEND_TIME, CODEC_MASK, NO_TIMESTAMP, TRANSACTIONAL,
+};
+use ringwood_core::topology::Level;
+use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason};
 use ringwood_net::clock;
 use ringwood_net::security::Right;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -36,8 +40,6 @@ const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The memory of a [`Stream`], with its window and its entry in the map.
 const STREAM_SIZE: usize = 256;
-/// The length that precedes each record in an append.
-const RECORD_PREFIX_SIZE: usize = 4;
 
 /// The state of one connection.
 pub(crate) struct Producer {
@@ -74,7 +76,7 @@ struct InFlight {
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
     append_time: Option<i64>,
-    offset: JoinHandle<Result<Option<u64>, AppendError>>,
+    offset: JoinHandle<Result<u64, AppendError>>,
 }
 
 /// A request whose batches are on their way.
@@ -104,20 +106,41 @@ fn widen(sequence: u32, near: u64) -> u64 {
     periods * SEQUENCE_PERIOD + u64::from(sequence)
 }
 
-/// Splits messages into appends. Stored records are a little larger than Kafka's, so a full batch of
-/// small ones needs two. A retry is split at the same places.
-fn split(mut messages: Vec<Message>) -> Vec<Vec<Message>> {
-    let mut parts = Vec::new();
-    while !messages.is_empty() {
-        let mut size = 0;
-        let fits = |message: &&Message| {
-            size += RECORD_PREFIX_SIZE + message.size();
-            size <= APPEND_PAYLOAD_SIZE_MAX
+/// Checks every record of a batch. Returns its append, and the memory that this holds.
+fn to_append(
+    batch: &kafka::Batch,
+    rules: &Rules,
+    level: Level,
+    now: i64,
+) -> Result<(Batch, usize), Error> {
+    let (mut max_time, mut count, mut is_numbered, mut checked) = (NO_TIMESTAMP, 0, true, Ok(()));
+    batch.visit(&batch.plain()?, |record| {
+        max_time = max_time.max(record.timestamp.unwrap_or(NO_TIMESTAMP));
+        is_numbered &= record.offset_delta == count;
+        count += 1;
+        if let Err(error) = rules.check_record(&record, now) {
+            checked = Err(error);
+        }
+    })?;
+    checked?;
+    if level >= Level::V2 && is_numbered {
+        let attributes = batch.attributes() & (CODEC_MASK | APPEND_TIME | TRANSACTIONAL);
+        let payload = match rules.has_append_times {
+            true => batch.to_payload(attributes | APPEND_TIME, now),
+            false => batch.to_payload(attributes, max_time),
         };
-        let rest = messages.split_off(messages.iter().take_while(fits).count().max(1));
-        parts.push(std::mem::replace(&mut messages, rest));
+        return Ok((Batch::encoded(payload, batch.count()), batch.bytes().len()));
     }
-    parts
+    if batch.attributes() & TRANSACTIONAL != 0 {
+        return Err(kafka::BatchError::Malformed.into());
+    }
+    // Release 0.1.1 reads only native records, and it accepted any offset deltas.
+    let mut messages = batch.try_messages()?;
+    if rules.has_append_times {
+        messages.iter_mut().for_each(|it| it.timestamp = Some(now));
+    }
+    let size = messages.iter().map(Message::size).sum();
+    Ok((Batch::new(messages), size))
 }
 
 impl Producer {
@@ -185,7 +208,7 @@ impl Producer {
             .ok_or(Code::UnknownTopicOrPartition)?;
         let (size, batch) = (records.len(), batch::check(records)?);
         let stream = batch
-            .producer
+            .producer()
             .map(|it| (self.stream(group, it.id, it.epoch), it));
         let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
@@ -216,41 +239,32 @@ impl Producer {
         let position = admitted?;
 
         rules.check_size(size)?;
-        let mut messages = batch.messages()?;
         let now = SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |it| it.as_millis() as i64);
-        let append_time = rules.apply_times(&mut messages, now)?;
-        let charge = pool.charge(&owner, messages.iter().map(Message::size).sum());
-        let (mut appends, mut count) = (Vec::new(), 0);
-        for part in split(messages) {
-            let (size, mut append) = (part.len() as u64, Batch::new(part));
-            if let Some((producer, position)) = batch.producer.zip(position) {
-                append = append.sequenced(producer.id, producer.epoch, position.sequence + count);
-                // A producer that the log does not know may start at any sequence, as in Kafka. Only
-                // its oldest batch may, or a later one could overtake it.
-                if position.is_oldest && position.sequence > 0 && count == 0 {
-                    append = append.start_anywhere();
-                }
+        let (mut append, size) = to_append(&batch, rules, broker.topology().level, now)?;
+        let charge = pool.charge(&owner, size);
+        if let Some((producer, position)) = batch.producer().zip(position) {
+            append = append.sequenced(producer.id, producer.epoch, position.sequence);
+            // A producer that the log does not know may start at any sequence, as in Kafka. Only
+            // its oldest batch may, or a later one could overtake it.
+            if position.is_oldest && position.sequence > 0 {
+                append = append.start_anywhere();
             }
-            appends.push((broker.client.enqueue_batch(log, append).await, count));
-            count += size;
         }
-        if position.is_some() && appends.len() == 1 {
-            window.pop();
-        }
+        let pending = broker.client.enqueue_batch(log, append).await;
         // A task of its own frees the memory at the commit, also if the client reads no replies.
         let offset = spawn_local(async move {
             let _charge = charge;
-            first_offset(appends, append_time.is_some()).await
+            Ok(pending.await?.offset)
         });
         Ok(InFlight {
             log: log.into(),
             sequenced: stream
                 .zip(position)
                 .map(|((stream, _), it)| (stream, it.sequence)),
-            count,
-            append_time,
+            count: batch.count().into(),
+            append_time: rules.has_append_times.then_some(now),
             offset,
         })
     }
@@ -279,20 +293,18 @@ impl Producer {
 }
 
 impl Stream {
-    /// Waits until the window has room for two appends, and adds a permit for each to `permits`.
+    /// Waits until the window has room, and adds its permit to `permits`.
     async fn admit(
         &self,
         broker: &Broker,
         log: &str,
-        producer: batch::Producer,
+        producer: kafka::Producer,
         permits: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<Position, Error> {
         let sequence = self.full_sequence(broker, log, producer).await?;
         let is_oldest =
             self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence);
-        for _ in 0..2 {
-            permits.extend(Arc::clone(&self.window).acquire_owned().await);
-        }
+        permits.extend(Arc::clone(&self.window).acquire_owned().await);
         Ok(Position {
             sequence,
             is_oldest,
@@ -303,7 +315,7 @@ impl Stream {
         &self,
         broker: &Broker,
         log: &str,
-        producer: batch::Producer,
+        producer: kafka::Producer,
     ) -> Result<u64, Error> {
         if let Some((near, at)) = self.near.get()
             && at.elapsed() < SEQUENCE_CACHE_TIME
@@ -356,31 +368,6 @@ impl Stream {
     }
 }
 
-/// The offset of the batch's first record, or `None` if its appends are not known to be adjacent.
-/// Each append comes with the number of records before it.
-async fn first_offset(
-    appends: Vec<(PendingBatch, u64)>,
-    is_stamped: bool,
-) -> Result<Option<u64>, AppendError> {
-    let (mut starts, last) = (Vec::new(), appends.len() - 1);
-    for (at, (pending, before)) in appends.into_iter().enumerate() {
-        starts.push(match pending.await {
-            Ok(committed) => committed.offset.checked_sub(before),
-            // The retry of a committed batch, which has been stamped with a later time.
-            Err(AppendError::SequenceConflict) if is_stamped => None,
-            // It is stored if the next append is.
-            Err(AppendError::SequenceTooOld) if at < last => None,
-            Err(error) => return Err(error),
-        });
-    }
-    starts.dedup();
-    Ok(if let [offset] = starts[..] {
-        offset
-    } else {
-        None
-    })
-}
-
 impl InFlight {
     async fn finish(self, broker: &Broker) -> Result<PartitionProduceResponse, Error> {
         let result = match broker.unless_leaderless(&self.log, self.offset).await {
@@ -394,12 +381,8 @@ impl InFlight {
             Some((stream, sequence)) => stream.settle(*sequence, result)?,
             None => result?,
         };
-        let response = PartitionProduceResponse::default();
-        let Some(offset) = offset else {
-            return Ok(response.with_base_offset(-1));
-        };
         let start = broker.start_offset(&self.log, offset + self.count).await;
-        Ok(response
+        Ok(PartitionProduceResponse::default()
             .with_base_offset(offset.cast_signed())
             .with_log_append_time_ms(self.append_time.unwrap_or(-1))
             .with_log_start_offset(start.map_or(-1, u64::cast_signed)))
@@ -434,6 +417,11 @@ fn error_of(error: AppendError) -> Error {
         AppendError::SequenceGap { .. }
         | AppendError::SequenceConflict
         | AppendError::SequenceTooOld => Code::OutOfOrderSequenceNumber,
+        AppendError::BatchTooLarge => {
+            let cause =
+                "until `ringwood cluster upgrade`, a batch holds at most 1 MiB after decompression";
+            return Error::new(Code::MessageTooLarge, cause);
+        }
         AppendError::StaleEpoch { .. } => Code::InvalidProducerEpoch,
         AppendError::UnknownProducer => Code::UnknownProducerId,
         AppendError::StaleToken { .. } | AppendError::NotUpgraded => Code::PolicyViolation,

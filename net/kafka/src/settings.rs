@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ringwood_core::log::block::batch::Record;
 use ringwood_core::topology::Log;
-use ringwood_net::client::Message;
 use ringwood_net::client::admin::LogOptions;
 
 use self::Kind::{Boolean, Choice, Int, Long, Policy, Ratio, Replicas, Text};
@@ -49,7 +49,7 @@ pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
     ("compression.lz4.level", Some("9"), Int(1, 17)),
     (
         "compression.type",
-        Some("uncompressed"),
+        Some("producer"),
         Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
     ),
     ("compression.zstd.level", Some("3"), Int(-131_072, 22)),
@@ -279,6 +279,7 @@ pub(crate) fn is_retention(name: &str) -> bool {
 pub(crate) struct Rules {
     size_max: Option<u64>,
     pub(crate) has_append_times: bool,
+    pub(crate) is_uncompressed: bool,
     /// How far a timestamp may be before and after the present, in milliseconds.
     before_max: Option<u64>,
     after_max: Option<u64>,
@@ -292,6 +293,9 @@ impl Rules {
             has_append_times: settings
                 .get("message.timestamp.type")
                 .is_some_and(|it| it == "LogAppendTime"),
+            is_uncompressed: settings
+                .get("compression.type")
+                .is_some_and(|it| it == "uncompressed"),
             before_max: number(settings, "message.timestamp.before.max.ms").or(difference),
             after_max: number(settings, "message.timestamp.after.max.ms").or(difference),
         }
@@ -308,31 +312,23 @@ impl Rules {
         }
     }
 
-    /// Checks the producer's timestamps, or replaces them with `now` and returns it.
-    pub(crate) fn apply_times(
-        &self,
-        messages: &mut [Message],
-        now: i64,
-    ) -> Result<Option<i64>, Error> {
-        if self.has_append_times {
-            messages.iter_mut().for_each(|it| it.timestamp = Some(now));
-            return Ok(Some(now));
-        }
-        let limit = |time| {
-            if time < now {
-                self.before_max
-            } else {
-                self.after_max
-            }
+    /// Checks a record as its producer sent it.
+    #[inline]
+    pub(crate) fn check_record(&self, record: &Record<'_>, now: i64) -> Result<(), Error> {
+        let time = record.timestamp.filter(|_| !self.has_append_times);
+        let time = time.unwrap_or(now);
+        let limit = if time < now {
+            self.before_max
+        } else {
+            self.after_max
         };
-        let mut times = messages.iter().filter_map(|it| it.timestamp);
-        match times.find(|time| limit(*time).is_some_and(|limit| time.abs_diff(now) > limit)) {
-            Some(time) => Err(Error::new(
+        if limit.is_some_and(|limit| time.abs_diff(now) > limit) {
+            return Err(Error::new(
                 Code::InvalidTimestamp,
                 format!("the timestamp {time} is too far from the broker's time, {now}"),
-            )),
-            None => Ok(None),
+            ));
         }
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringwood_core::id::GroupId;
-use ringwood_net::client::{Client, Messages, ReadMode};
+use ringwood_net::client::{Client, Parts, ReadMode};
 use tokio::sync::mpsc::UnboundedSender;
 
 /// What a poll reads. A consumer reads any more itself.
@@ -16,7 +16,7 @@ const POLL_SIZE: u32 = 64 << 10;
 const POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A partition's position in its request, and the new records. `None` if the poll has failed.
-pub(crate) type Arrival = (usize, Option<Rc<Messages>>);
+pub(crate) type Arrival = (usize, Option<Rc<Parts>>);
 
 #[derive(Clone)]
 pub(crate) struct Tails {
@@ -83,7 +83,7 @@ impl Tails {
         loop {
             let poll =
                 self.client
-                    .fetch_messages(&log, end, POLL_SIZE, POLL_WAIT, ReadMode::Committed);
+                    .fetch_parts(&log, end, POLL_SIZE, POLL_WAIT, ReadMode::Committed);
             let read = poll
                 .await
                 .ok()
@@ -91,7 +91,7 @@ impl Tails {
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&group).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
-            let is_idle = read.as_ref().is_some_and(|it| it.messages.is_empty());
+            let is_idle = read.as_ref().is_some_and(|it| it.parts.is_empty());
             let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
             let read = read.map(Rc::new);
             if !is_idle {

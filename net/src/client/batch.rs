@@ -3,9 +3,11 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
 
+use super::queue::Content;
 use super::{AppendError, Client, Message, Outcome, Pending};
 
 /// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB.
@@ -13,6 +15,8 @@ use super::{AppendError, Client, Message, Outcome, Pending};
 #[must_use]
 pub struct Batch {
     messages: Vec<Message>,
+    /// In place of messages: the payload of a Kafka batch, and its number of records.
+    kafka: Option<(Bytes, u32)>,
     options: Options,
     starts_anywhere: bool,
 }
@@ -22,8 +26,18 @@ impl Batch {
     pub fn new(messages: impl IntoIterator<Item: Into<Message>>) -> Self {
         Self {
             messages: messages.into_iter().map(Into::into).collect(),
+            kafka: None,
             options: Options::default(),
             starts_anywhere: false,
+        }
+    }
+
+    /// A Kafka batch, from `log::block::batch::Batch::to_payload`. It needs feature level 2.
+    #[doc(hidden)]
+    pub fn encoded(payload: Bytes, record_count: u32) -> Self {
+        Self {
+            kafka: Some((payload, record_count)),
+            ..Self::new(Vec::<Message>::new())
         }
     }
 
@@ -139,6 +153,7 @@ impl Client {
     pub async fn enqueue_batch(&self, log: &str, batch: Batch) -> PendingBatch {
         let Batch {
             mut messages,
+            kafka,
             mut options,
             starts_anywhere,
         } = batch;
@@ -146,18 +161,16 @@ impl Client {
         if starts_anywhere && options.conditions.operation == Operation::Sequenced {
             options.conditions.operation = Operation::Resumed;
         }
-        let first = match messages.is_empty() {
-            true => Pending::refused(AppendError::EmptyBatch),
-            false => {
-                self.shared()
-                    .enqueue(self.shared().log(log), &mut messages, options)
-                    .await
-            }
+        let content = match kafka {
+            Some((payload, count)) => Content::Kafka(payload, count),
+            None => Content::Messages(&mut messages),
         };
-        PendingBatch {
-            first,
-            count: messages.len() as u64,
-        }
+        let (shared, count) = (self.shared(), content.count() as u64);
+        let first = match count {
+            0 => Pending::refused(AppendError::EmptyBatch),
+            _ => shared.submit(shared.log(log), content, options).await,
+        };
+        PendingBatch { first, count }
     }
 
     /// The sequence that the log's leader expects next from a producer in this epoch.

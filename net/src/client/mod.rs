@@ -66,6 +66,8 @@ pub use ringwood_core::client::{
 };
 pub use ringwood_core::frame::client::Status;
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
+#[doc(hidden)]
+pub use search::Parts;
 pub use search::{Messages, ResolveError};
 pub use tail::Tail;
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
+use bytes::Bytes;
 use ringwood_core::client::{
     AGE_SPREAD_MAX, Cluster, FetchRequest, Fetched, NodeReport, Outcome, Records, RecordsBuilder,
     SEALED_SIZE_SOFT_MAX, Wish,
@@ -30,6 +31,22 @@ use crate::threading::lock;
 
 /// Overhead charged per submission, so that empty records also count against the queue limit.
 const RECORD_COST: usize = 60;
+
+/// What is submitted for one append.
+pub(super) enum Content<'a> {
+    Messages(&'a mut [Message]),
+    /// The payload of a Kafka batch, and its number of records.
+    Kafka(Bytes, u32),
+}
+
+impl Content<'_> {
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Self::Messages(messages) => messages.len(),
+            Self::Kafka(_, count) => *count as usize,
+        }
+    }
+}
 
 /// A batch that still accepts records. They are sent together and share one outcome.
 #[derive(Debug)]
@@ -85,7 +102,7 @@ impl LogQueue {
     /// be notified.
     fn push(
         &self,
-        messages: &mut [Message],
+        content: Content<'_>,
         options: Options,
         size: usize,
         cost: usize,
@@ -96,16 +113,17 @@ impl LogQueue {
         if let Some(error) = batches.stopped_by.filter(|_| is_own) {
             return Err(error);
         }
+        let count = content.count();
         let fits = |last: &Filling| {
             is_own
-                && options.conditions.if_end.is_none()
+                && options.conditions.is_mergeable()
                 && last.options.conditions
                     == Conditions {
                         has_attributes: last.options.conditions.has_attributes,
                         ..options.conditions
                     }
                 && last.builder.size() + size <= SEALED_SIZE_SOFT_MAX
-                && last.count as usize + messages.len() <= APPEND_RECORD_COUNT_MAX
+                && last.count as usize + count <= APPEND_RECORD_COUNT_MAX
                 && now.since(last.since) <= AGE_SPREAD_MAX
         };
         if !batches.list.back().is_some_and(fits) {
@@ -119,11 +137,16 @@ impl LogQueue {
             });
         }
         let last = batches.list.back_mut().expect("one was just added");
-        for message in &mut *messages {
-            last.builder.push_message(std::mem::take(message));
+        match content {
+            Content::Messages(messages) => {
+                for message in messages {
+                    last.builder.push_message(std::mem::take(message));
+                }
+            }
+            Content::Kafka(payload, count) => last.builder.push_batch(payload, count),
         }
         let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
-        last.count += messages.len() as u64;
+        last.count += count as u64;
         last.cost += cost;
         last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
@@ -242,10 +265,34 @@ impl Shared {
         &self,
         queue: Option<Arc<LogQueue>>,
         messages: &mut [Message],
+        options: Options,
+    ) -> Pending {
+        self.submit(queue, Content::Messages(messages), options)
+            .await
+    }
+
+    /// Like [`enqueue`](Self::enqueue), for any content.
+    pub(super) async fn submit(
+        &self,
+        queue: Option<Arc<LogQueue>>,
+        content: Content<'_>,
         mut options: Options,
     ) -> Pending {
         let refused = |reason| Pending::refused(AppendError::NotCommitted(reason));
-        let size = match check_batch(messages) {
+        let checked = match &content {
+            Content::Messages(messages) => {
+                options.conditions.has_attributes = messages.iter().any(Message::has_attributes);
+                check_batch(messages)
+            }
+            Content::Kafka(_, count) if *count as usize > APPEND_RECORD_COUNT_MAX => {
+                Err(AppendError::BatchTooLarge)
+            }
+            Content::Kafka(payload, _) => {
+                options.conditions.is_batch = true;
+                Ok(payload.len())
+            }
+        };
+        let size = match checked {
             Ok(size) => size,
             Err(error) => {
                 if let Some(queue) = queue.filter(|_| self.stops_on_failure) {
@@ -257,7 +304,6 @@ impl Shared {
         let Some(queue) = queue else {
             return refused(NotCommittedReason::UnknownLog);
         };
-        options.conditions.has_attributes = messages.iter().any(Message::has_attributes);
         // A submission larger than the limit waits until the queue is empty.
         let cost = (size + RECORD_COST).min(self.queue_bytes);
         // Fits: a record is far below 4 GiB.
@@ -270,7 +316,7 @@ impl Shared {
                 Err(_) => return refused(NotCommittedReason::Stopping),
             },
         }
-        match queue.push(messages, options, size, cost) {
+        match queue.push(content, options, size, cost) {
             Ok((pending, must_notify)) => {
                 if must_notify {
                     self.must_notify(|inbox| inbox.queues.push(queue));

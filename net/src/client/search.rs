@@ -24,6 +24,15 @@ pub struct Messages {
     pub first_offset: u64,
 }
 
+/// Like [`Messages`], but Kafka batches stay as they are stored.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Parts {
+    pub parts: Vec<protocol::Part>,
+    pub end_offset: u64,
+    pub first_offset: u64,
+}
+
 /// Why an outcome is still unknown.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,6 +79,29 @@ impl Client {
             let mut asked = asked?;
             let blocks = asked.blocks().await?;
             asked.messages(&blocks)
+        }
+    }
+
+    /// Like [`fetch_messages`](Self::fetch_messages), without decoding Kafka batches.
+    #[doc(hidden)]
+    pub fn fetch_parts(
+        &self,
+        log: &str,
+        from: u64,
+        size_max: u32,
+        wait: Duration,
+        mode: ReadMode,
+    ) -> impl Future<Output = Result<Parts, FetchError>> + Send + use<> {
+        let asked = self.start_fetch(self.group(log), from, size_max, wait, mode);
+        async move {
+            let mut asked = asked?;
+            let blocks = asked.blocks().await?;
+            let parts = blocks.parts(asked.group, asked.from);
+            Ok(Parts {
+                parts: parts.map_err(FetchError::BadBlocks)?,
+                end_offset: blocks.end_offset.0,
+                first_offset: blocks.first_offset.0,
+            })
         }
     }
 

@@ -173,10 +173,13 @@ impl Tail {
         }
         let request = self.request.as_mut().expect("a request is outstanding");
         let answer = request.blocks().await.and_then(|blocks| {
+            let fetched = request.decode(&blocks)?;
+            // Compressed blocks may be decoded only in part.
+            let last = fetched.records.last().map(|it| Offset(it.offset));
             Ok(Batch {
-                fetched: request.decode(&blocks)?,
+                fetched,
                 first_block: blocks.marks(request.from).next(),
-                last_block: blocks.marks(request.from).last(),
+                last_block: last.and_then(|last| blocks.marks(last).next()),
                 blocks: blocks.clone(),
             })
         });

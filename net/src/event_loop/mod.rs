@@ -3,6 +3,7 @@
 
 mod control;
 mod effects;
+mod expansions;
 mod inbound;
 pub(super) mod mesh;
 mod reads;
@@ -155,6 +156,7 @@ pub(crate) struct EventLoop {
     /// In-flight segment writes, with their group and segment number.
     pub(crate) segment_writes: Vec<(SegmentWriteId, GroupId, u32)>,
     pub(crate) reads: Reads,
+    expander: Option<expansions::Expander>,
     listener: Option<Socket>,
     pub(crate) router: Router,
     pub(crate) mesh: Mesh,
@@ -198,6 +200,7 @@ impl EventLoop {
             writes_in_flight: 0,
             segment_writes: Vec::new(),
             reads: Reads::default(),
+            expander: None,
             listener: network.listener,
             router: network.router,
             mesh: network.mesh,
@@ -260,6 +263,7 @@ impl EventLoop {
             self.sweep(now);
             self.update_date(now);
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
+            self.expand();
             self.perform(now)?;
             self.send_events();
             let is_gone = self.shard.is_gone() && !self.connections.is_closing_any();

@@ -323,13 +323,18 @@ fn record_lines(at: u64, depth: usize, bytes: &[u8]) -> Vec<Line> {
     if block.header().kind != BlockKind::Records {
         return Vec::new();
     }
-    let line = |(offset, record): (ringwood_core::id::Offset, &[u8])| {
+    let line = |(offset, message): (u64, ringwood_core::client::Message)| {
+        let record = message.value.unwrap_or_default();
         let mut line = Line::new(at, "record")
-            .wide("offset", offset.0)
+            .wide("offset", offset)
             .with("size", record.len())
             .with("bytes", record.escape_ascii().to_string());
         line.depth = depth;
         line
     };
-    block.records().map(line).collect()
+    let messages = block.appends().flat_map(|append| append.to_messages());
+    (block.header().first_offset.0..)
+        .zip(messages)
+        .map(line)
+        .collect()
 }

@@ -1,5 +1,6 @@
 //! The Kafka listeners of real nodes.
 
+mod batches;
 mod clients;
 mod fetch;
 mod groups;

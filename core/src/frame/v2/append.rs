@@ -69,6 +69,8 @@ pub struct Conditions {
     pub operation: Operation,
     /// Records may have attributes.
     pub has_attributes: bool,
+    /// The payload is a Kafka batch. It needs feature level 2.
+    pub is_batch: bool,
 }
 
 impl Default for Conditions {
@@ -84,7 +86,19 @@ impl Conditions {
         if_end: None,
         operation: Operation::Append,
         has_attributes: false,
+        is_batch: false,
     };
+
+    /// Whether the records of several submissions with these conditions may share an append.
+    #[must_use]
+    pub fn is_mergeable(&self) -> bool {
+        self.if_end.is_none() && !self.is_batch
+    }
+
+    /// Whether only nodes may send it. A shard trusts their listeners to have checked a batch.
+    pub(crate) fn needs_node(&self) -> bool {
+        self.is_batch
+    }
 
     /// Turns the header and body of an `Append` frame into those of an extended one.
     pub fn extend(&self, head: &mut BytesMut) {
@@ -95,7 +109,8 @@ impl Conditions {
         head.put_u64_le(self.token);
         head.put_u64_le(self.if_end.unwrap_or(0));
         head.put_u8(self.operation.code());
-        head.put_u8(u8::from(self.if_end.is_some()) | u8::from(self.has_attributes) << 1);
+        let flags = [self.if_end.is_some(), self.has_attributes, self.is_batch].map(u8::from);
+        head.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
         head.put_bytes(0, 14);
         (header.body_size, header.body_sum) = (BODY_SIZE as u32, crc32c(&head[HEADER_SIZE..]));
         head[..HEADER_SIZE].copy_from_slice(&header.write_as(KIND));
@@ -114,8 +129,9 @@ impl Conditions {
             if_end: (flags & 1 != 0).then_some(end),
             operation,
             has_attributes: flags & 2 != 0,
+            is_batch: flags & 4 != 0,
         };
-        (flags < 4 && bytes == [0; 14]).then_some(conditions)
+        (flags < 8 && bytes == [0; 14]).then_some(conditions)
     }
 }
 
@@ -139,6 +155,7 @@ mod tests {
             if_end: Some(9),
             operation: Operation::Sequenced,
             has_attributes: true,
+            is_batch: false,
         };
         let mut bytes = BytesMut::new();
         FrameWriter::new(tag).write(

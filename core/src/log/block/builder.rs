@@ -12,7 +12,7 @@ use super::{
     APPEND_HEADER_SIZE, AppendHeader, BLOCK_ALIGN, BLOCK_HEADER_SIZE, BlockError, BlockHeader,
     BlockKind, append_size, block_sum,
 };
-use super::{TIME_AT, check_records};
+use super::{TIME_AT, check_payload};
 use crate::frame::sum::Sum;
 use crate::id::{GroupId, Index, Offset, Term};
 use crate::limits::{BLOCK_APPEND_COUNT_MAX, BLOCK_SIZE_MAX};
@@ -48,6 +48,8 @@ pub struct BlockBuilder {
     pub(crate) time_mark: u32,
     /// Whether the next append may have attributes.
     pub(crate) allows_attributes: bool,
+    /// Whether the next append may be a Kafka batch.
+    pub(crate) allows_batch: bool,
 }
 
 impl BlockBuilder {
@@ -76,6 +78,7 @@ impl BlockBuilder {
             append_count: 0,
             time_mark: 0,
             allows_attributes: false,
+            allows_batch: false,
         }
     }
 
@@ -123,7 +126,7 @@ impl BlockBuilder {
     ) -> Result<(), BlockError> {
         assert!(self.start.kind != BlockKind::NoOp, "a no-op has no appends");
         if self.start.kind == BlockKind::Records {
-            header.judge()?;
+            header.check_limits()?;
         }
         let size = header.payload_size as usize;
         assert!(self.fits(run.len(), size), "the append must fit");
@@ -165,7 +168,12 @@ impl BlockBuilder {
         }
         if self.start.kind == BlockKind::Records {
             // A matching checksum does not imply valid record framing.
-            let mark = check_records(&run[start..], header.record_count, self.allows_attributes)?;
+            let mark = check_payload(
+                header,
+                &run[start..],
+                self.allows_attributes,
+                self.allows_batch,
+            )?;
             self.time_mark = self.time_mark.max(mark);
         }
         pad(run, BLOCK_ALIGN);

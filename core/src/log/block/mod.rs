@@ -17,7 +17,12 @@
 //! Each append header stores the client's payload checksum, so building a block takes only one
 //! checksum pass over the payload.
 
+#[doc(hidden)]
+pub mod batch;
 pub mod builder;
+mod compression;
+#[doc(hidden)]
+pub mod expand;
 pub(super) mod fields;
 pub(super) mod item;
 pub(crate) mod message;
@@ -28,7 +33,7 @@ use std::fmt;
 
 use bytes::BytesMut;
 
-use payload::check_records;
+use payload::check_payload;
 pub use payload::{Records, records, write_record};
 
 use self::fields::{all_zero, put_u32, put_u64, round_up, u32_at, u64_at};
@@ -303,12 +308,19 @@ impl AppendHeader {
     /// # Errors
     /// [`BlockError::PayloadSize`] or [`BlockError::RecordCount`].
     pub fn judge(&self) -> Result<(), BlockError> {
-        let size = self.payload_size as usize;
-        let count = self.record_count as usize;
-        if size > APPEND_PAYLOAD_SIZE_MAX {
+        self.check_limits()?;
+        match self.record_count as usize * RECORD_PREFIX_SIZE <= self.payload_size as usize {
+            true => Ok(()),
+            false => Err(BlockError::RecordCount),
+        }
+    }
+
+    /// Like [`judge`](Self::judge), but the payload may be a compressed batch.
+    pub(crate) fn check_limits(&self) -> Result<(), BlockError> {
+        if self.payload_size as usize > APPEND_PAYLOAD_SIZE_MAX {
             return Err(BlockError::PayloadSize);
         }
-        if count == 0 || count > APPEND_RECORD_COUNT_MAX || count * RECORD_PREFIX_SIZE > size {
+        if !(1..=APPEND_RECORD_COUNT_MAX).contains(&(self.record_count as usize)) {
             return Err(BlockError::RecordCount);
         }
         Ok(())
@@ -410,11 +422,9 @@ impl<'a> Block<'a> {
                 return Err(BlockError::PayloadSum);
             }
             if header.kind == BlockKind::Records {
-                check_records(
-                    append.payload,
-                    append.header.record_count,
-                    block.time_mark() > 0,
-                )?;
+                // Both attributes and batches set the time mark.
+                let has_time = block.time_mark() > 0;
+                check_payload(&append.header, append.payload, has_time, has_time)?;
             }
         }
         // A trim cannot pass the end of the log.
@@ -544,13 +554,17 @@ impl<'a> Block<'a> {
         })
     }
 
-    /// The values of its records in order, each with its offset.
+    /// The values of its records in order, each with its offset. Those in a stored Kafka batch are left
+    /// out, because they may be compressed; [`Fetched::records`](crate::client::Fetched::records) has them.
     pub fn records(&self) -> impl Iterator<Item = (Offset, &'a [u8])> + use<'a> {
-        let first = self.header.first_offset.0;
-        self.appends()
-            .flat_map(Append::values)
-            .enumerate()
-            .map(move |(position, record)| (Offset(first + position as u64), record))
+        let records =
+            |append: Append<'a>| (append.first_offset.0..).map(Offset).zip(append.values());
+        self.appends().flat_map(records)
+    }
+
+    /// Whether clients before wire version 3 cannot read it.
+    pub(crate) fn needs_expansion(&self) -> bool {
+        self.time_mark() > 0 && self.appends().any(|append| append.batch().is_some())
     }
 }
 
@@ -579,7 +593,7 @@ fn check_framing(header: &BlockHeader, appends: &[u8]) -> Result<(), BlockError>
         }
         let append = AppendHeader::read(rest);
         match header.kind {
-            BlockKind::Records => append.judge()?,
+            BlockKind::Records => append.check_limits()?,
             BlockKind::NoOp => unreachable!("a no-op has no appends"),
             BlockKind::Configuration | BlockKind::Trim if append.record_count != 0 => {
                 return Err(BlockError::RecordCount);

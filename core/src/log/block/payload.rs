@@ -1,10 +1,11 @@
 //! The records in an append's payload.
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 
+use super::batch::Batch;
 use super::fields::u32_at;
-use super::message::{HAS_ATTRIBUTES, MessageRef, time_mark};
-use super::{Append, BlockError, RECORD_PREFIX_SIZE};
+use super::message::{HAS_ATTRIBUTES, Message, MessageRef, time_mark};
+use super::{Append, AppendHeader, BlockError, RECORD_PREFIX_SIZE};
 use crate::limits::RECORD_SIZE_MAX;
 
 /// Iterator over the records of a validated payload.
@@ -27,7 +28,20 @@ pub fn records(payload: &[u8], record_count: u32) -> Result<Records<'_>, BlockEr
 }
 
 /// Validates a payload. Returns its highest time mark, or 0 if no record has attributes.
-pub(super) fn check_records(
+pub(super) fn check_payload(
+    header: &AppendHeader,
+    payload: &[u8],
+    allows_attributes: bool,
+    allows_batch: bool,
+) -> Result<u32, BlockError> {
+    match Batch::of_payload(payload).filter(|_| allows_batch) {
+        Some(batch) if batch.count() == header.record_count => Ok(time_mark(batch.max_timestamp())),
+        Some(_) => Err(BlockError::RecordCount),
+        None => check_records(payload, header.record_count, allows_attributes),
+    }
+}
+
+fn check_records(
     payload: &[u8],
     record_count: u32,
     allows_attributes: bool,
@@ -101,15 +115,39 @@ impl<'a> Records<'a> {
 }
 
 impl<'a> Append<'a> {
+    /// The stored Kafka batch that is its payload, if any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn batch(self) -> Option<Batch<&'a [u8]>> {
+        Batch::of_payload(self.payload)
+    }
+
+    /// Its native records.
     pub(super) fn values(self) -> Records<'a> {
         Records {
             rest: self.payload,
-            left: self.header.record_count,
+            left: self.batch().map_or(self.header.record_count, |_| 0),
         }
     }
 
+    /// Its native records, with their attributes.
     pub(crate) fn messages(self) -> impl Iterator<Item = MessageRef<'a>> {
         let mut records = self.values();
         std::iter::from_fn(move || records.next_message())
+    }
+
+    /// A copy of its records, whether they are native or in a batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_messages(self) -> Vec<Message> {
+        let payload = Bytes::copy_from_slice(self.payload);
+        let copy = Append {
+            payload: &payload,
+            ..self
+        };
+        match copy.batch() {
+            Some(batch) => batch.share(&payload).messages(),
+            None => copy.messages().map(|it| it.share(&payload)).collect(),
+        }
     }
 }

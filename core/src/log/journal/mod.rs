@@ -319,7 +319,7 @@ impl Journal {
         header: &AppendHeader,
         payload: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), BlockError> {
-        header.judge()?;
+        header.check_limits()?;
         self.push_opaque(header, payload)
     }
 

@@ -179,6 +179,7 @@ impl Peers<'_> {
         if let Err((reason, detail)) = self.peers.handshake.admit_client(now, accepted) {
             return self.refuse(connection, reason, &detail);
         }
+        self.peers.metadata.versions.insert(connection, version);
         self.send_metadata(connection, version);
     }
 
@@ -211,7 +212,7 @@ impl Peers<'_> {
         self.peers.handshake.take_held(connection);
         self.peers.sessions.refuse(connection);
         self.peers.metadata.subscribers.remove(&connection);
-        self.peers.metadata.v2_proxies.remove(&connection);
+        self.peers.metadata.versions.remove(&connection);
         self.peers.events.push_back(PeerEvent::Closed(connection));
     }
 

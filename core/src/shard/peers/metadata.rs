@@ -1,6 +1,6 @@
 //! Tells clients the cluster's nodes and logs, and when those change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Peers;
 use crate::frame::greeting::{LogName, NodeAddress, Welcome};
@@ -15,8 +15,8 @@ pub(super) struct Metadata {
     current: Option<(v2::Message, Welcome)>,
     /// The clients that read wire version 2.
     pub(super) subscribers: BTreeSet<ConnectionId>,
-    /// Such clients of other shards, which send them the changes.
-    pub(super) v2_proxies: BTreeSet<ConnectionId>,
+    /// The wire version of each client, also of those whose requests other shards forward.
+    pub(super) versions: BTreeMap<ConnectionId, u8>,
 }
 
 fn user_logs(topology: &Topology) -> impl Iterator<Item = (GroupId, &Log)> {

@@ -21,6 +21,7 @@ use super::Effect;
 use super::common::Context;
 use super::replicas::{Replicas, ReplicasState};
 use crate::frame::Lane;
+use crate::frame::v2;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use crate::topology::Topology;
 use durability::DurabilityReports;
@@ -89,11 +90,9 @@ impl PeersState {
         self.sessions.party(connection)
     }
 
-    pub(super) fn open_proxy(&mut self, connection: ConnectionId, is_v2: bool) {
+    pub(super) fn open_proxy(&mut self, connection: ConnectionId, version: u8) {
         self.sessions.open_proxy(connection);
-        if is_v2 {
-            self.metadata.v2_proxies.insert(connection);
-        }
+        self.metadata.versions.insert(connection, version);
     }
 
     /// Whether this start is recorded on disk.
@@ -112,8 +111,12 @@ impl PeersState {
 
     /// Whether a client reads wire version 2.
     pub(super) fn is_v2_client(&self, connection: ConnectionId) -> bool {
-        self.metadata.subscribers.contains(&connection)
-            || self.metadata.v2_proxies.contains(&connection)
+        self.client_version(connection) >= v2::VERSION
+    }
+
+    /// A client's wire version; 0 for any other connection.
+    pub(super) fn client_version(&self, connection: ConnectionId) -> u8 {
+        *self.metadata.versions.get(&connection).unwrap_or(&0)
     }
 
     /// Whether a peer's identity is durable here.

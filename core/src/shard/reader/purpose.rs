@@ -37,6 +37,7 @@ pub(crate) struct FetchRequest {
     pub(crate) deadline: Nanos,
     pub(crate) mode: ReadMode,
     pub(crate) reads_attributes: bool,
+    pub(crate) reads_batches: bool,
 }
 
 /// A peer's checksum of a block, its query for ours, or both.

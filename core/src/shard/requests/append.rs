@@ -21,7 +21,7 @@ use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
 use crate::shard::common::Slot;
 use crate::shard::replicas::{Fullness, Group};
-use crate::topology::CATALOG;
+use crate::topology::{CATALOG, Level};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendRefusal {
@@ -120,7 +120,11 @@ impl Requests<'_> {
         let conditions =
             &Conditions::of(frame).ok_or(AppendRefusal::of(NotCommittedReason::Malformed))?;
         let is_control = matches!(conditions.operation, Operation::Fence | Operation::EndEpoch);
-        match header.judge() {
+        let checked = match conditions.is_batch {
+            true => header.check_limits(),
+            false => header.judge(),
+        };
+        match checked {
             Ok(()) if !is_control => {}
             _ if is_control && (header.payload_size, header.record_count) == (0, 0) => {}
             Err(BlockError::PayloadSize) => {
@@ -152,6 +156,10 @@ impl Requests<'_> {
         self.check_share(group)?;
         if is_control || conditions.token > 0 || conditions.has_attributes {
             self.check_upgraded()?;
+        }
+        // The listener sends batches only at level 2, so this shard is about to learn of it.
+        if conditions.is_batch && self.cx.topology.level < Level::V2 {
+            return Err(AppendRefusal::overloaded());
         }
         let ack = Ack {
             connection,
@@ -211,10 +219,12 @@ impl Requests<'_> {
         };
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
+        // A Kafka producer's retry may be compressed or stamped differently.
+        let differs = || {
+            !(conditions.is_batch && is_sequenced) && group.producers().has_other_payload(&header)
+        };
         match verdict {
-            Verdict::Duplicate { index, .. }
-                if is_sequenced && group.producers().has_other_payload(&header) =>
-            {
+            Verdict::Duplicate { index, .. } if is_sequenced && differs() => {
                 // The other append may yet be truncated, and callers rely on its being stored.
                 match index <= group.raft().commit() {
                     true => Err(conflict),
@@ -226,7 +236,7 @@ impl Requests<'_> {
                 Err(AppendRefusal::extended(Reason::UnknownProducer, 0))
             }
             // Not a retry: a second client uses the same producer id and epoch.
-            Verdict::Duplicate { .. } if group.producers().has_other_payload(&header) => {
+            Verdict::Duplicate { .. } if differs() => {
                 self.requests.logs[slot].retried.add_conflict(sender);
                 Err(fenced())
             }
@@ -344,6 +354,7 @@ impl Requests<'_> {
             .expect("opened just now");
         block.time_mark = self.replicas.groups[slot].producers().state().time;
         block.allows_attributes = conditions.has_attributes;
+        block.allows_batch = conditions.is_batch;
         let first_offset = block.next_offset();
         let chunks = frame.payload().chunks();
         if self.replicas.journal.push_append(header, chunks).is_err() {
@@ -354,7 +365,7 @@ impl Requests<'_> {
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index().next();
         group.on_append_proposed(index, header, first_offset);
-        if conditions.has_attributes
+        if (conditions.has_attributes || conditions.is_batch)
             && let Some(block) = self.replicas.journal.open_block()
         {
             group.on_state_changed(index, Change::Time(block.time_mark));

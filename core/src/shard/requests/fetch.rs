@@ -1,23 +1,56 @@
-//! Serves fetches. Blocks are returned unchanged.
+//! Serves fetches. Blocks are returned unchanged, unless the client is too old to read them.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
+use crate::frame::v2::{LEASE_READ_MODE, VERSION_3};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
+use crate::log::block::expand::Expansion;
 use crate::shard::Effect;
-use crate::shard::common::Slot;
 use crate::shard::common::valid_blocks;
+use crate::shard::common::{Encoder, Slot};
 use crate::shard::reader::{FetchRequest, Found, Job, Purpose, ReadResult, Want};
 
+/// A fetch reply that lacks only its blocks.
+#[derive(Debug)]
+pub struct DeferredReply {
+    connection: ConnectionId,
+    ok: FetchReply,
+    busy: FetchReply,
+}
+
+impl DeferredReply {
+    /// Without a payload, it tells the client to retry.
+    pub(crate) fn into_effect(
+        self,
+        payload: Option<InlineVec<Bytes>>,
+        encoder: &mut Encoder,
+    ) -> Effect {
+        Effect::Reply {
+            connection: self.connection,
+            frame: match payload {
+                Some(payload) => encoder.frame_with_blocks(&self.ok, payload),
+                None => encoder.frame(&self.busy),
+            },
+            or_busy: Some(self.busy),
+        }
+    }
+}
+
 impl Requests<'_> {
-    pub(crate) fn on_fetch(&mut self, slot: Slot, connection: ConnectionId, body: &ArchivedFetch) {
+    pub(crate) fn on_fetch(
+        &mut self,
+        slot: Slot,
+        connection: ConnectionId,
+        version: u8,
+        body: &ArchivedFetch,
+    ) {
         let now = self.cx.now;
         let wait = Nanos::from_micros(u64::from(body.wait_us.to_native()));
         let request = FetchRequest {
@@ -30,6 +63,7 @@ impl Requests<'_> {
             mode: ReadMode::from_code(body.mode & !MODE_ATTRIBUTES)
                 .unwrap_or(ReadMode::Linearizable),
             reads_attributes: body.mode & MODE_ATTRIBUTES != 0,
+            reads_batches: body.mode & MODE_ATTRIBUTES != 0 && version >= VERSION_3,
         };
 
         if request.mode != ReadMode::Linearizable || bugs::is_on(Bug::ReadWithoutQuorum) {
@@ -171,32 +205,42 @@ impl Requests<'_> {
     }
 
     fn reply_blocks(&mut self, slot: Slot, request: &FetchRequest, found: Found) {
-        let reply = self.fetch_reply(slot, request, FetchOutcome::Ok);
+        let reply = DeferredReply {
+            connection: request.connection,
+            ok: self.fetch_reply(slot, request, FetchOutcome::Ok),
+            busy: self.fetch_reply(slot, request, FetchOutcome::Busy),
+        };
         let size = found.size();
         self.requests.fetched_size += size;
         self.cx.counters.read_bytes += size as u64;
         // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
         // stalled readers could otherwise hold the memory that appends need.
-        let payload = if !request.reads_attributes
-            && self.replicas.groups[slot].producers().state().time > 0
-        {
-            let mut plain = BytesMut::with_capacity(size);
-            valid_blocks(&found.slices).for_each(|block| block.write_plain(&mut plain));
-            InlineVec::from_iter([plain.freeze()])
-        } else if found.memory_size <= size + size / 2 {
+        let mut payload = if found.memory_size <= size + size / 2 {
             found.slices
         } else {
             let mut copy = BytesMut::with_capacity(size);
             found.slices.iter().for_each(|slice| copy.put_slice(slice));
             InlineVec::from_iter([copy.freeze()])
         };
-        let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
-        let busy = self.fetch_reply(slot, request, FetchOutcome::Busy);
-        self.cx.effects.push(Effect::Reply {
-            connection: request.connection,
-            frame,
-            or_busy: Some(busy),
-        });
+        if self.replicas.groups[slot].producers().state().time > 0 {
+            if !request.reads_batches && valid_blocks(&payload).any(|block| block.needs_expansion())
+            {
+                let expansion = Expansion {
+                    blocks: payload.into_vec(),
+                    from: request.from,
+                    size_max: request.size_max as usize,
+                    reads_attributes: request.reads_attributes,
+                };
+                return self.requests.expansions.push_back((reply, expansion));
+            }
+            if !request.reads_attributes {
+                let mut plain = BytesMut::with_capacity(size);
+                valid_blocks(&payload).for_each(|block| block.write_plain(&mut plain));
+                payload = InlineVec::from_iter([plain.freeze()]);
+            }
+        }
+        let effect = reply.into_effect(Some(payload), &mut self.cx.encoder);
+        self.cx.effects.push(effect);
     }
 
     fn reply_fetch(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {

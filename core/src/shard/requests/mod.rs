@@ -23,7 +23,9 @@ use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
 use crate::id::Offset;
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Term};
+use crate::log::block::expand::Expansion;
 use expiry::Expiry;
+pub use fetch::DeferredReply;
 use readmission::Readmissions;
 use retries::{Ack, Retries};
 use trim::TrimWait;
@@ -56,6 +58,8 @@ pub(super) struct RequestsState {
     next_read: u64,
     /// Bytes returned to readers in this turn.
     fetched_size: usize,
+    /// Fetches of older clients that have found Kafka batches.
+    pub(super) expansions: VecDeque<(DeferredReply, Expansion)>,
     /// When retention is next checked.
     retention_at: Nanos,
     /// When idle producers are next evicted.

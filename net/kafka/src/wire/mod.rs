@@ -1,7 +1,6 @@
 //! Decodes what clients send. Every length and count is checked before memory is allocated for it.
 
 pub(crate) mod batch;
-mod compression;
 pub(crate) mod legacy;
 pub(crate) mod reader;
 pub(crate) mod request;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 pub(crate) use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Encodable, StrBytes};
+use ringwood_core::log::block::batch::Batch;
 
 /// The source of a setting that has its default value.
 pub(crate) const SOURCE_DEFAULT: i8 = 5;
@@ -98,13 +98,9 @@ pub fn decode_for_fuzzing(bytes: &[u8]) -> usize {
         request.is_ok_and(|(header, mut body)| {
             header.key == ApiKey::ApiVersions || request::decode(header.key, &mut body).is_some()
         }),
-        batch::check(bytes.clone())
-            .and_then(|it| it.messages())
-            .is_ok(),
+        batch::check(bytes.clone()).is_ok_and(|it| it.try_messages().is_ok()),
         // A fuzzer cannot guess a checksum.
-        batch::read_header(bytes)
-            .and_then(|it| it.messages())
-            .is_ok(),
+        Batch::parse(bytes).is_some_and(|it| it.try_messages().is_ok()),
     ]
     .into_iter()
     .filter(|it| *it)

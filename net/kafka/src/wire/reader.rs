@@ -73,11 +73,6 @@ impl Reader {
     }
 
     /// Zigzag encoded.
-    pub(crate) fn varint(&mut self) -> Option<i64> {
-        let value = self.unsigned_varint()?;
-        Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
-    }
-
     /// The next `size` bytes, or null for a size of -1.
     pub(crate) fn take(&mut self, size: i64) -> Option<Option<Bytes>> {
         if size == -1 {

@@ -165,6 +165,7 @@ pub(crate) struct Fetch {
     pub(crate) size_max: usize,
     pub(crate) is_committed_only: bool,
     pub(crate) session: i32,
+    pub(crate) reads_zstd: bool,
     /// The offset and the size limit.
     pub(crate) topics: ByPartition<(i64, usize), TopicRef>,
 }
@@ -347,6 +348,7 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
         size_max,
         is_committed_only,
         session,
+        reads_zstd: r.version >= 10,
         topics: by_topic(r, |r| topic(r, 13), position)?,
     })
 }

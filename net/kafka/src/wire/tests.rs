@@ -1,12 +1,13 @@
 use std::io::Write;
 
+use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, seal};
 use ringwood_net::client::Message;
 
-use super::batch::{self, CHECKSUM_END, HEADER_SIZE, Limit};
+use super::batch::{self, Limit};
 use super::*;
 
 fn decode(bytes: Bytes) -> Result<Vec<Message>, Error> {
-    batch::check(bytes)?.messages()
+    Ok(batch::check(bytes)?.try_messages()?)
 }
 
 /// Codec 5 stands for snappy with Java's framing.
@@ -50,8 +51,8 @@ fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
             }
         }
     }
-    out[CHECKSUM_END + 1] = if codec == 5 { 2 } else { codec };
-    batch::seal(0, &mut out);
+    out[ATTRIBUTES_AT + 1] = if codec == 5 { 2 } else { codec };
+    seal(0, &mut out);
     out
 }
 
@@ -86,14 +87,12 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
             "seed {seed}"
         );
         for _ in 0..20 {
-            let (mut damaged, at) = (bytes.clone(), random.usize(CHECKSUM_END..bytes.len()));
+            let (mut damaged, at) = (bytes.clone(), random.usize(ATTRIBUTES_AT..bytes.len()));
             assert!(decode(bytes[..at].to_vec().into()).is_err());
             damaged[at] ^= random.u8(1..);
-            assert_eq!(
-                decode(damaged.clone().into()).unwrap_err().0,
-                Code::CorruptMessage
-            );
-            batch::seal(0, &mut damaged);
+            let code = decode(damaged.clone().into()).unwrap_err().0;
+            assert!(code == Code::CorruptMessage || at < HEADER_SIZE);
+            seal(0, &mut damaged);
             assert!(
                 decode(damaged.into())
                     .ok()
@@ -105,19 +104,21 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
 
 #[test]
 fn sizes_are_limited_after_decompression() {
-    let messages = vec![Message::new(vec![0; 600_000]); 2];
+    let messages = vec![Message::new(vec![0; 1_000_000]); 9];
     for codec in 0..6 {
-        assert_eq!(
-            decode(packed(&messages, codec).into()).unwrap_err().0,
-            Code::MessageTooLarge
-        );
+        let code = |count| {
+            decode(packed(&messages[..count], codec).into())
+                .err()
+                .map(|it| it.0)
+        };
+        assert_eq!(code(9), Some(Code::MessageTooLarge));
+        assert_eq!(code(2), (codec == 0).then_some(Code::MessageTooLarge));
     }
-    assert_eq!(
-        compression::decompress(2, b"\xff\xff\xff\xff\x07"[..].into())
-            .unwrap_err()
-            .0,
-        Code::MessageTooLarge
-    );
+    // Snappy starts with its plain size.
+    let mut claim = packed(&[Message::new("some bytes")], 2);
+    claim[HEADER_SIZE..][..5].copy_from_slice(b"\xff\xff\xff\xff\x07");
+    seal(0, &mut claim);
+    assert_eq!(decode(claim.into()).unwrap_err().0, Code::MessageTooLarge);
     let mut out = Vec::new();
     assert_eq!(
         (

@@ -186,17 +186,22 @@ pub(crate) fn record(value: impl Into<Bytes>) -> Record {
     }
 }
 
-/// A request with a batch of one record.
-pub(crate) fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
+/// An uncompressed batch.
+pub(crate) fn encode(records: &[Record]) -> Bytes {
     let options = RecordEncodeOptions {
         version: 2,
         compression: Compression::None,
     };
     let mut batch = bytes::BytesMut::new();
-    RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
+    RecordBatchEncoder::encode(&mut batch, records, &options).unwrap();
+    batch.freeze()
+}
+
+/// A request with a batch of one record.
+pub(crate) fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
     let partition = PartitionProduceData::default()
         .with_index(partition)
-        .with_records(Some(batch.freeze()));
+        .with_records(Some(encode(&[record])));
     let topic = TopicProduceData::default()
         .with_name(text(topic))
         .with_partition_data(vec![partition]);

@@ -1,0 +1,69 @@
+//! Decompresses the records of a Kafka batch, up to a limit.
+
+use std::borrow::Cow;
+use std::io::Read;
+
+use super::batch::{BatchError, PLAIN_SIZE_MAX};
+
+/// Java's snappy framing: this magic, two version numbers, and blocks with a length each.
+const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const XERIAL_HEADER_SIZE: usize = 16;
+
+fn corrupt(error: impl ToString) -> BatchError {
+    BatchError::Compression(error.to_string())
+}
+
+pub(super) fn decompress(codec: u16, bytes: &[u8]) -> Result<Cow<'_, [u8]>, BatchError> {
+    let plain = match codec {
+        0 => return Ok(bytes.into()),
+        1 => read(flate2::bufread::MultiGzDecoder::new(bytes)),
+        2 => snappy(bytes),
+        3 => read(lz4_flex::frame::FrameDecoder::new(bytes)),
+        4 => {
+            zrip_decode::decompress_with_limit(bytes, PLAIN_SIZE_MAX).map_err(|error| match error {
+                zrip_core::error::DecompressError::OutputTooSmall => BatchError::TooLarge,
+                _ => corrupt(error),
+            })
+        }
+        _ => Err(BatchError::UnknownCodec),
+    };
+    plain.map(Cow::Owned)
+}
+
+fn read(decoder: impl Read) -> Result<Vec<u8>, BatchError> {
+    let mut plain = Vec::new();
+    let mut decoder = decoder.take(PLAIN_SIZE_MAX as u64 + 1);
+    match decoder.read_to_end(&mut plain).map_err(corrupt)? {
+        ..=PLAIN_SIZE_MAX => Ok(plain),
+        _ => Err(BatchError::TooLarge),
+    }
+}
+
+fn snappy(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
+    let mut plain = Vec::new();
+    let mut add = |block: &[u8]| {
+        let start = plain.len();
+        let end = start + snap::raw::decompress_len(block).map_err(corrupt)?;
+        if end > PLAIN_SIZE_MAX {
+            return Err(BatchError::TooLarge);
+        }
+        plain.resize(end, 0);
+        snap::raw::Decoder::new()
+            .decompress(block, &mut plain[start..])
+            .map_err(corrupt)
+    };
+    if bytes.starts_with(XERIAL_MAGIC) {
+        let mut rest = bytes.get(XERIAL_HEADER_SIZE..).unwrap_or_default();
+        while !rest.is_empty() {
+            let split = rest
+                .split_first_chunk()
+                .and_then(|(size, rest)| rest.split_at_checked(u32::from_be_bytes(*size) as usize));
+            let (block, after) = split.ok_or_else(|| corrupt("a block is cut short"))?;
+            add(block)?;
+            rest = after;
+        }
+    } else {
+        add(bytes)?;
+    }
+    Ok(plain)
+}
