@@ -161,12 +161,12 @@ pub const AHEAD_STREAM_COUNT_MAX: usize = 4;
 /// enough not to hold up the sender's other work.
 pub const CATCH_UP_SIZE: usize = 1 << 20;
 
-/// Catch-up bytes per second while the journal is being written: one chunk per 16 ms, or 1/16 of a 1 GiB/s
-/// disk. An idle shard is not throttled.
+/// The highest catch-up rate while the journal is being written, in bytes per second: one chunk per 16 ms,
+/// or 1/16 of a 1 GiB/s disk. An idle shard is not throttled.
 pub const CATCH_UP_RATE_MAX: u64 = 64 << 20;
 
-/// Extra catch-up bytes allowed per byte written to the journal. Two followers of one leader can then catch
-/// up however fast the log grows.
+/// Extra catch-up bytes allowed per byte appended to a log that is being copied. The copy then ends however
+/// fast the log grows.
 pub const CATCH_UP_APPEND_PART: u64 = 2;
 
 /// Catch-up bytes in flight to one peer, over all groups.

@@ -91,6 +91,9 @@ pub struct Topology {
     pub logs: BTreeMap<GroupId, Arc<Log>>,
     /// A missing group below this one was deleted. Groups are never reused.
     pub next_group: GroupId,
+    /// The bytes per second that a node may send to new replicas. It is stored from [`Level::V2`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub move_rate_limit: Option<u64>,
 }
 
 /// A node. One that lost its disk returns with a new id, so two may share a name or an address.
@@ -284,6 +287,7 @@ impl Topology {
                 .map(|it| (it.group, Arc::new(log(it))))
                 .collect(),
             next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
+            move_rate_limit: None,
         }
     }
 

@@ -50,6 +50,9 @@ pub enum Change {
     SetShards(u16),
     /// Rebuilds the replicas of a node that has been dead for this long; `None` turns that off.
     ReplaceDeadAfter(Option<Duration>),
+    /// Limits the bytes per second that each node copies to new replicas; `None` lifts the limit.
+    /// Running moves follow it. A growing log is copied faster, so that its move ends.
+    LimitMoveRate(Option<u64>),
     /// Stops a running operation. Logs that have moved stay where they are.
     Cancel(u64),
     /// Raises the cluster to this release's feature level, once every node runs it. Earlier releases

@@ -132,6 +132,10 @@ pub enum Edit {
         shard_count: u16,
         replace_dead_after_ms: Option<u64>,
     },
+    /// From level 2 on.
+    LimitMoveRate {
+        bytes_per_second: Option<u64>,
+    },
     Move(Moves),
     Cancel {
         operation: u64,

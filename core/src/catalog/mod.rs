@@ -448,6 +448,9 @@ impl Catalog {
                     None => users.remove(&name),
                 };
             }
+            Edit::LimitMoveRate { bytes_per_second } => {
+                self.topology.move_rate_limit = bytes_per_second
+            }
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.unregister(&nodes),
             Edit::SetAddress { node, address } => {

@@ -205,6 +205,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         Change::BalanceReplicas
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
+        | Change::LimitMoveRate(_)
         | Change::Cancel(_)
         | Change::Upgrade
         | Change::ReplaceDead(_) => Vec::new(),

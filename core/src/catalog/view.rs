@@ -29,6 +29,9 @@ pub struct Overview {
     pub shards: u16,
     /// See [`Change::ReplaceDeadAfter`](super::Change::ReplaceDeadAfter).
     pub replace_dead_after: Option<Duration>,
+    /// See [`Change::LimitMoveRate`](super::Change::LimitMoveRate).
+    #[serde(default)]
+    pub move_rate_limit: Option<u64>,
     /// By name.
     pub members: Vec<MemberView>,
     /// In order of creation.
@@ -235,6 +238,7 @@ impl Catalog {
             problem: None,
             shards: self.topology.shard_count,
             replace_dead_after: self.replace_dead_after_ms.map(Duration::from_millis),
+            move_rate_limit: self.topology.move_rate_limit,
             members,
             logs: logs.collect(),
             operations: self.history.iter().cloned().collect(),

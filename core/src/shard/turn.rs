@@ -15,7 +15,8 @@ impl Shard {
     pub(super) fn on_stored(&mut self, write: WriteId) {
         let now = self.cx.now;
         let late = self.cx.lateness();
-        self.replication.writes().stored(now, late, write);
+        let span = self.replication.writes().stored(now, late, write);
+        self.transfer.on_journal_write(now, span);
         let before = self.replicas.journal.durable();
         let durable = self.replicas.journal.stored(write);
         assert!(durable >= before, "the durable prefix never shrinks");
@@ -184,7 +185,7 @@ impl Shard {
         let others = earliest([
             self.reader().read_ahead_deadline(),
             self.storage.deadline(),
-            self.transfer.deadline(self.replicas.journal_idle_at()),
+            self.transfer.deadline(),
             self.repair.deadline(),
             self.replication.deadline(),
         ]);

@@ -1,7 +1,8 @@
 //! Measures log creation, member replacement, leases and elections on three real processes.
 //!
-//! `cargo bench --workspace --bench catalog [-- logs|replace|leases|handover]`. It uses ports from 17501
-//! on. The handover is compared with etcd if that is on the PATH.
+//! `cargo bench --workspace --bench catalog [-- logs|replace|leases|handover]`. The nodes use the
+//! four ports after `BENCH_PORT` (17500), and run `BENCH_BINARY` if that is set. The handover is compared
+//! with etcd if that is on the PATH.
 
 mod etcd;
 
@@ -30,11 +31,13 @@ impl Drop for Process {
 }
 
 fn address(number: usize) -> String {
-    format!("127.0.0.1:{}", 17_500 + number)
+    let base = std::env::var("BENCH_PORT").map_or(17_500, |it| it.parse().expect("a port"));
+    format!("127.0.0.1:{}", base + number)
 }
 
 fn ringwood(home: &Path, args: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringwood"));
+    let binary = std::env::var_os("BENCH_BINARY");
+    let mut command = Command::new(binary.unwrap_or(env!("CARGO_BIN_EXE_ringwood").into()));
     command
         .current_dir(home)
         .args(args.split(' '))
@@ -158,39 +161,32 @@ async fn append_p99(client: &Client, until: impl Future) -> Duration {
     percentile(&mut appends.join_all().await, 99)
 }
 
-async fn replace(client: &Client, home: &Path, mut nodes: Vec<Process>) {
+async fn replace(client: &Client, home: &Path) {
     for log in ["a", "b", "c", "d"] {
         run(home, &format!("append {log} --count 2048 --size 64KiB"));
     }
-    for (old, new) in (1..=3).zip(4..) {
-        nodes.push(start(
-            home,
-            new,
-            &format!("--address {} --join {}", address(new), address(old)),
-        ));
-        sleep(Duration::from_secs(2)).await;
-        let (rest, started) = (
-            append_p99(client, sleep(Duration::from_secs(8))).await,
-            Instant::now(),
-        );
-        let change = Change::ReplaceMember {
-            old: format!("n{old}"),
-            new: format!("n{new}"),
-        };
-        let operation = async {
-            client
-                .wait_for_operation(client.apply(&change).await.unwrap().operation.unwrap())
-                .await
-                .unwrap()
-        };
-        let during = append_p99(client, operation).await;
-        println!(
-            "replaced 512 MiB in {:.1?}: p99 {during:.2?}, at rest {rest:.2?}, ratio {:.2}",
-            started.elapsed(),
-            during.div_duration_f64(rest)
-        );
-        nodes.remove(0);
-    }
+    let _new = start(
+        home,
+        4,
+        &format!("--address {} --join {}", address(4), address(1)),
+    );
+    sleep(Duration::from_secs(2)).await;
+    let rest = append_p99(client, sleep(Duration::from_secs(8))).await;
+    let started = Instant::now();
+    let change = Change::ReplaceMember {
+        old: "n1".into(),
+        new: "n4".into(),
+    };
+    let operation = async {
+        let id = client.apply(&change).await.unwrap().operation.unwrap();
+        client.wait_for_operation(id).await.unwrap()
+    };
+    let during = append_p99(client, operation).await;
+    println!(
+        "replaced 512 MiB in {:.1?}: p99 {during:.2?}, at rest {rest:.2?}, ratio {:.2}",
+        started.elapsed(),
+        during.div_duration_f64(rest)
+    );
 }
 
 async fn leases(client: &Client, nodes: &[Process]) {
@@ -287,7 +283,7 @@ async fn main() {
         client.refresh().await.unwrap();
         match name {
             "logs" => logs(&client, &nodes).await,
-            "replace" => replace(&client, home.path(), nodes).await,
+            "replace" => replace(&client, home.path()).await,
             "leases" => leases(&client, &nodes).await,
             _ => handover(home.path()).await,
         }

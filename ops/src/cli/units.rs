@@ -60,6 +60,37 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     size.ok_or_else(|| "expected bytes, or a number and a unit: 256, 4KiB, 10GB".into())
 }
 
+/// Reads bytes per second: a size with an optional period, such as `50MB/s`, `50M` or `1TiB/h`, or bits
+/// such as `400Mbit/s` and `400Mbps`.
+pub(crate) fn parse_rate(text: &str) -> Result<u64, String> {
+    let text = text.trim().replace(" per ", "/");
+    let (amount, period) = text.split_once('/').unwrap_or((&text, "s"));
+    let amount = amount.trim_end();
+    if let Some(number) = amount
+        .strip_suffix('b')
+        .filter(|it| it.ends_with(['K', 'M', 'G', 'T']))
+    {
+        return Err(format!(
+            "'{amount}' is ambiguous: write {number}B for bytes or {number}bit for bits"
+        ));
+    }
+    let lower = amount.replace("Bps", "B").to_ascii_lowercase();
+    let bits = ["bits", "bit", "bps"]
+        .iter()
+        .find_map(|unit| lower.strip_suffix(unit));
+    let rate = || {
+        let size = match bits {
+            Some(bits) => parse_size(bits).ok()? / 8,
+            None => parse_size(&lower).ok()?,
+        };
+        let period = period.trim();
+        let period = parse_duration(period).or_else(|_| parse_duration(&format!("1{period}")));
+        let rate = (u128::from(size) * 1_000_000_000).checked_div(period.ok()?.as_nanos())?;
+        rate.try_into().ok()
+    };
+    rate().ok_or_else(|| "expected a rate: 50MB/s, 1.5GiB/min, 400Mbit/s".into())
+}
+
 /// Shows a duration with three significant digits or more: `41us`, `1.30ms`, `12.0s`.
 pub(crate) fn show_duration(duration: Duration) -> String {
     // Measured durations are short, so seconds are the largest unit.
@@ -223,6 +254,46 @@ mod tests {
             "99999999TiB",
         ] {
             assert!(parse_size(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn rates_are_read_as_bytes_or_bits() {
+        let same = "50MB/s,50mb/s,50M,50000000, 50 MB / sec ,50MBps,50 MB per second,3GB/min,0.5GB/10s,\
+                    400Mbit/s,400 Mbits/s,400mbit,400Mbps,0.4gbps";
+        for text in same.split(',') {
+            assert_eq!(parse_rate(text), Ok(50_000_000), "{text}");
+        }
+        assert_eq!(parse_rate("1.5MiB/s"), Ok(3 << 19));
+        assert!(
+            parse_rate("400Mb/s")
+                .expect_err("bits?")
+                .contains("400Mbit")
+        );
+        for text in [
+            "",
+            "/s",
+            "fast",
+            "-5MB/s",
+            "5MB/",
+            "5MB/0s",
+            "5MB/s/s",
+            "1,5MB/s",
+            "1000TB/ns",
+        ] {
+            assert!(parse_rate(text).is_err(), "{text:?} was accepted");
+        }
+        let mut random = fastrand::Rng::with_seed(1);
+        let pieces = [
+            "1", "25", " ", ".", "M", "b", "Bps", "bit", "ki", "µ", "/", "s",
+        ];
+        for _ in 0..10_000 {
+            let text: String = (0..random.usize(..6))
+                .filter_map(|_| random.choice(pieces))
+                .collect();
+            if let (Ok(rate), Ok(size)) = (parse_rate(&text), parse_size(&text)) {
+                assert_eq!(rate, size, "{text:?}");
+            }
         }
     }
 

@@ -16,6 +16,46 @@ fn setting(name: &str, default: usize) -> usize {
 }
 
 #[test]
+fn a_move_obeys_the_rate_limit_until_it_is_lifted() {
+    let mut fleet = Fleet::start(1, "--logs big");
+    // More than the leader keeps in memory.
+    fleet.run("append big --count 1024 --size 64KiB");
+    fleet.join("n2", "");
+    fleet.fails(2, "cluster set --move-rate-limit 8Mb/s", "8Mbit for bits");
+    fleet.fails(
+        5,
+        "cluster set --move-rate-limit 50",
+        "50B/s is below the minimum",
+    );
+    fleet.change("cluster set --move-rate-limit 64kib/s");
+    assert!(
+        fleet
+            .run("cluster show")
+            .contains("move-rate-limit: 64KiB/s")
+    );
+    fleet.kill("n1");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!(fleet.json("cluster show")["move_rate_limit"], "65536");
+    let plan = fleet.run("member replace n1 n2 --yes");
+    assert!(plan.contains("each node copies at most 64KiB/s"), "{plan}");
+    let operation = || {
+        fleet
+            .column("op list", "operations", "state")
+            .contains(&json!("running"))
+    };
+    std::thread::sleep(Duration::from_secs(4));
+    assert!(
+        operation() && !fleet.dir("n2").join("log-1").exists(),
+        "the copy is too fast"
+    );
+    fleet.change("cluster set --move-rate-limit off");
+    eventually("the move ends", || !operation());
+    assert_eq!(fleet.json("cluster show")["move_rate_limit"], Value::Null);
+    assert_eq!(fleet.members("name"), ["n2"]);
+}
+
+#[test]
 fn three_nodes_become_three_others_under_load() {
     let mut fleet = Fleet::start(3, "--logs a,b,big");
     fleet.run("append big --count 4000 --size 1000");

@@ -103,6 +103,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::Undrain(_)
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
+        | Change::LimitMoveRate(_)
         | Change::Cancel(_)
         | Change::Upgrade
         | Change::Register { .. }

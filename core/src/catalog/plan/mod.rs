@@ -19,6 +19,8 @@ use crate::topology::{CATALOG, Level};
 
 /// A plan lists the copies to each node, up to this many.
 const LISTED_NODE_COUNT_MAX: usize = 12;
+/// The lowest rate limit for moves, in bytes per second.
+const MOVE_RATE_MIN: u64 = 64 << 10;
 
 /// The journal that each shard creates.
 const JOURNAL_SIZE: u64 = JOURNAL_FILE_COUNT as u64 * JOURNAL_FILE_SIZE;
@@ -72,6 +74,7 @@ impl Catalog {
             Change::Undrain(name) => planner.drain(name, false),
             Change::SetShards(count) => planner.set_shards(*count),
             Change::ReplaceDeadAfter(delay) => planner.set_dead_delay(*delay),
+            Change::LimitMoveRate(limit) => planner.limit_move_rate(*limit),
             Change::Cancel(id) => planner.cancel(*id),
             Change::Grant { user, grants } => planner.grant(user, grants),
             Change::Revoke { user, grants } => planner.revoke(user, grants),
@@ -103,6 +106,17 @@ impl Catalog {
             version: self.version,
             ..Plan::default()
         }
+    }
+}
+
+/// A rate for messages.
+fn shown_rate(bytes_per_second: u64) -> String {
+    match bytes_per_second {
+        bytes @ ..10_240 => format!("{bytes}B/s"),
+        bytes if bytes < 10 << 20 && !bytes.is_multiple_of(1 << 20) => {
+            format!("{}KiB/s", (bytes + 512) >> 10)
+        }
+        bytes => format!("{}/s", shown(bytes)),
     }
 }
 
@@ -247,6 +261,16 @@ impl Planner<'_> {
                 ));
             }
         }
+        if let Some(limit) = catalog
+            .topology
+            .move_rate_limit
+            .filter(|_| !copies.is_empty())
+        {
+            self.plan.warnings.push(format!(
+                "each node copies at most {}; 'ringwood cluster set --move-rate-limit' changes that",
+                shown_rate(limit)
+            ));
+        }
         self.plan.logs_moved = moves.targets.len();
         if !moves.targets.is_empty() {
             self.plan.failures_tolerated = Tolerance {
@@ -377,6 +401,25 @@ impl Planner<'_> {
             shard_count: self.catalog.topology.shard_count,
             replace_dead_after_ms: millis,
         })
+    }
+
+    fn limit_move_rate(&mut self, bytes_per_second: Option<u64>) -> Result<Edit, Refusal> {
+        self.catalog.require_level_2("rate limits")?;
+        self.plan.summary = match bytes_per_second {
+            // A number without its unit is the likely cause.
+            Some(rate @ ..MOVE_RATE_MIN) => {
+                let (rate, least) = (shown_rate(rate), shown_rate(MOVE_RATE_MIN));
+                return Err(Refusal::new(
+                    Check::Invalid,
+                    format!("a limit of {rate} is below the minimum of {least}"),
+                    "give a rate such as 50MB/s, or 'off'",
+                ));
+            }
+            Some(rate) => format!("limit replica moves to {} per node", shown_rate(rate)),
+            None => "lift the rate limit of replica moves".into(),
+        };
+        self.step("store the setting in the catalog; running moves follow it");
+        Ok(Edit::LimitMoveRate { bytes_per_second })
     }
 
     fn cancel(&mut self, id: u64) -> Result<Edit, Refusal> {

@@ -264,6 +264,11 @@ impl Tail {
         end(through).saturating_sub(end(after))
     }
 
+    /// The bytes of all blocks so far, including those that have left the tail. Only differences matter.
+    pub(crate) fn total_size(&self) -> u64 {
+        self.size_through(self.entries.len())
+    }
+
     /// `size_through` of the last of the first `count` entries.
     fn size_through(&self, count: usize) -> u64 {
         assert!(count <= self.entries.len(), "no such entry");

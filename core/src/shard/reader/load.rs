@@ -6,6 +6,7 @@ use super::found::{Found, ReadBuffer};
 use super::locate::{Corruption, Job, Learned, ReadRequest, Step};
 use super::purpose::{Purpose, RawPurpose};
 use super::{ReadEvent, Reader};
+use crate::limits::SECTOR_SIZE;
 use crate::shard::common::Slot;
 use crate::shard::{Effect, LoadId, Source};
 
@@ -135,7 +136,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads what a job asks for. A client's read is kept small while the journal is busy.
+    /// Reads what a job asks for. A client's read is kept small while the journal is busy, and a
+    /// paced chunk reads no more than it may send.
     pub(super) fn load_for_job(
         &mut self,
         slot: Slot,
@@ -146,6 +148,11 @@ impl Reader<'_> {
         let mut size = wanted.size;
         if matches!(purpose, Purpose::Fetch(_)) && !self.replicas.is_journal_idle(self.cx.now) {
             size = size.min(self.cx.shape.piece_size().max(wanted.size_min));
+        }
+        let is_chunk = matches!(purpose, Purpose::Peer(_) | Purpose::Query(_));
+        if is_chunk && job.size_max < self.cx.shape.catch_up_size {
+            let chunk_size = job.size_max.next_multiple_of(SECTOR_SIZE) + SECTOR_SIZE;
+            size = size.min(chunk_size.max(wanted.size_min));
         }
         let pending = Pending::Job(purpose, job);
         self.push_load(slot, pending, wanted.source, wanted.position, size);

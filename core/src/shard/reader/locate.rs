@@ -99,7 +99,7 @@ pub(super) enum Learned {
 pub(crate) struct Job {
     want: Want,
     last_max: Index,
-    size_max: usize,
+    pub(super) size_max: usize,
     /// Bytes per segment read, unless a block is larger.
     read_size: usize,
     reading: Option<Reading>,

@@ -131,7 +131,8 @@ impl Replication<'_> {
     /// Requests the blocks after the last one known to match the leader.
     fn request_from_source(&mut self, mut pull: Pull) {
         let now = self.cx.now;
-        if !self.peers.liveness.is_heard(now, pull.source) {
+        let is_heard = self.peers.liveness.is_heard(now, pull.source);
+        if !is_heard || self.transfer().is_move_limited(pull.slot) {
             self.end_pull(pull);
             return;
         }

@@ -84,7 +84,7 @@ impl Replication<'_> {
         let progress = raft
             .progress(peer)
             .filter(|progress| progress.may_be_referred());
-        if progress.is_none() || !self.is_near(peer) {
+        if progress.is_none() || !self.is_near(peer) || self.transfer().is_move_limited(slot) {
             return false;
         }
         self.settle_referrals();

@@ -51,13 +51,14 @@ impl Writes {
         self.in_flight.push_back((write, now));
     }
 
-    /// The event loop's own lateness is not counted against the disk.
-    pub(crate) fn stored(&mut self, now: Nanos, late: Nanos, write: WriteId) {
+    /// Returns the write's duration. The event loop's own lateness is not counted against the disk.
+    pub(crate) fn stored(&mut self, now: Nanos, late: Nanos, write: WriteId) -> Nanos {
         let at = self.in_flight.iter().position(|(id, _)| *id == write);
         let at = at.expect("the write is in flight");
         let (_, submitted_at) = self.in_flight.remove(at).expect("checked above");
         let span = Nanos(now.since(submitted_at).0.saturating_sub(late.0));
         self.current = self.current.max(span);
+        span
     }
 
     fn rotate(&mut self, now: Nanos) {

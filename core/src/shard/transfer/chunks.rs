@@ -1,21 +1,19 @@
 //! Schedules reads of old blocks for peers: catch-up chunks and replies to block requests.
 //!
-//! One chunk is read at a time, so at most one is ahead of an append's write. While the journal is
-//! busy, the rate is limited to `CATCH_UP_RATE_MAX` plus twice the append rate. The second term
-//! lets a follower catch up with any log. An idle shard sends as fast as it reads.
+//! One chunk is read at a time, so at most one is ahead of an append's write. `pace` limits their rate.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::Transfer;
+use super::pace::Pace;
 use crate::bugs::{self, Bug};
 use crate::frame::Lane;
-use crate::id::{Index, Lsn, Nanos, NodeId};
-use crate::limits::{
-    ANSWER_COUNT_MAX, CATCH_UP_APPEND_PART, CATCH_UP_RATE_MAX, CATCH_UP_WINDOW_SIZE,
-};
+use crate::id::{Index, Nanos, NodeId};
+use crate::limits::{ANSWER_COUNT_MAX, CATCH_UP_WINDOW_SIZE};
 use crate::raft::BlockId;
 use crate::shard::common::Slot;
-use crate::shard::reader::{BlockQuery, Job, Purpose, ReadResult, Want};
+use crate::shard::reader::{BlockQuery, Job, Origin, Purpose, ReadResult, Want};
+use crate::shard::replicas::Group;
 
 /// How long a chunk yields to other reads.
 const YIELD_MAX: Nanos = Nanos::from_millis(20);
@@ -32,11 +30,35 @@ enum Chunk {
         slot: Slot,
         peer: NodeId,
         next: Index,
+        /// The peer is not a voter yet.
+        is_move: bool,
     },
     Query {
         slot: Slot,
         request: BlockQuery,
     },
+}
+
+impl Chunk {
+    fn slot(&self) -> Slot {
+        let (Self::Peer { slot, .. } | Self::Query { slot, .. }) = self;
+        *slot
+    }
+
+    /// `None` for a repair tool.
+    fn peer(&self) -> Option<NodeId> {
+        match self {
+            Self::Peer { peer, .. } => Some(*peer),
+            Self::Query { request, .. } => match request.from {
+                Origin::Peer(peer) => Some(peer),
+                Origin::Client(_) => None,
+            },
+        }
+    }
+
+    fn is_move(&self) -> bool {
+        matches!(self, Self::Peer { is_move: true, .. })
+    }
 }
 
 /// An unacknowledged catch-up chunk.
@@ -52,14 +74,15 @@ struct Sent {
 #[derive(Debug)]
 pub(super) struct Chunks {
     waiting: VecDeque<Chunk>,
-    is_reading: bool,
+    reading: Option<Chunk>,
     sent: Vec<Sent>,
     /// Peers whose report of partial blocks is awaited, with the deadline.
     reconnected: Vec<(NodeId, Nanos)>,
-    /// Bytes sent beyond the rate limit.
-    debt: u64,
-    /// The time and durable LSN at which `debt` was last updated.
-    counted: (Nanos, Lsn),
+    pub(super) pace: Pace,
+    /// For each copy, by log and peer: the size up to which the log's growth is credited.
+    credited: BTreeMap<(Slot, Option<NodeId>), u64>,
+    /// A chunk has been sent in the pace's current interval.
+    has_sent: bool,
     yields_since: Option<Nanos>,
 }
 
@@ -67,33 +90,28 @@ impl Chunks {
     pub(super) fn new(now: Nanos) -> Self {
         Self {
             waiting: VecDeque::new(),
-            is_reading: false,
+            reading: None,
             sent: Vec::new(),
             reconnected: Vec::new(),
-            debt: 0,
-            counted: (now, Lsn(0)),
+            pace: Pace::new(now),
+            credited: BTreeMap::new(),
+            has_sent: false,
             yields_since: None,
         }
     }
 
     pub(super) fn remove_group(&mut self, removed: Slot) {
-        self.waiting
-            .retain(|(Chunk::Peer { slot, .. } | Chunk::Query { slot, .. })| *slot != removed);
+        self.waiting.retain(|chunk| chunk.slot() != removed);
+        self.credited.retain(|(slot, _), _| *slot != removed);
         self.sent.retain(|sent| sent.slot != removed);
     }
 
-    /// Reduces the debt by the elapsed time and the appended bytes.
-    fn count(&mut self, now: Nanos, durable: Lsn, is_idle: bool) {
-        let (before, lsn) = self.counted;
-        self.counted = (now, durable);
-        if is_idle {
-            self.debt = 0;
-            return;
+    /// Credits what the log has grown since the last call for the same copy.
+    fn credit_growth(&mut self, chunk: &Chunk, group: &Group) {
+        let size = group.tail().total_size();
+        if let Some(before) = self.credited.insert((chunk.slot(), chunk.peer()), size) {
+            self.pace.earn(size.saturating_sub(before), chunk.is_move());
         }
-        let span = now.since(before).0.min(1_000_000_000);
-        let by_time = span * CATCH_UP_RATE_MAX / 1_000_000_000;
-        let by_appends = (durable.0 - lsn.0).saturating_mul(CATCH_UP_APPEND_PART);
-        self.debt = self.debt.saturating_sub(by_time.saturating_add(by_appends));
     }
 
     /// Waits for the peer's next heartbeat reply, so that a partial block is not sent again.
@@ -108,22 +126,20 @@ impl Chunks {
             .retain(|(reconnected, _)| *reconnected != peer);
     }
 
-    pub(super) fn deadline(&self, journal_idle_at: Nanos) -> Option<Nanos> {
-        if self.is_reading || self.waiting.is_empty() {
+    pub(super) fn deadline(&self) -> Option<Nanos> {
+        if self.reading.is_some() || self.waiting.is_empty() {
             return None;
         }
-        let span = self.debt.saturating_mul(1_000_000_000) / CATCH_UP_RATE_MAX;
-        // Rounded up, so that the wake-up is not early.
-        let paid = self.counted.0.after(Nanos(span + u64::from(span > 0)));
         let yielded = self.yields_since.map(|since| since.after(YIELD_MAX));
-        let due = paid.min(journal_idle_at).max(yielded.unwrap_or(Nanos(0)));
+        let due = self.pace.due().max(yielded.unwrap_or(Nanos(0)));
         if self.waiting.iter().any(|chunk| self.is_free(chunk)) {
             return Some(due);
         }
-        // All chunks wait for their peers, or for a timeout.
+        // All chunks wait for their peers, for a timeout, or for the operator's limit.
         let lost = self.sent.iter().map(|sent| sent.at.after(LOST_AFTER));
         let reconnected = self.reconnected.iter().map(|(_, until)| *until);
-        lost.chain(reconnected.filter(|until| self.counted.0 < *until))
+        lost.chain(reconnected.filter(|until| self.pace.now() < *until))
+            .chain(self.pace.moves_due())
             .min()
     }
 
@@ -134,12 +150,13 @@ impl Chunks {
 
     fn awaits_report(&self, peer: NodeId) -> bool {
         let mut reconnected = self.reconnected.iter();
-        reconnected.any(|(reconnected, until)| *reconnected == peer && self.counted.0 < *until)
+        reconnected.any(|(reconnected, until)| *reconnected == peer && self.pace.now() < *until)
     }
 
-    /// Whether the peer is ready for the chunk.
+    /// Whether the peer is ready for the chunk, and the operator's limit allows it.
     fn is_free(&self, chunk: &Chunk) -> bool {
         match chunk {
+            _ if chunk.is_move() && self.pace.moves_due().is_some() => false,
             Chunk::Peer { peer, .. } => {
                 self.sent_size(*peer) < CATCH_UP_WINDOW_SIZE && !self.awaits_report(*peer)
             }
@@ -166,10 +183,14 @@ impl Transfer<'_> {
             .chunks
             .sent
             .retain(|sent| !is_same((sent.slot, sent.peer)) || sent.last < next);
-        self.transfer
-            .chunks
-            .waiting
-            .push_back(Chunk::Peer { slot, peer, next });
+        let members = self.replicas.groups[slot].raft().configuration();
+        let is_move = !members.is_voter(peer);
+        self.transfer.chunks.waiting.push_back(Chunk::Peer {
+            slot,
+            peer,
+            next,
+            is_move,
+        });
     }
 
     /// Returns false if the queue is full.
@@ -186,12 +207,34 @@ impl Transfer<'_> {
 
     /// A chunk's read has ended, and `size` bytes are sent.
     pub(super) fn end_chunk(&mut self, size: usize) {
-        assert!(
-            self.transfer.chunks.is_reading,
-            "one chunk is read at a time"
-        );
-        self.transfer.chunks.is_reading = false;
-        self.transfer.chunks.debt += size as u64;
+        let chunks = &mut self.transfer.chunks;
+        let chunk = chunks.reading.take().expect("a chunk is being read");
+        chunks.credit_growth(&chunk, &self.replicas.groups[chunk.slot()]);
+        chunks.pace.spend(size, chunk.is_move());
+        chunks.has_sent = true;
+    }
+
+    fn advance_pace(&mut self) {
+        let (chunks, topology) = (&mut self.transfer.chunks, &self.cx.topology);
+        let share = |limit: u64| (limit / u64::from(topology.shard_count)).max(1);
+        let is_writing = self.replicas.journal.is_writing();
+        let move_rate = topology.move_rate_limit.map(share);
+        chunks.pace.advance(self.cx.now, is_writing, move_rate);
+        if !chunks.pace.is_interval_over() {
+            return;
+        }
+        let is_copying = std::mem::take(&mut chunks.has_sent)
+            || chunks.reading.is_some()
+            || !chunks.waiting.is_empty();
+        chunks.pace.end_interval(is_copying);
+        if !is_copying {
+            chunks.credited.clear();
+        }
+        // One large block can make a copy wait for many intervals.
+        for at in 0..chunks.waiting.len() {
+            let chunk = chunks.waiting[at];
+            chunks.credit_growth(&chunk, &self.replicas.groups[chunk.slot()]);
+        }
     }
 
     /// Starts the next chunk if the limits allow it, and returns whether it did.
@@ -203,17 +246,13 @@ impl Transfer<'_> {
             let is_open = progress.is_some_and(|progress| progress.matched() < sent.last);
             is_open && now < sent.at.after(LOST_AFTER)
         });
-        let (durable, is_idle) = (
-            self.replicas.journal.durable(),
-            self.replicas.is_journal_idle(now),
-        );
+        self.advance_pace();
         let chunks = &mut self.transfer.chunks;
-        chunks.count(now, durable, is_idle);
-        if chunks.is_reading || chunks.debt > 0 || chunks.waiting.is_empty() {
+        if chunks.reading.is_some() || chunks.waiting.is_empty() || now < chunks.pace.due() {
             return false;
         }
-        if self.reader.is_reading() && now < chunks.yields_since.get_or_insert(now).after(YIELD_MAX)
-        {
+        let yields = self.reader.is_reading() && !chunks.pace.is_behind();
+        if yields && now < chunks.yields_since.get_or_insert(now).after(YIELD_MAX) {
             return false;
         }
         let Some(chunk) = chunks.take() else {
@@ -225,9 +264,12 @@ impl Transfer<'_> {
     }
 
     fn read_chunk(&mut self, chunk: Chunk) {
-        let size_max = self.cx.shape.catch_up_size;
+        let pace = &self.transfer.chunks.pace;
+        let size_max = pace.chunk_size(chunk.is_move(), self.cx.shape.catch_up_size);
         let (slot, first, last, purpose) = match chunk {
-            Chunk::Peer { slot, peer, next } => {
+            Chunk::Peer {
+                slot, peer, next, ..
+            } => {
                 let raft = self.replicas.groups[slot].raft();
                 let is_wanted = raft
                     .progress(peer)
@@ -242,7 +284,7 @@ impl Transfer<'_> {
                 (slot, request.first, request.last, Purpose::Query(request))
             }
         };
-        self.transfer.chunks.is_reading = true;
+        self.transfer.chunks.reading = Some(chunk);
         let job = Job::new(&self.cx.shape, Want::Index(first), last, size_max);
         match (self.reader().read_blocks(slot, purpose, job), chunk) {
             (Some(result), Chunk::Peer { peer, .. }) => self.on_chunk_read(slot, peer, result),
@@ -298,50 +340,25 @@ mod tests {
             slot: Slot::at(0),
             peer,
             next: Index(1),
+            is_move: false,
         }
     }
 
-    /// A megabyte was sent at 1 ms, while the journal is busy.
-    fn with_debt() -> Chunks {
+    #[test]
+    fn the_limit_holds_back_moves_but_not_voters() {
         let mut chunks = Chunks::new(Nanos(0));
-        chunks.count(Nanos(MS), Lsn(4096), false);
-        chunks.debt += 1 << 20;
+        chunks.pace.advance(Nanos(0), false, Some(1_000));
+        chunks.pace.spend(500, true);
+        chunks.waiting.push_back(Chunk::Peer {
+            slot: Slot::at(0),
+            peer: NodeId(3),
+            next: Index(1),
+            is_move: true,
+        });
         chunks.waiting.push_back(wanted(PEER));
-        chunks
-    }
-
-    #[test]
-    fn the_rate_is_limited_during_appends() {
-        let mut chunks = with_debt();
-        let due = chunks.deadline(Nanos(11 * MS)).expect("a chunk is queued");
-        // The next chunk waits as long as a megabyte takes at 64 MiB/s.
-        assert_eq!(due, Nanos(MS + 1_000 * MS / 64 + 1).min(Nanos(11 * MS)));
-        for ms in 2..=16 {
-            chunks.count(Nanos(ms * MS), Lsn(4096), false);
-            assert!(chunks.debt > 0, "at {ms} ms");
-        }
-        chunks.count(Nanos(17 * MS), Lsn(4096), false);
-        assert_eq!(chunks.debt, 0);
-    }
-
-    #[test]
-    fn appended_bytes_count_twice() {
-        let mut chunks = with_debt();
-        chunks.count(Nanos(2 * MS), Lsn(4096 + (256 << 10)), false);
-        let by_time = CATCH_UP_RATE_MAX / 1_000;
-        assert_eq!(chunks.debt, (1 << 20) - (512 << 10) - by_time);
-        chunks.count(Nanos(2 * MS), Lsn(4096 + (512 << 10)), false);
-        assert_eq!(chunks.debt, 0);
-    }
-
-    #[test]
-    fn an_idle_shard_has_no_limit() {
-        let mut chunks = with_debt();
-        chunks.count(Nanos(10 * MS), Lsn(4096), false);
-        assert!(chunks.debt > 0);
-        assert_eq!(chunks.deadline(Nanos(11 * MS)), Some(Nanos(11 * MS)));
-        chunks.count(Nanos(11 * MS), Lsn(4096), true);
-        assert_eq!(chunks.debt, 0);
+        assert_eq!(chunks.take().and_then(|chunk| chunk.peer()), Some(PEER));
+        assert!(chunks.take().is_none());
+        assert_eq!(chunks.deadline(), Some(Nanos(500 * MS)));
     }
 
     #[test]
@@ -352,7 +369,7 @@ mod tests {
         chunks.on_connected(Nanos(0), PEER, round_trip);
         assert!(chunks.take().is_none());
         let until = REPORT_TIMEOUT.after(round_trip);
-        assert_eq!(chunks.deadline(Nanos(11 * MS)), Some(until));
+        assert_eq!(chunks.deadline(), Some(until));
         chunks.on_fragment_report(NodeId(3));
         assert!(chunks.take().is_none());
         chunks.on_fragment_report(PEER);
@@ -360,7 +377,7 @@ mod tests {
         // The wait times out.
         chunks.waiting.push_back(wanted(PEER));
         chunks.on_connected(Nanos(0), PEER, round_trip);
-        chunks.count(until, Lsn(0), false);
+        chunks.pace.advance(until, false, None);
         assert!(chunks.take().is_some());
     }
 
@@ -376,12 +393,9 @@ mod tests {
         });
         chunks.waiting.push_back(wanted(PEER));
         assert!(chunks.take().is_none());
-        assert_eq!(
-            chunks.deadline(Nanos(11 * MS)),
-            Some(Nanos(MS).after(LOST_AFTER))
-        );
+        assert_eq!(chunks.deadline(), Some(Nanos(MS).after(LOST_AFTER)));
         chunks.waiting.push_back(wanted(NodeId(3)));
-        assert_eq!(chunks.deadline(Nanos(11 * MS)), Some(Nanos(0)));
+        assert_eq!(chunks.deadline(), Some(Nanos(0)));
         let taken = chunks.take().expect("the other peer's chunk");
         assert!(matches!(taken, Chunk::Peer { peer, .. } if peer == NodeId(3)));
     }

@@ -5,6 +5,7 @@
 mod chunks;
 mod fetch;
 mod fragments;
+mod pace;
 mod serve;
 mod snapshot;
 mod timeout;
@@ -58,17 +59,19 @@ impl TransferState {
         self.chunks.on_connected(now, peer, round_trip);
     }
 
+    /// A journal write has completed after `span`.
+    pub(super) fn on_journal_write(&mut self, now: Nanos, span: Nanos) {
+        self.chunks.pace.on_journal_write(now, span);
+    }
+
     /// A peer has reported the partial blocks that it holds.
     pub(super) fn on_fragments(&mut self, from: NodeId, fragments: &[ArchivedFragment]) {
         self.fragments.on_report(from, fragments);
         self.chunks.on_fragment_report(from);
     }
 
-    pub(super) fn deadline(&self, journal_idle_at: Nanos) -> Option<Nanos> {
-        earliest([
-            self.fetches.deadline(),
-            self.chunks.deadline(journal_idle_at),
-        ])
+    pub(super) fn deadline(&self) -> Option<Nanos> {
+        earliest([self.fetches.deadline(), self.chunks.deadline()])
     }
 
     #[cfg(feature = "sim")]
@@ -93,6 +96,13 @@ pub(super) struct Transfer<'a> {
 
 impl Transfer<'_> {
     calls! { replicas: Replicas, reader: Reader, storage: Storage }
+
+    /// Whether the log is moving under the operator's rate limit. Only its leader may then send old
+    /// blocks: a pull would time out while it waits.
+    pub(super) fn is_move_limited(&self, slot: Slot) -> bool {
+        let log = self.replicas.groups[slot].log();
+        self.cx.topology.move_rate_limit.is_some() && log.epoch != log.settled.epoch
+    }
 
     pub(super) fn remove_group(&mut self, slot: Slot) {
         self.transfer.chunks.remove_group(slot);

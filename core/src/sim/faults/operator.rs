@@ -137,6 +137,10 @@ impl World<'_> {
             })
             .commit(first);
         (self.founder_count..self.nodes.len()).for_each(|node| self.register(node));
+        if self.swarm.seed % 11 < 3 {
+            let limit = Change::LimitMoveRate(Some(self.swarm.shape.ring.file_size));
+            assert!(self.try_change(&limit), "the limit is refused");
+        }
         // The uncommitted blocks of one more log must fit the journal.
         let (count, shape) = (self.groups.len() as u64, &mut self.burst_swarm.shape);
         let (size, run) = (

@@ -17,6 +17,7 @@ mod journal_sharing;
 mod loop_stall;
 mod lost_last_block;
 mod members;
+mod move_pace;
 mod overlap;
 mod producer_eviction;
 mod quiescence;

@@ -9,13 +9,14 @@ use serde_json::json;
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
+use crate::cli::output::Wide;
 use crate::cli::signals;
-use crate::cli::units::parse_duration;
+use crate::cli::units::{parse_duration, parse_rate, show_size};
 use crate::command::init::parse_shards;
 use crate::remote::connect;
 
 /// One value to clap, which gives nested options another meaning.
-type Delay = Option<Duration>;
+type OrOff<T> = Option<T>;
 
 /// Show or change cluster-wide settings, or finish an upgrade
 #[derive(Debug, clap::Args)]
@@ -37,7 +38,11 @@ enum Subcommand {
         /// Rebuild a dead node's replicas on other nodes after this time, or 'off'
         #[arg(long, group = "setting", value_name = "DURATION")]
         #[arg(value_parser = |text: &str| parse_optional(text, parse_duration))]
-        replace_dead_after: Option<Delay>,
+        replace_dead_after: Option<OrOff<Duration>>,
+        /// Limit how fast each node copies data to new replicas (50MB/s, 400Mbit/s), or 'off'
+        #[arg(long, group = "setting", value_name = "RATE")]
+        #[arg(value_parser = |text: &str| parse_optional(text, parse_rate))]
+        move_rate_limit: Option<OrOff<u64>>,
         #[command(flatten)]
         flags: Flags,
     },
@@ -54,6 +59,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let delay = it.replace_dead_after.map_or("off".into(), |it| {
                 humantime::format_duration(it).to_string()
             });
+            let limit = it
+                .move_rate_limit
+                .map_or("off".into(), |it| show_size(it) + "/s");
             // A node of release 0.1.1 does not report its level.
             let level = it.level.max(it.has_catalog.into());
             let upgrade = if level < Level::LATEST.0 {
@@ -61,13 +69,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             } else {
                 ""
             };
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "move_rate_limit": it.move_rate_limit.map(Wide) });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\n",
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nmove-rate-limit: {limit}\n",
                     it.shards
                 ),
             )
@@ -75,6 +83,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Set {
             shards,
             replace_dead_after,
+            move_rate_limit,
             flags,
         } => {
             if let Some(count) = shards {
@@ -100,19 +109,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     )
                     .await?;
             }
-            match replace_dead_after {
-                Some(delay) => {
-                    flags
-                        .run(
-                            &client,
-                            Change::ReplaceDeadAfter(delay),
-                            Ask::OnTerminal,
-                            global,
-                        )
-                        .await
-                }
-                None => Ok(Exit::Ok),
+            let changes = [
+                move_rate_limit.map(Change::LimitMoveRate),
+                replace_dead_after.map(Change::ReplaceDeadAfter),
+            ];
+            for change in changes.into_iter().flatten() {
+                flags.run(&client, change, Ask::OnTerminal, global).await?;
             }
+            Ok(Exit::Ok)
         }
         Subcommand::Upgrade(flags) => {
             flags

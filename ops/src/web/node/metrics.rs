@@ -233,6 +233,7 @@ mod tests {
                 revision: 1,
                 level: ringwood_core::topology::Level::LATEST,
                 shard_count: 16,
+                move_rate_limit: None,
                 nodes: (1..=1_000)
                     .map(|id| (NodeId(id), node(id).into()))
                     .collect(),
