@@ -133,6 +133,10 @@ impl fmt::Display for FloorReport {
         let name = "floor: 2 round trips + 1 concurrent write";
         let p99 = shown(self.floor_p99_us);
         writeln!(f, "{name:<44}{:>9.1}{p99:>9}", self.floor_us)?;
+        let name = "floor of one node: 1 round trip + 1 write";
+        let (trip, write) = (self.round_trip.p50_us, &self.one_writer);
+        let p99 = shown(write.p99_us.map(|us| trip + us));
+        writeln!(f, "{name:<44}{:>9.1}{p99:>9}", trip + write.p50_us)?;
         writeln!(f, "waiting: {}", self.waiting)?;
         writeln!(f, "{}", self.method)?;
         for caution in &self.cautions {
@@ -204,5 +208,6 @@ pub(crate) mod tests {
             "{text}"
         );
         assert!(has(&["write", "279.0", "n/a"]), "{text}");
+        assert!(has(&["1", "write", "182.5", "n/a"]), "{text}");
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 use ringwood_net::disk::{Access, Directory, SegmentWrite};
-use ringwood_net::ring::{AlignedBuffer, Ring, RingError, RingOptions};
+use ringwood_net::ring::{AlignedBuffer, IoBackend, Ring, RingError, RingOptions};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
@@ -20,6 +20,7 @@ use crate::skip::skip;
 /// System call numbers. Those of io_uring are the same on every architecture.
 const IO_URING_SETUP: i64 = 425;
 const IO_URING_ENTER: i64 = 426;
+const IO_URING_REGISTER: i64 = 427;
 const SYNCFS: i64 = if cfg!(target_arch = "x86_64") {
     306
 } else {
@@ -102,6 +103,11 @@ fn doctor_reports_denied_io_uring_with_a_fix() {
         "{text}"
     );
     assert!(!text.contains("disk BAD"), "{text}");
+    let polled = text.lines().find(|line| line.starts_with("polled"));
+    assert!(
+        polled.is_some_and(|line| line.contains("zero_copy: it needs io_uring")),
+        "{text}"
+    );
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
 }
 
@@ -120,6 +126,43 @@ fn a_filter_on_io_uring_enter_alone_is_found_at_setup() {
             "{error:?}"
         );
     });
+}
+
+#[test]
+fn polled_mode_leaves_out_each_registration_that_is_refused() {
+    let report = || {
+        let ring = Ring::polled(&RingOptions::default(), IoBackend::Auto, None).unwrap();
+        ring.poll_report().unwrap().clone()
+    };
+    let all = report();
+    if all.active.is_empty() {
+        return skip("needs io_uring");
+    }
+    for (part, opcode) in [
+        ("registered_files", 13),
+        ("registered_ring", 20),
+        ("napi", 27),
+    ] {
+        let mut refused = isolated(move || {
+            // The top bit selects the registered ring.
+            let is_opcode = SeccompCmpOp::MaskedEq(0xff);
+            let is_opcode = SeccompCondition::new(1, SeccompCmpArgLen::Dword, is_opcode, opcode);
+            let rule = SeccompRule::new(vec![is_opcode.unwrap()]).unwrap();
+            deny(IO_URING_REGISTER, vec![rule], EPERM);
+            report()
+        });
+        let why = refused.inactive.remove(part);
+        assert!(
+            why.is_some_and(|why| why.contains("not permitted")),
+            "{part}"
+        );
+        assert!(
+            refused
+                .inactive
+                .keys()
+                .all(|it| all.inactive.contains_key(it))
+        );
+    }
 }
 
 #[test]

@@ -73,7 +73,12 @@ impl EventLoop {
         result: Result<Outcome, IoError>,
     ) {
         match result {
-            Ok(Outcome::Received(lease)) => self.step_frames(now, id, Some(lease)),
+            Ok(Outcome::Received(lease)) => {
+                if self.connections.is_client(id) {
+                    self.ring.note_load();
+                }
+                self.step_frames(now, id, Some(lease));
+            }
             Err(IoError::NoBuffers | IoError::Cancelled) => {}
             Ok(_) | Err(_) => self.end_connection(now, id),
         }
@@ -93,6 +98,7 @@ impl EventLoop {
             self.keep_reading(id, false);
         }
         for envelope in (0..envelope_count).map_while(|_| self.mesh.next_envelope()) {
+            self.ring.note_load();
             self.router
                 .receive(now, envelope, &mut self.shard, &mut self.effects);
         }
@@ -190,6 +196,9 @@ impl EventLoop {
     pub(crate) fn sweep(&mut self, now: Nanos) {
         if now < self.sweep_at {
             return;
+        }
+        while let Some(notice) = self.ring.take_notice() {
+            self.notices.report(notice);
         }
         let late = now.since(self.sweep_at);
         self.sweep_at = now.after(SWEEP_INTERVAL);

@@ -67,6 +67,7 @@ pub struct NodeBuilder {
     locks_memory: bool,
     ring: RingOptions,
     io_backend: IoBackend,
+    is_polled: bool,
     shape: Shape,
     timing: timing::Timing,
     retention: BTreeMap<String, Retention>,
@@ -116,6 +117,7 @@ impl Node {
             locks_memory: false,
             ring: RingOptions::default(),
             io_backend: IoBackend::Auto,
+            is_polled: false,
             shape: Shape::STANDARD,
             timing: timing::Timing::DEFAULT,
             retention: BTreeMap::new(),
@@ -313,6 +315,16 @@ impl NodeBuilder {
         self
     }
 
+    /// Enables polled mode: a shard under steady load makes no system call, and occupies two cores,
+    /// one of them for a kernel thread. Parts that the kernel refuses are left out, with a notice.
+    ///
+    /// The shard sleeps 10 ms after its last load, unless [`RingOptions::spin`] is `Always`.
+    #[must_use]
+    pub fn poll(mut self, enabled: bool) -> Self {
+        self.is_polled = enabled;
+        self
+    }
+
     /// Allows only one journal write in flight. For benchmarks.
     #[must_use]
     pub fn one_write(mut self) -> Self {
@@ -337,6 +349,8 @@ impl NodeBuilder {
 
     /// Pins shard k to `cpus[k]`. An empty list disables pinning. By default, a node with several
     /// shards pins them to the first CPUs of its affinity mask, if it has enough.
+    ///
+    /// In [polled mode](Self::poll), shard k gets `cpus[2 * k]` and its kernel thread the next one.
     #[must_use]
     pub fn cpus(mut self, cpus: Vec<usize>) -> Self {
         self.cpus = Some(cpus);
@@ -424,7 +438,10 @@ impl NodeBuilder {
         self.check_tls(&identity.node_name)?;
         let read_key = |path| key::read(path).map_err(|why| ConfigError::unusable(path, why));
         let key = self.gossip_key_file.as_deref().map(read_key).transpose()?;
-        let cpus = self.cpus.unwrap_or_else(|| cores_for(0, 1, shard_count));
+        let cpus = self.cpus.unwrap_or_else(|| match shard_count {
+            1 => Vec::new(),
+            _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
+        });
         if let Some(expected) = self.expected_name
             && expected != identity.node_name
         {
@@ -503,6 +520,7 @@ impl NodeBuilder {
             calibration: calibration.clone(),
             ring: self.ring,
             io_backend: probe.backend(),
+            is_polled: self.is_polled,
             cpus,
             relayed,
             board: board.clone(),
@@ -595,6 +613,12 @@ impl NodeBuilder {
             .iter()
             .enumerate()
             .any(|(at, cpu)| cpus[..at].contains(cpu));
+        if self.is_polled && (has_duplicate || (1..2 * shard_count).contains(&cpus.len())) {
+            return Err(format!(
+                "polled mode needs {} different CPUs, two for each shard, and the CPUs are {cpus:?}",
+                2 * shard_count
+            ));
+        }
         if has_duplicate || (1..shard_count).contains(&cpus.len()) {
             return Err(format!(
                 "the node has {shard_count} shards, and the CPUs are {cpus:?}; give each shard its own CPU"

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::buffer::Pool;
 use super::op::Operation;
+use super::polled::KernelThread;
 use super::probe::{Probe, RingError, RingSetup};
 use super::{epoll, uring};
 
@@ -55,6 +56,8 @@ pub(super) struct RawCompletion {
     pub(super) result: i32,
     /// Further completions of the operation follow.
     pub(super) more: bool,
+    /// The kernel has released the buffers of a zero-copy send.
+    pub(super) is_notification: bool,
     /// The shared receive buffer that was filled.
     pub(super) buffer: Option<u16>,
 }
@@ -71,13 +74,14 @@ impl Engine {
     pub(super) unsafe fn new(
         backend: IoBackend,
         setup: &RingSetup,
+        sqpoll: Option<KernelThread>,
         pool: &Rc<Pool>,
     ) -> Result<Self, RingError> {
         let epoll = |cause| Ok(Self::Epoll(Box::new(epoll::Engine::new(pool, cause)?)));
         if backend == IoBackend::Epoll {
             return epoll(None);
         }
-        let uring = uring::Engine::new(setup).and_then(|engine| {
+        let uring = uring::Engine::new(setup, sqpoll).and_then(|engine| {
             // SAFETY: the caller's guarantee covers this call.
             unsafe { engine.register_pool(pool) }.map(|()| engine)
         });

@@ -36,6 +36,8 @@ pub(super) struct Flight {
     pub(super) operation: Operation,
     /// Cancellation was requested, so the operation must not be resubmitted.
     pub(super) cancelled: bool,
+    /// The caller has its last completion, but the kernel still owes a notification.
+    pub(super) is_delivered: bool,
 }
 
 struct Slot {
@@ -58,6 +60,7 @@ impl Flights {
             token,
             operation,
             cancelled: false,
+            is_delivered: false,
         });
         if let Some(slot) = self.free.pop() {
             let at = &mut self.slots[slot as usize];
@@ -97,8 +100,14 @@ impl Flights {
         let flight = slot.flight.take().expect("an operation ends once");
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(id.slot);
-        self.callers -= usize::from(flight.operation.is_callers());
+        self.callers -= usize::from(flight.operation.is_callers() && !flight.is_delivered);
         flight
+    }
+
+    /// Keeps a caller's operation after its last completion has been delivered.
+    pub(super) fn hide(&mut self, id: OperationId) {
+        self.find(id).expect("it is in flight").is_delivered = true;
+        self.callers -= 1;
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = (OperationId, &Flight)> {

@@ -7,8 +7,8 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use ringwood_core::log::segment::link::LinkMap;
@@ -30,6 +30,10 @@ struct SocketShared {
     fd: OwnedFd,
     /// Set by `Ring::close`, so that in-flight operations are not resubmitted.
     closing: AtomicBool,
+    /// The kernel has copied or refused a zero-copy send, so further ones would only add cost.
+    copies: AtomicBool,
+    /// Zero-copy sends whose buffers the kernel may still read.
+    zero_copy_count: AtomicU8,
 }
 
 /// `TCP_USER_TIMEOUT` of outgoing connections. It equals the longest election timeout, after which
@@ -168,6 +172,31 @@ impl Socket {
         let _ = rustix::net::shutdown(&self.shared.fd, Shutdown::Both);
     }
 
+    /// Counts a zero-copy send. Returns false if the socket copies, or has `count_max` already.
+    pub(super) fn begin_zero_copy(&self, count_max: u8) -> bool {
+        let count = &self.shared.zero_copy_count;
+        let may = !self.shared.copies.load(Ordering::Relaxed)
+            && count.load(Ordering::Relaxed) < count_max;
+        count.fetch_add(may.into(), Ordering::Relaxed);
+        may
+    }
+
+    pub(super) fn end_zero_copy(&self) {
+        self.shared.zero_copy_count.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn stop_zero_copy(&self) {
+        self.shared.copies.store(true, Ordering::Relaxed);
+    }
+
+    /// If zero-copy sends are pending, discards the send queue, which makes the kernel release them.
+    pub(super) fn reset_if_zero_copy(&self) {
+        if self.shared.zero_copy_count.load(Ordering::Relaxed) > 0 {
+            // After a failure, the buffers are released when TCP gives up.
+            let _ = rustix::net::connect_unspec(&self.shared.fd);
+        }
+    }
+
     pub(super) fn is_closing(&self) -> bool {
         self.shared.closing.load(Ordering::Relaxed)
     }
@@ -181,6 +210,8 @@ impl Socket {
             shared: Arc::new(SocketShared {
                 fd,
                 closing: AtomicBool::new(false),
+                copies: AtomicBool::new(false),
+                zero_copy_count: AtomicU8::new(0),
             }),
         }
     }
@@ -212,6 +243,20 @@ struct FileShared {
     fd: OwnedFd,
     direct: bool,
     link: Option<Link>,
+}
+
+/// Identifies a `File` without keeping it open.
+#[derive(Clone, Debug)]
+pub(super) struct WeakFile(Weak<FileShared>);
+
+impl WeakFile {
+    pub(super) fn is(&self, file: &File) -> bool {
+        self.0.as_ptr() == Arc::as_ptr(&file.shared)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.strong_count() == 0
+    }
 }
 
 /// The journal file that holds a linked segment's blocks.
@@ -246,6 +291,10 @@ impl File {
         let map = OnceLock::new();
         shared.link = Some(Link { file, map });
         self
+    }
+
+    pub(super) fn downgrade(&self) -> WeakFile {
+        WeakFile(Arc::downgrade(&self.shared))
     }
 
     pub(super) fn raw(&self) -> RawFd {

@@ -17,6 +17,7 @@
 #![allow(unsafe_code)] // Submissions hold raw pointers; `push` explains why they stay valid.
 
 mod backend;
+mod bell;
 mod buffer;
 mod epoll;
 
@@ -24,6 +25,7 @@ mod errno;
 mod flight;
 mod handle;
 mod op;
+mod polled;
 mod probe;
 mod regions;
 mod request;
@@ -43,12 +45,15 @@ use ringwood_core::id::Nanos;
 use crate::clock;
 
 pub use backend::IoBackend;
+pub(crate) use bell::Bell;
 pub use buffer::{AlignedBuffer, BUFFER_COUNT_MAX, Lease};
 pub use errno::{Family, IoError};
 pub use flight::OperationId;
 pub use handle::{File, Socket};
 pub(crate) use op::PIECE_SIZE;
 pub use op::{Outcome, WriteMode};
+#[doc(hidden)]
+pub use polled::PollReport;
 pub use probe::{Lever, Probe, RingError, RingSetup, Use};
 pub use request::READ_SIZE_MAX;
 pub use spin::{SPIN_LIMIT, Spin, SpinEnd, SpinMode};
@@ -59,6 +64,7 @@ use backend::{Engine, RawCompletion};
 use buffer::Pool;
 use flight::Flights;
 use op::{Operation, ReceiveMode, Step};
+use polled::{KernelThread, Polled};
 use regions::Regions;
 use vectored::Vectored;
 use waker::WakeState;
@@ -68,6 +74,9 @@ const SPARE_COUNT_MAX: usize = 64;
 
 /// How long `drop` waits for in-flight operations to end before it leaks their memory.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long `drop` lets peers acknowledge zero-copy sends before it resets their connections.
+const ZERO_COPY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Polls of the completion queue between two clock reads while spinning.
 const POLL_COUNT: u32 = 32;
@@ -152,6 +161,7 @@ pub struct Ring {
     spare: Vec<Box<Vectored>>,
     drained: Vec<RawCompletion>,
     regions: Regions,
+    polled: Polled,
     thread: PhantomData<*const ()>,
 }
 
@@ -169,10 +179,18 @@ impl Ring {
     /// # Errors
     /// `RingError`, whose message names a fix where one is known.
     pub fn with_backend(options: &RingOptions, backend: IoBackend) -> Result<Self, RingError> {
+        Self::open(options, backend, None)
+    }
+
+    fn open(
+        options: &RingOptions,
+        backend: IoBackend,
+        sqpoll: Option<KernelThread>,
+    ) -> Result<Self, RingError> {
         let pool = Pool::new(options.buffer_count, options.buffer_size);
         // SAFETY: `pool` and `engine` move into the ring, which drops the engine first. If
         // operations are still running then, `drop` leaks the pool.
-        let engine = unsafe { Engine::new(backend, &options.setup, &pool)? };
+        let engine = unsafe { Engine::new(backend, &options.setup, sqpoll, &pool)? };
         let spin = match (&engine, options.spin) {
             // Each poll would be a system call, and would take the core from the worker threads.
             (Engine::Epoll(_), mode) if mode != SpinMode::Always => SpinMode::Never,
@@ -192,6 +210,7 @@ impl Ring {
             spare: Vec::new(),
             drained: Vec::new(),
             regions: Regions::default(),
+            polled: Polled::default(),
             thread: PhantomData,
         };
         ring.expect_regions();
@@ -263,8 +282,12 @@ impl Ring {
 
     /// Submits, and returns once something can be collected or `timeout` is over.
     fn wait(&mut self, now: Nanos, timeout: Option<Duration>) -> Result<(), RingError> {
+        self.prepare_wait(now);
         if timeout == Some(Duration::ZERO) || self.has_events() {
             return self.submit();
+        }
+        if self.is_polling(now) {
+            return self.poll(now, timeout);
         }
         let mut timeout = timeout;
         let span_ns = self.spin.next_span(now);
@@ -356,8 +379,11 @@ impl Ring {
         self.drained = drained;
     }
 
-    fn on_completion(&mut self, raw: RawCompletion) -> Option<Completion> {
+    fn on_completion(&mut self, mut raw: RawCompletion) -> Option<Completion> {
         let id = OperationId::of(raw.user_data);
+        if self.on_zero_copy(id, &mut raw) {
+            return None;
+        }
         let flight = self
             .flights
             .find(id)
@@ -375,6 +401,11 @@ impl Ring {
         let step = match &mut flight.operation {
             Operation::Accept { .. } => op::step_multishot(raw.more, accepted(raw.result)),
             Operation::Receive { .. } => op::step_multishot(raw.more, received(raw.result, lease)),
+            Operation::FileUpdate(update) => {
+                let slot = update.slot;
+                self.on_slot_updated(slot, raw.result);
+                Step::Quiet
+            }
             operation => operation.step(raw.result, raw.more, flight.cancelled),
         };
         match step {
@@ -403,7 +434,11 @@ impl Ring {
         }
     }
 
+    /// Removes an operation, or hides it while the kernel still reads the buffers of its send.
     fn finish(&mut self, id: OperationId) {
+        if self.awaits_notification(id) {
+            return self.flights.hide(id);
+        }
         let flight = self.flights.remove(id);
         if let Some(mut data) = flight.operation.into_spare() {
             data.clear();
@@ -438,7 +473,11 @@ impl Ring {
         let started = clock::now();
         let mut ended = Vec::new();
         while self.flights.count() > 0 {
-            let left = DRAIN_TIMEOUT.saturating_sub(span(started, clock::now()));
+            let spent = span(started, clock::now());
+            if spent >= ZERO_COPY_TIMEOUT {
+                self.abandon_zero_copy();
+            }
+            let left = DRAIN_TIMEOUT.saturating_sub(spent).min(ZERO_COPY_TIMEOUT);
             if left.is_zero() || self.engine.submit_and_wait(1, Some(left)).is_err() {
                 return false;
             }

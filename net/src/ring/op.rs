@@ -12,9 +12,11 @@ use io_uring::{opcode, squeue};
 use ringwood_core::limits::SECTOR_SIZE;
 use socket2::SockAddr;
 
+use super::bell::Bell;
 use super::buffer::{AlignedBuffer, Lease, Pool};
 use super::errno::{Family, IoError};
 use super::handle::{File, Socket};
+use super::polled::{FileUpdate, ZeroCopy};
 use super::uring::BUFFER_GROUP;
 use super::vectored::Vectored;
 use super::waker::WakeState;
@@ -114,6 +116,7 @@ pub(super) enum Operation {
     Send {
         socket: Socket,
         data: Box<Vectored>,
+        zero_copy: Option<ZeroCopy>,
     },
     Write(Write),
     Sync {
@@ -126,6 +129,11 @@ pub(super) enum Operation {
     WakeState {
         wake_state: Arc<WakeState>,
     },
+    /// Wakes a worker thread.
+    Wake {
+        bell: Arc<Bell>,
+    },
+    FileUpdate(FileUpdate),
 }
 
 /// Where received bytes go.
@@ -140,6 +148,8 @@ pub(super) enum ReceiveMode {
 
 pub(super) struct Write {
     pub(super) file: File,
+    /// Index of `file` among the registered files, if it is there.
+    pub(super) slot: Option<u16>,
     pub(super) position: u64,
     pub(super) mode: WriteMode,
     pub(super) data: Box<Vectored>,
@@ -196,9 +206,17 @@ impl Operation {
                     }
                 }
             }
-            Self::Send { socket, data } => send_entry(Fd(socket.raw()), data),
+            Self::Send {
+                socket,
+                data,
+                zero_copy,
+            } => {
+                let fd = Fd(socket.raw());
+                let entry = zero_copy.as_ref().and_then(|state| state.entry(fd, data));
+                entry.unwrap_or_else(|| send_entry(fd, data))
+            }
             Self::Write(write) => write.entry(),
-            Self::Sync { file } => sync_entry(file),
+            Self::Sync { file } => sync_entry(Fd(file.raw())),
             Self::Read(read) => read.entry(),
             Self::Cancel { what } => opcode::AsyncCancel2::new(what.builder()).build(),
             Self::WakeState { wake_state } => {
@@ -207,6 +225,8 @@ impl Operation {
                     .multi(true)
                     .build()
             }
+            Self::Wake { bell } => bell.entry(),
+            Self::FileUpdate(update) => update.entry(),
         }
     }
 
@@ -214,8 +234,14 @@ impl Operation {
     pub(super) fn step(&mut self, result: i32, more: bool, cancelled: bool) -> Step {
         let cancelled = cancelled || self.socket().is_some_and(Socket::is_closing);
         match self {
-            Self::Accept { .. } | Self::Receive { .. } => {
-                unreachable!("the ring itself handles accepted sockets and received buffers")
+            Self::Accept { .. } | Self::Receive { .. } | Self::FileUpdate(_) => {
+                unreachable!("the ring itself handles new sockets, buffers and registered files")
+            }
+            Self::Wake { bell } => {
+                if result < 0 {
+                    bell.ring_now();
+                }
+                Step::Quiet
             }
             Self::Cancel { .. } => Step::Quiet,
             Self::WakeState { .. } if more => Step::Wait,
@@ -250,7 +276,10 @@ impl Operation {
 
     /// Whether a caller started this operation, as opposed to the ring itself.
     pub(super) fn is_callers(&self) -> bool {
-        !matches!(self, Self::Cancel { .. } | Self::WakeState { .. })
+        !matches!(
+            self,
+            Self::Cancel { .. } | Self::WakeState { .. } | Self::Wake { .. } | Self::FileUpdate(_)
+        )
     }
 
     /// Takes the buffer list of a finished send or write, for reuse.
@@ -302,26 +331,25 @@ fn advance(family: Family, data: &mut Vectored, result: i32, cancelled: bool) ->
     }
 }
 
+/// With `MSG_WAITALL`, the kernel itself retries short sends until all is sent or an error occurs.
+pub(super) const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+
 fn send_entry(fd: Fd, data: &mut Vectored) -> Entry {
-    // With MSG_WAITALL, the kernel itself retries short sends until all is sent or an error occurs.
-    let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
     match data.fill_window(usize::MAX) {
         [only] => {
             let size = u32::try_from(only.iov_len).expect("bounded by VECTORED_SIZE_MAX");
             opcode::Send::new(fd, only.iov_base.cast_const().cast(), size)
-                .flags(flags)
+                .flags(SEND_FLAGS)
                 .build()
         }
         _ => opcode::SendMsg::new(fd, data.header())
-            .flags(flags.unsigned_abs())
+            .flags(SEND_FLAGS.unsigned_abs())
             .build(),
     }
 }
 
-fn sync_entry(file: &File) -> Entry {
-    opcode::Fsync::new(Fd(file.raw()))
-        .flags(FsyncFlags::DATASYNC)
-        .build()
+fn sync_entry(fd: Fd) -> Entry {
+    opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build()
 }
 
 impl Write {
@@ -330,10 +358,18 @@ impl Write {
     }
 
     fn entry(&mut self) -> Entry {
-        if self.syncing {
-            return sync_entry(&self.file);
+        match self.slot {
+            Some(slot) => self
+                .entry_for(Fd(slot.into()))
+                .flags(squeue::Flags::FIXED_FILE),
+            None => self.entry_for(Fd(self.file.raw())),
         }
-        let fd = Fd(self.file.raw());
+    }
+
+    fn entry_for(&mut self, fd: Fd) -> Entry {
+        if self.syncing {
+            return sync_entry(fd);
+        }
         let (flags, position) = (self.mode.flags(), self.next_position());
         match (self.data.fill_window(self.mode.size_max()), self.region) {
             ([only], region) => {

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use io_uring::{IoUring, opcode};
 
 use super::IoBackend;
+use super::polled::KernelThread;
 
 /// An optional io_uring optimisation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -267,7 +268,10 @@ pub struct RingSetup {
 
 /// Creates an io_uring with every setup flag that the kernel accepts, and checks for required
 /// features.
-pub(super) fn create(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
+pub(super) fn create(
+    setup: &RingSetup,
+    sqpoll: Option<KernelThread>,
+) -> Result<(IoUring, Probe), RingError> {
     assert!(setup.submission_count.is_power_of_two() && setup.completion_count.is_power_of_two());
     assert!(setup.completion_count >= setup.submission_count);
     let mut probe = Probe {
@@ -279,11 +283,16 @@ pub(super) fn create(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     };
     let mut flags = Lever::ALL[..Lever::SETUP_COUNT].to_vec();
     flags.retain(|lever| {
-        let keep = !setup.without.contains(lever);
-        if !keep {
-            probe.note(*lever, Use::Unused("switched off".into()));
-        }
-        keep
+        let why = if setup.without.contains(lever) {
+            "switched off"
+        } else if sqpoll.is_some() && *lever != Lever::SingleIssuer {
+            // The kernel thread runs the task work, and these flags are refused.
+            "superseded by SQPOLL"
+        } else {
+            return true;
+        };
+        probe.note(*lever, Use::Unused(why.into()));
+        false
     });
     let uring = loop {
         if !flags.contains(&Lever::SingleIssuer) && flags.contains(&Lever::DeferTaskrun) {
@@ -293,7 +302,7 @@ pub(super) fn create(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
                 Use::Unused("it needs SingleIssuer".into()),
             );
         }
-        match build(setup, &flags) {
+        match build(setup, &flags, sqpoll) {
             Ok(uring) => break uring,
             // Retry without the newest flag, which is the most likely to be unsupported.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) && !flags.is_empty() => {
@@ -319,7 +328,7 @@ pub(super) fn create(setup: &RingSetup) -> Result<(IoUring, Probe), RingError> {
     Ok((uring, probe))
 }
 
-fn build(setup: &RingSetup, flags: &[Lever]) -> io::Result<IoUring> {
+fn build(setup: &RingSetup, flags: &[Lever], sqpoll: Option<KernelThread>) -> io::Result<IoUring> {
     let has = |lever| flags.contains(&lever);
     let mut builder = IoUring::builder();
     builder.dontfork().setup_cqsize(setup.completion_count);
@@ -337,6 +346,12 @@ fn build(setup: &RingSetup, flags: &[Lever]) -> io::Result<IoUring> {
         // Pending task work sets a flag in shared memory, so that spinning can see it without a
         // system call.
         builder.setup_taskrun_flag();
+    }
+    if let Some(thread) = sqpoll {
+        builder.setup_sqpoll(thread.linger_ms);
+        if let Some(cpu) = thread.cpu {
+            builder.setup_sqpoll_cpu(cpu);
+        }
     }
     builder.build(setup.submission_count)
 }

@@ -94,6 +94,7 @@ impl Ring {
             token,
             Operation::Send {
                 socket: socket.clone(),
+                zero_copy: self.zero_copy(socket, data.size()),
                 data,
             },
         )
@@ -118,9 +119,12 @@ impl Ring {
             !file.is_direct() || data.is_aligned(position),
             "a direct write is aligned"
         );
-        let file = file.clone();
+        self.note_load();
+        // Background writes go to many files, and few to each.
+        let is_hot = mode != WriteMode::DurableInPieces;
         let write = Write {
-            file,
+            slot: is_hot.then(|| self.slot_of(file)).flatten(),
+            file: file.clone(),
             position,
             mode,
             region: self.regions.find(&data),
@@ -165,7 +169,7 @@ impl Ring {
     /// or with its result if it finished first. Returns false if that completion was already
     /// delivered.
     pub fn cancel(&mut self, id: OperationId) -> bool {
-        let Some(flight) = self.flights.find(id) else {
+        let Some(flight) = self.flights.find(id).filter(|flight| !flight.is_delivered) else {
             return false;
         };
         if !flight.cancelled {

@@ -13,14 +13,18 @@ use super::*;
 
 mod churn;
 mod files;
+mod polled;
 mod sockets;
 
 const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const SOON: Option<Duration> = Some(Duration::from_secs(10));
 
-/// CI runs these tests a second time with io_uring denied.
+/// CI runs these tests a second time with io_uring denied, and a third time in polled mode.
 fn open(options: &RingOptions) -> Result<Ring, RingError> {
-    Ring::with_backend(options, IoBackend::Auto)
+    match std::env::var_os("RINGWOOD_TEST_POLL") {
+        Some(_) => Ring::polled(options, IoBackend::Auto, None),
+        None => Ring::with_backend(options, IoBackend::Auto),
+    }
 }
 
 fn ring() -> Ring {
@@ -59,6 +63,22 @@ fn all(ring: &mut Ring) -> Vec<Completion> {
     let count = ring.submit_and_wait(SOON, &mut completions).unwrap();
     assert!(count > 0, "nothing completes");
     completions
+}
+
+/// Turns the ring until `is_done`. No completion may arrive.
+fn turn_until(ring: &mut Ring, mut is_done: impl FnMut(&mut Ring) -> bool) {
+    let started = clock::now();
+    while !is_done(ring) {
+        assert!(Some(span(started, clock::now())) < SOON, "it never happens");
+        let count = ring.submit_and_wait(Some(Duration::from_millis(1)), &mut Vec::new());
+        assert_eq!(count, Ok(0));
+    }
+}
+
+/// Waits for the ring's own operations, such as the notifications of zero-copy sends.
+fn quiesce(ring: &mut Ring) {
+    // The waker's poll never ends.
+    turn_until(ring, |ring| ring.flights.count() == 1);
 }
 
 /// A buffer that counts its live instances, to detect leaks.

@@ -5,15 +5,17 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 use io_uring::squeue::Entry;
-use io_uring::types::{SubmitArgs, Timespec};
-use io_uring::{EnterFlags, IoUring, cqueue, opcode};
+use io_uring::types::{Napi, SubmitArgs, Timespec};
+use io_uring::{EnterFlags, IoUring, Submitter, cqueue, opcode};
 use ringwood_core::log::arena::Region;
 
 use super::backend::RawCompletion;
 use super::buffer::Pool;
+use super::polled::KernelThread;
 use super::probe::{Lever, Probe, RingError, RingSetup, Use, create};
 
 /// The buffer ring's group number: there is one per ring.
@@ -21,7 +23,12 @@ pub(super) const BUFFER_GROUP: u16 = 0;
 
 /// One io_uring and the submissions that did not fit it yet.
 pub(super) struct Engine {
-    uring: IoUring,
+    /// Remembers the registered ring. It borrows `uring`, so it comes first.
+    submitter: Submitter<'static>,
+    uring: Rc<IoUring>,
+    /// Why SQPOLL is not used, if it was requested.
+    sqpoll_refusal: Option<RingError>,
+    has_files: bool,
     /// Entries that wait for room in the queue, in order. Usually empty.
     backlog: VecDeque<Entry>,
     probe: Probe,
@@ -30,8 +37,11 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new(setup: &RingSetup) -> Result<Self, RingError> {
-        let (uring, mut probe) = create(setup)?;
+    pub(super) fn new(setup: &RingSetup, sqpoll: Option<KernelThread>) -> Result<Self, RingError> {
+        let ((uring, mut probe), sqpoll_refusal) = match create(setup, sqpoll) {
+            Err(error) if sqpoll.is_some() => (create(setup, None)?, Some(error)),
+            created => (created?, None),
+        };
         for lever in &Lever::ALL[Lever::SETUP_COUNT..] {
             let lacks = |other| !probe.uses(other);
             let state = if setup.without.contains(lever) {
@@ -43,14 +53,20 @@ impl Engine {
             };
             probe.note(*lever, state);
         }
+        let uring = Rc::new(uring);
+        // SAFETY: the allocation does not move, is never borrowed mutably, and outlives the field.
+        let submitter = unsafe { &*Rc::as_ptr(&uring) }.submitter();
         let engine = Self {
+            submitter,
             uring,
+            sqpoll_refusal,
+            has_files: false,
             backlog: VecDeque::new(),
             is_batching: probe.uses(Lever::BatchedSubmission),
             probe,
         };
         // A seccomp filter may allow the setup call and deny this one.
-        engine.enter(0, None)?;
+        engine.call(0, None, EnterFlags::empty())?;
         Ok(engine)
     }
 
@@ -71,13 +87,41 @@ impl Engine {
     /// Creates an empty table for `count` registered buffers. Fails if the kernel lacks
     /// `WritevFixed`.
     pub(super) fn expect_regions(&self, count: u16) -> io::Result<()> {
-        let mut known = io_uring::Probe::new();
-        let submitter = self.uring.submitter();
-        submitter.register_probe(&mut known)?;
-        if !known.is_supported(opcode::WritevFixed::CODE) {
+        if !self.supports(opcode::WritevFixed::CODE) {
             return Err(io::Error::other("not supported by this kernel"));
         }
-        submitter.register_buffers_sparse(u32::from(count))
+        self.submitter.register_buffers_sparse(u32::from(count))
+    }
+
+    pub(super) fn supports(&self, code: u8) -> bool {
+        let mut known = io_uring::Probe::new();
+        self.submitter.register_probe(&mut known).is_ok() && known.is_supported(code)
+    }
+
+    pub(super) fn sqpoll_refusal(&self) -> Option<String> {
+        self.sqpoll_refusal.as_ref().map(|error| match error {
+            RingError::Other { errno, .. } => io::Error::from_raw_os_error(*errno).to_string(),
+            RingError::Forbidden { .. } => "denied by a security module".into(),
+            error => error.to_string(),
+        })
+    }
+
+    /// Spares each system call the lookup of the ring's descriptor.
+    pub(super) fn register_ring(&mut self) -> io::Result<()> {
+        self.submitter.register_ring_fd()
+    }
+
+    /// Creates an empty table for `count` registered files.
+    pub(super) fn expect_files(&mut self, count: u16) -> io::Result<()> {
+        self.submitter.register_files_sparse(count.into())?;
+        self.has_files = true;
+        Ok(())
+    }
+
+    /// Has the kernel poll the receive queues of the devices that this ring's sockets use.
+    pub(super) fn register_napi(&self, poll_us: u32) -> io::Result<()> {
+        let mut napi = Napi::new().set_busy_poll_timeout(poll_us);
+        self.submitter.register_napi(&mut napi)
     }
 
     /// Registers `region` at index `number`. The kernel pins its pages until this engine is
@@ -90,8 +134,8 @@ impl Engine {
         // SAFETY: the kernel rejects addresses that this process has not mapped, and pins the pages
         // of the others. It only reads them, for writes that use this index.
         unsafe {
-            let submitter = self.uring.submitter();
-            submitter.register_buffers_update(u32::from(number), &[region], None)
+            self.submitter
+                .register_buffers_update(u32::from(number), &[region], None)
         }
     }
 
@@ -103,12 +147,8 @@ impl Engine {
         let address = pool.entries_address();
         // SAFETY: the entries are aligned to a page and the caller keeps them alive.
         unsafe {
-            self.uring.submitter().register_buf_ring_with_flags(
-                address,
-                pool.count(),
-                BUFFER_GROUP,
-                0,
-            )
+            self.submitter
+                .register_buf_ring_with_flags(address, pool.count(), BUFFER_GROUP, 0)
         }
         .map_err(|error| RingError::of("registering the receive buffers", &error))
     }
@@ -160,10 +200,11 @@ impl Engine {
         queued > 0 || taskrun || overflow || !self.backlog.is_empty()
     }
 
-    /// Whether `enter` would post more completions, from pending task work or the overflow list.
+    /// Whether `submit_and_wait` would lead to more completions, from pending task work, the
+    /// overflow list or the backlog.
     pub(super) fn has_taskrun(&self) -> bool {
         let (_, taskrun, overflow) = self.queued();
-        taskrun || overflow
+        taskrun || overflow || !self.backlog.is_empty()
     }
 
     /// Completions that can be drained now.
@@ -180,6 +221,7 @@ impl Engine {
             user_data: entry.user_data(),
             result: entry.result(),
             more: cqueue::more(entry.flags()),
+            is_notification: cqueue::notif(entry.flags()),
             buffer: cqueue::buffer_select(entry.flags()),
         }));
     }
@@ -216,11 +258,32 @@ impl Engine {
         }
     }
 
+    /// With SQPOLL, this makes a system call only to wait, to wake the kernel's thread, or to fetch
+    /// completions that overflowed.
     fn enter(&self, want: usize, timeout: Option<Duration>) -> Result<(), RingError> {
+        let mut flags = EnterFlags::empty();
+        if self.uring.params().is_setup_sqpoll() {
+            let (queued, _, overflow) = self.queued();
+            // SAFETY: as in `try_push`. The method's fence orders the last push before its load.
+            if queued > 0 && unsafe { self.uring.submission_shared() }.need_wakeup() {
+                flags = EnterFlags::SQ_WAKEUP;
+            } else if want == 0 && !overflow {
+                return Ok(());
+            }
+        }
+        self.call(want, timeout, flags)
+    }
+
+    fn call(
+        &self,
+        want: usize,
+        timeout: Option<Duration>,
+        flags: EnterFlags,
+    ) -> Result<(), RingError> {
         let want = u32::try_from(want).expect("as many completions as fit the queue");
         let submit = u32::try_from(self.queued().0).expect("a queue of u32 length");
-        let submitter = self.uring.submitter();
-        let mut flags = EnterFlags::GETEVENTS;
+        let submitter = &self.submitter;
+        let mut flags = flags | EnterFlags::GETEVENTS;
         // Receives are always pending, so the kernel would account an idle node's sleep as iowait.
         flags.set(
             EnterFlags::NO_IOWAIT,
@@ -249,5 +312,16 @@ impl Engine {
             Ok(_) | Err(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY) => Ok(()),
             Err(_) => Err(RingError::of("entering", &entered.unwrap_err())),
         }
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        // The kernel frees a closed ring in the background, but file locks must be released now.
+        if self.has_files {
+            let _ = self.submitter.unregister_files();
+        }
+        // A registration would keep the ring alive until this thread ends. It fails if there is none.
+        let _ = self.submitter.unregister_ring_fd();
     }
 }

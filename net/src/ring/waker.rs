@@ -13,11 +13,14 @@
 //! ```
 
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use crossbeam::queue::SegQueue;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
+
+use super::bell::Bell;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
@@ -39,6 +42,17 @@ impl Waker {
             debug_assert_eq!(written, Ok(8));
         }
     }
+
+    /// Wakes a worker thread. Call it on the ring's thread: a polled ring sends the wake-up with its
+    /// next submissions.
+    pub(crate) fn ring_bell(&self, bell: &Arc<Bell>) {
+        if bell.mark() {
+            match self.wake_state.bells.get() {
+                Some(bells) => bells.push(Arc::clone(bell)),
+                None => bell.ring_now(),
+            }
+        }
+    }
 }
 
 /// The state shared by a ring and its wakers.
@@ -46,6 +60,8 @@ impl Waker {
 pub(super) struct WakeState {
     state: AtomicU8,
     eventfd: OwnedFd,
+    /// The workers to wake, if the ring does that.
+    bells: OnceLock<SegQueue<Arc<Bell>>>,
 }
 
 impl WakeState {
@@ -54,7 +70,17 @@ impl WakeState {
         Ok(Arc::new(Self {
             state: AtomicU8::new(AWAKE),
             eventfd,
+            bells: OnceLock::new(),
         }))
+    }
+
+    /// Leaves the wake-ups of workers to the ring.
+    pub(super) fn queue_bells(&self) {
+        self.bells.get_or_init(SegQueue::new);
+    }
+
+    pub(super) fn next_bell(&self) -> Option<Arc<Bell>> {
+        self.bells.get()?.pop()
     }
 
     pub(super) fn waker(self: &Arc<Self>) -> Waker {

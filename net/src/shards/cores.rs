@@ -8,6 +8,11 @@ pub fn core_count() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
+/// The CPUs that a shard occupies: in polled mode, a second one for the kernel's thread.
+pub(crate) fn per_shard(is_polled: bool) -> usize {
+    1 + usize::from(is_polled)
+}
+
 /// The CPUs in the calling thread's affinity mask.
 pub(crate) fn allowed() -> Vec<usize> {
     let mask = sched_getaffinity(None).unwrap_or_default();

@@ -35,6 +35,9 @@ const LINK_SHARE: u64 = 87;
 /// Holds the number of shards that have a journal, once that exceeds the founding count.
 const SHARDS_FILE: &str = "shards";
 
+/// Precedes the parts of polled mode, at the end of a status's `storage` text.
+pub(crate) const POLLED_LABEL: &str = "; polled mode: ";
+
 /// What all shards of a node start from.
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -48,6 +51,8 @@ pub(crate) struct Plan {
     pub(crate) calibration: Calibration,
     pub(crate) ring: RingOptions,
     pub(crate) io_backend: IoBackend,
+    pub(crate) is_polled: bool,
+    /// By shard. In polled mode, each shard's CPU is followed by that of its kernel thread.
     pub(crate) cpus: Vec<usize>,
     /// Peers that are dialled only at these addresses.
     pub(crate) relayed: BTreeMap<NodeId, String>,
@@ -116,11 +121,32 @@ impl Plan {
             1 => self.notices.clone(),
             _ => self.notices.of_shard(id),
         };
-        let mut ring = Ring::with_backend(&options, self.io_backend)?;
+        let thread_count = cores::per_shard(self.is_polled);
+        let cpu_of = |thread| self.cpus.get(usize::from(id.0) * thread_count + thread);
+        let mut ring = match self.is_polled {
+            true => Ring::polled(&options, self.io_backend, cpu_of(1).copied())?,
+            false => Ring::with_backend(&options, self.io_backend)?,
+        };
+        let mut storage = self.config.storage.clone();
+        if let Some(report) = ring.poll_report() {
+            storage += &format!("{POLLED_LABEL}{report}");
+            if !report.inactive.is_empty() {
+                notices.report(format!("polled mode: {report}"));
+            }
+            let (wanted, cores) = (
+                usize::from(topology.shard_count) * thread_count,
+                core_count(),
+            );
+            if wanted > cores && !report.active.is_empty() {
+                notices.report(format!(
+                    "polled mode needs {wanted} cores, two for each shard, and is slow with {cores}"
+                ));
+            }
+        }
         let mut files = Files::open(self.directory(id)?, &self.calibration, ring.waker())?;
         let names = Resolver::start(ring.waker(), resolver::look_up).map_err(StartError::Thread)?;
         // After the worker threads have started, so that they do not inherit the pin.
-        if let Some(cpu) = self.cpus.get(usize::from(id.0))
+        if let Some(cpu) = cpu_of(0)
             && let Err(error) = cores::pin(*cpu)
         {
             notices.report(format!("cannot pin the thread to CPU {cpu}: {error}"));
@@ -129,6 +155,7 @@ impl Plan {
             shard: id,
             start: clock::random_u64().max(1),
             seed: clock::random_u64(),
+            storage,
             ..self.config.clone()
         };
         let now = clock::now();

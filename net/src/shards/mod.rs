@@ -64,10 +64,12 @@ impl Running {
                     Ok(event_loop) => event_loop,
                     Err(error) => return drop(report.send(Err(error))),
                 };
-                let _ = report.send(Ok((
-                    event_loop.ring.waker(),
-                    event_loop.ring.probe().to_string(),
-                )));
+                let ring = &event_loop.ring;
+                let mut features = ring.probe().to_string();
+                if let Some(polled) = ring.poll_report() {
+                    features += &format!("  polled mode: {polled}\n");
+                }
+                let _ = report.send(Ok((ring.waker(), features)));
                 if released.recv().is_ok()
                     && let Err(failure) =
                         event_loop.run(|| running.stopping.load(Ordering::Acquire))

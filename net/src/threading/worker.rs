@@ -2,17 +2,20 @@
 //! blocks on them.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 
-use crate::ring::Waker;
+use crate::ring::{Bell, Waker};
 
 /// The event loop's handle to a worker. Dropping it waits for pending work.
 #[derive(Debug)]
 pub(crate) struct Worker<Request, Response> {
     requests: Option<Sender<Request>>,
     responses: Receiver<Response>,
+    bell: Arc<Bell>,
+    waker: Waker,
     /// Requests whose responses have not been taken. Avoids polling an empty queue.
     pending_count: Cell<usize>,
     thread: Option<JoinHandle<()>>,
@@ -33,20 +36,32 @@ where
     ) -> std::io::Result<Self> {
         let (requests, queued) = bounded::<Request>(count_max);
         let (finished, responses) = bounded(count_max);
+        let bell = Arc::new(Bell::default());
+        let (own_bell, own_waker) = (Arc::clone(&bell), waker.clone());
         let thread = std::thread::Builder::new()
             .name(name.into())
             .spawn(move || {
-                for request in queued {
+                loop {
+                    let request = match queued.try_recv() {
+                        Ok(request) => request,
+                        Err(TryRecvError::Empty) => {
+                            own_bell.wait();
+                            continue;
+                        }
+                        Err(TryRecvError::Disconnected) => return,
+                    };
                     // The event loop has exited.
                     if finished.send(work(request)).is_err() {
                         return;
                     }
-                    waker.wake();
+                    own_waker.wake();
                 }
             })?;
         Ok(Self {
             requests: Some(requests),
             responses,
+            bell,
+            waker,
             pending_count: Cell::new(0),
             thread: Some(thread),
         })
@@ -56,6 +71,7 @@ where
         let requests = self.requests.as_ref().expect("present until drop");
         let queued = requests.try_send(request);
         assert!(queued.is_ok(), "the worker is running and has queue space");
+        self.waker.ring_bell(&self.bell);
         self.pending_count.update(|count| count + 1);
     }
 
@@ -81,6 +97,7 @@ where
 impl<Request, Response> Drop for Worker<Request, Response> {
     fn drop(&mut self) {
         self.requests = None;
+        self.bell.ring_now();
         if let Some(thread) = self.thread.take() {
             let joined = thread.join();
             assert!(

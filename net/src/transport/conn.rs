@@ -302,6 +302,10 @@ impl Connections {
         self.budget.shard_count = count;
     }
 
+    pub(crate) fn is_client(&self, id: ConnectionId) -> bool {
+        self.clients.contains(&id)
+    }
+
     pub(crate) fn client_count(&self) -> usize {
         self.clients.len()
     }

@@ -16,14 +16,21 @@ use crate::support::wait_for;
 /// The environment variable that gives a child process its node directory.
 const SERVE: &str = "RINGWOOD_TEST_SERVE";
 
+/// If this environment variable is set, the nodes run in polled mode.
+const POLL: &str = "RINGWOOD_TEST_POLL";
+
 #[test]
 #[ignore = "not a test: the entry point of the child processes"]
 fn child_main() {
     let dir = std::env::var(SERVE).expect("only `Processes` runs this");
+    let is_polled = std::env::var_os(POLL).is_some();
     // A disk fault may prevent startup or stop the node. The parent decides whether that was
     // expected.
-    let ended = match Node::builder(dir).start() {
-        Ok(node) => node.wait().err().map(|error| error.to_string()),
+    let ended = match Node::builder(dir).poll(is_polled).start() {
+        Ok(node) => {
+            assert_eq!(node.uring().contains("polled mode: sqpoll"), is_polled);
+            node.wait().err().map(|error| error.to_string())
+        }
         Err(error) => Some(error.to_string()),
     };
     if let Some(error) = ended {

@@ -94,6 +94,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = parse_spin)]
     spin: SpinMode,
 
+    /// Polled mode: no system calls under steady load, at the cost of two busy cores per shard
+    ///
+    /// A kernel thread submits each shard's I/O. --cpus then lists two CPUs per shard.
+    #[arg(long)]
+    poll: bool,
+
     /// CPUs to pin the shards to, such as 0-3 or 2,4; or 'none' [default: the first ones, if the node has several shards and enough CPUs]
     #[arg(long, value_name = "LIST", value_parser = parse_cpus)]
     cpus: Option<CpuList>,
@@ -251,6 +257,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut builder = Node::builder(&args.dir)
         .ring(ring)
         .io_backend(args.io_backend)
+        .poll(args.poll)
         .buffered_io(args.buffered_io)
         .dial(args.dial)
         .balance_leaders(!args.no_balance)

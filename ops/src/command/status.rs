@@ -275,20 +275,23 @@ fn rtt_cell(node: &Node) -> String {
     }
 }
 
-/// One line per reason for which nodes use epoll.
+/// One line per reason for which nodes use epoll, and per set of active parts of polled mode.
 fn backend_lines(survey: &Survey) -> impl Iterator<Item = String> {
-    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut by_text: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
     for node in &survey.nodes {
-        if let Some(reason) = &node.io_backend_reason {
-            by_reason.entry(reason).or_default().push(&node.name);
+        let epoll = node.io_backend_reason.iter();
+        let epoll = epoll.map(|reason| ("I/O backend", format!("epoll, {reason}")));
+        let polled = node.polled_mode.iter();
+        for line in epoll.chain(polled.map(|report| ("polled mode", report.to_string()))) {
+            by_text.entry(line).or_default().push(&node.name);
         }
     }
-    by_reason.into_iter().map(|(reason, names)| {
+    by_text.into_iter().map(|((subject, text), names)| {
         let nodes = match names.len() {
             ..=NODE_COLUMN_COUNT_MAX => names.join(", "),
             count => format!("{count} nodes"),
         };
-        format!("I/O backend of {nodes}: epoll, {reason}\n")
+        format!("{subject} of {nodes}: {text}\n")
     })
 }
 

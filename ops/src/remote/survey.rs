@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringwood_core::frame::client::Status;
 use ringwood_net::client::admin::{MemberState, Operation};
+use ringwood_net::ring::PollReport;
 use serde::Serialize;
 
 use crate::cli::exit::Exit;
@@ -81,6 +82,8 @@ pub(crate) struct Node {
     io_backend: Option<&'static str>,
     /// Why it uses epoll.
     pub(crate) io_backend_reason: Option<String>,
+    /// Null unless it was started with `--poll`.
+    pub(crate) polled_mode: Option<PollReport>,
     pub(crate) scrub: Option<Scrub>,
     /// Append latency by stage; stages without samples are omitted.
     pub(crate) stages: BTreeMap<&'static str, StageSpan>,

@@ -29,6 +29,7 @@ mod members;
 mod misconfigured;
 mod nodes;
 mod offline;
+mod polled;
 mod raw_clients;
 mod rebuild;
 mod recovery;

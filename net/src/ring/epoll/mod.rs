@@ -78,11 +78,14 @@ impl Engine {
             }
             Operation::Receive { socket, mode } => (socket.raw(), Ok(SocketCall::receive(mode))),
             // SAFETY: the caller keeps the operation unchanged and alive.
-            Operation::Send { socket, data } => (socket.raw(), unsafe {
+            Operation::Send { socket, data, .. } => (socket.raw(), unsafe {
                 SocketCall::send(socket.raw(), data)
             }),
             Operation::WakeState { wake_state } => {
                 (wake_state.eventfd().as_raw_fd(), Ok(SocketCall::WakeState))
+            }
+            Operation::Wake { .. } | Operation::FileUpdate(_) => {
+                unreachable!("polled mode needs io_uring")
             }
             Operation::Cancel { what } => {
                 self.cancel(what);
@@ -212,6 +215,7 @@ fn last(user_data: u64, result: i32) -> RawCompletion {
         user_data,
         result,
         more: false,
+        is_notification: false,
         buffer: None,
     }
 }

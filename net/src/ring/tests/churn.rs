@@ -120,6 +120,7 @@ fn churn(seed: u64, step_count: u64) {
         "{ended} ended, {} open",
         open.len()
     );
+    quiesce(&mut ring);
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
     leases.clear();
     assert_eq!(ring.buffers_free(), 8);

@@ -212,6 +212,7 @@ fn closing_a_socket_ends_its_operations_and_frees_their_buffers() {
         [Token(1), Token(2)]
     );
     assert!(!ended[&Token(2)], "the send cannot have completed");
+    quiesce(&mut ring);
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
     drop(near);
     let mut rest = Vec::new();

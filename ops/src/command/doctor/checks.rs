@@ -101,6 +101,16 @@ pub(super) fn io_uring() -> Finding {
     )
 }
 
+/// Lists the parts of `serve --poll` that would be active. The mode is optional, so this never warns.
+pub(super) fn polled_mode(cores: usize) -> Finding {
+    let ring = Ring::polled(&RingOptions::default(), IoBackend::Auto, None);
+    let finding = match ring.as_ref().map(Ring::poll_report) {
+        Ok(Some(report)) => format!("{report}; shards that the cores allow: {}", cores / 2),
+        _ => "off; a node cannot start".into(),
+    };
+    Finding::ok("polled", finding)
+}
+
 /// Whether `serve` can lock its memory and register its write buffers.
 pub(super) fn memlock() -> Finding {
     let limit = getrlimit(Resource::Memlock)

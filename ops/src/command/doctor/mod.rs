@@ -17,9 +17,9 @@ use crate::command::bench::floor_failure;
 
 /// Check whether this machine is suitable for a node
 ///
-/// Checks the kernel, io_uring, memlock and file descriptor limits, clock source, CPU governor,
-/// load, direct I/O support and durable write latency. Each problem is listed with a cause and a
-/// fix. Takes a few seconds and 50 MiB of temporary space in DIR; changes no settings.
+/// Checks the kernel, io_uring, polled mode, memlock and file descriptor limits, clock source, CPU
+/// governor, load, direct I/O support and durable write latency. Each problem is listed with a cause
+/// and a fix. Takes a few seconds and 50 MiB of temporary space in DIR; changes no settings.
 ///
 /// Exits with 4 if a node cannot run here. Warnings exit with 0.
 #[derive(Debug, clap::Args)]
@@ -56,6 +56,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let findings = vec![
         checks::kernel(&environment.kernel),
         checks::io_uring(),
+        checks::polled_mode(environment.cores),
         disk,
         checks::memlock(),
         checks::nofile(),

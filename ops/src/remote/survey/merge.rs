@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
-use ringwood_net::node::backend::split_storage_text;
+use ringwood_net::node::backend::{poll_report, split_storage_text};
 
 use super::{Answer, Log, Node, Replica, Scrub, StageSpan, gossip};
 use crate::cli::output::Wide;
@@ -45,6 +45,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let storage = status.map(|status| text(&status.storage));
+    let polled_mode = storage.as_deref().and_then(poll_report);
     let storage = storage.as_deref().map(split_storage_text);
     Node {
         id: Wide(answer.id),
@@ -71,6 +72,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         storage: storage.map(|(storage, _)| storage.to_owned()),
         io_backend: storage.map(|(_, reason)| reason.map_or("io_uring", |_| "epoll")),
         io_backend_reason: storage.and_then(|(_, reason)| reason.map(String::from)),
+        polled_mode,
         scrub: status.map(|status| Scrub {
             done_bytes: status.scrub_done,
             total_bytes: status.scrub_total,
