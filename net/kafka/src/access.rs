@@ -1,6 +1,6 @@
 //! A user's rights. The listener's own client may do everything, so each handler checks them.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
 use ringwood_net::security::Security;
@@ -23,7 +23,7 @@ const IDEMPOTENT_WRITE: i32 = 1 << 12;
 /// An authenticated client. Every check uses the grants of that moment.
 #[derive(Clone)]
 pub(crate) struct User {
-    pub(crate) principal: Rc<Principal>,
+    pub(crate) principal: Arc<Principal>,
     pub(crate) owner: Owner,
     security: Security,
 }
@@ -35,7 +35,7 @@ impl User {
                 Principal::User(name) => Owner::User(name.as_str().into()),
                 _ => Owner::Anonymous,
             },
-            principal: Rc::new(principal),
+            principal: Arc::new(principal),
             security: security.clone(),
         }
     }

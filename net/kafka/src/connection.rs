@@ -281,7 +281,7 @@ impl Connection<'_> {
         charge: &mut Charge,
     ) -> Option<Frame> {
         let Query::Fetch(request) = query else {
-            return self.broker.answer(header, self.peer, query, user).await;
+            return self.broker.route(header, self.peer, query, user).await;
         };
         let mut records = self.broker.memory.records.charge(&user.owner, 0);
         let response = fetcher

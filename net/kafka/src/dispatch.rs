@@ -1,6 +1,7 @@
 //! Passes each request to its handler, and encodes the response.
 
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
@@ -90,7 +91,9 @@ impl Broker {
                 self.create_partitions(user, topics, is_dry_run).await,
             ),
             Query::DeleteTopics(topics) => {
-                legacy::encode_unthrottled(header, 1, self.delete_topics(user, topics).await)
+                let response = self.delete_topics(user, topics).await;
+                self.deletions.fetch_add(1, Ordering::Relaxed);
+                legacy::encode_unthrottled(header, 1, response)
             }
             Query::DescribeConfigs {
                 resources,

@@ -1,6 +1,6 @@
 //! A Kafka listener for a Ringwood node. Partition `N` of topic `T` is the log `T-N`.
 //!
-//! It is an ordinary client of the cluster, and runs on a thread of its own. It uses the node's
+//! It is an ordinary client of the cluster, and runs on threads of its own. It uses the node's
 //! certificate, and enforces the cluster's grants.
 //!
 //! ```no_run
@@ -15,6 +15,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `wire` | bounded decoding of requests and record batches |
+//! | `threads` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `memory` | the memory budget |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
@@ -40,27 +41,25 @@ mod scram;
 mod settings;
 mod survey;
 mod tails;
+mod threads;
 mod topics;
 mod wire;
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::rc::Rc;
-use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::topology::Topology;
 use ringwood_net::Node;
-use ringwood_net::client::{Client, ClientBuilder};
+use ringwood_net::client::Client;
 use ringwood_net::node::Notifier;
 use ringwood_net::security::Security;
-use tokio::sync::{oneshot, watch};
-use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{mpsc, watch};
 
 pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
 pub use self::scram::set_password;
@@ -68,13 +67,11 @@ pub use self::survey::brokers;
 #[doc(hidden)]
 pub use self::wire::decode_for_fuzzing;
 
-/// A panic in this thread ends one connection, so a panic hook need not abort for it.
+/// A panic in such a thread ends one connection, so a panic hook need not abort for it.
 #[doc(hidden)]
 pub const THREAD_NAME: &str = "kafka";
 
 const CONNECTION_COUNT_MAX: usize = 16_384;
-/// Connections that have not authenticated. Beyond this, the oldest is closed.
-const PENDING_COUNT_MAX: usize = 512;
 /// Beyond the budget's share for appends, so that the client's queue never makes a producer wait.
 const QUEUE_SIZE: usize = 256 << 20;
 /// Without a catalog quorum, the last known state is used after this time.
@@ -85,8 +82,6 @@ const REPORT_COUNT_MAX: usize = 32;
 /// Below the 30 s after which Kafka clients give up on a request.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a stop waits to hand over the coordination of groups.
-const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A bound port and its settings.
 #[derive(Debug)]
@@ -109,32 +104,69 @@ struct Settings {
 #[derive(Debug)]
 pub struct Listener {
     advertised: String,
-    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    _threads: threads::Threads,
 }
 
-/// What all connections share.
-struct Broker {
+/// What all threads share.
+struct Common {
     node: NodeId,
-    cluster: ClusterId,
     directory: String,
     settings: Settings,
-    client: Client,
     security: Security,
     topology: watch::Receiver<Arc<Topology>>,
     notifier: Notifier,
     /// The causes that were logged recently, and when.
-    reported: RefCell<BTreeMap<String, Instant>>,
+    reported: Mutex<BTreeMap<String, Instant>>,
     memory: memory::Budget,
     /// One user may have half of the connections.
-    connections: Rc<memory::Pool>,
+    connections: Arc<memory::Pool>,
+    /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
+    deletions: AtomicU64,
+}
+
+/// What the connections of one thread share.
+struct Broker {
+    common: Arc<Common>,
+    cluster: ClusterId,
+    client: Client,
+    /// `None` on that thread itself.
+    first_thread: Option<mpsc::UnboundedSender<threads::Job>>,
     survey: survey::Survey,
     refresh_failed_at: Cell<Option<Instant>>,
+    deletions_seen: Cell<u64>,
     tails: tails::Tails,
     starts: offsets::Starts,
     coordinator: group::Coordinator,
 }
 
+impl std::ops::Deref for Broker {
+    type Target = Common;
+
+    fn deref(&self) -> &Common {
+        &self.common
+    }
+}
+
 impl Broker {
+    fn new(
+        common: Arc<Common>,
+        client: Client,
+        first_thread: Option<mpsc::UnboundedSender<threads::Job>>,
+    ) -> Self {
+        Self {
+            common,
+            cluster: client.cluster().id,
+            first_thread,
+            survey: survey::Survey::default(),
+            refresh_failed_at: Cell::new(None),
+            deletions_seen: Cell::new(0),
+            tails: tails::Tails::new(&client),
+            starts: offsets::Starts::default(),
+            coordinator: group::Coordinator::default(),
+            client,
+        }
+    }
+
     /// Adds a line to the server log.
     fn log(&self, line: impl std::fmt::Display) {
         self.notifier.notify(format!("kafka: {line}"));
@@ -142,7 +174,7 @@ impl Broker {
 
     /// Logs what a client did not get, unless that was logged recently.
     fn report(&self, peer: IpAddr, cause: &str) {
-        let mut reported = self.reported.borrow_mut();
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         reported.retain(|_, at| at.elapsed() < REPORT_INTERVAL);
         if reported.len() < REPORT_COUNT_MAX && !reported.contains_key(cause) {
             reported.insert(cause.into(), Instant::now());
@@ -205,7 +237,7 @@ impl ListenerBuilder {
         self
     }
 
-    /// Starts serving. Fails if clients could not connect to the advertised address.
+    /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { socket, settings } = self;
         let advertised = settings.advertised.clone();
@@ -219,114 +251,21 @@ impl ListenerBuilder {
             .client_builder()
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
-        let (id, directory) = (node.id(), node.dir().display().to_string());
-        let (security, topology, notifier) =
-            (node.security(), node.watch_topology(), node.notifier());
-        let broker = move |client: Client| Broker {
-            node: id,
-            cluster: client.cluster().id,
-            directory,
+        let common = Common {
+            node: node.id(),
+            directory: node.dir().display().to_string(),
             settings,
-            security,
-            topology,
-            notifier,
-            reported: RefCell::default(),
+            security: node.security(),
+            topology: node.watch_topology(),
+            notifier: node.notifier(),
+            reported: Mutex::default(),
             memory: memory::Budget::default(),
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
-            survey: survey::Survey::default(),
-            refresh_failed_at: Cell::new(None),
-            tails: tails::Tails::new(&client),
-            starts: offsets::Starts::default(),
-            coordinator: group::Coordinator::default(),
-            client,
+            deletions: AtomicU64::new(0),
         };
-        let ((stop, stopped), (report, started)) = (oneshot::channel(), std::sync::mpsc::channel());
-        let run = move || -> io::Result<_> {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            let socket = runtime.block_on(async { tokio::net::TcpListener::from_std(socket) })?;
-            Ok(move || {
-                LocalSet::new().block_on(&runtime, serve(socket, client, broker, stopped));
-                runtime.shutdown_background();
-            })
-        };
-        let thread =
-            std::thread::Builder::new()
-                .name(THREAD_NAME.into())
-                .spawn(move || match run() {
-                    Ok(serve) => {
-                        drop(report);
-                        serve();
-                    }
-                    Err(error) => drop(report.send(error)),
-                })?;
-        started.recv().map_or(
-            Ok(Listener {
-                advertised,
-                running: Some((stop, thread)),
-            }),
-            Err,
-        )
-    }
-}
-
-impl Drop for Listener {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.running.take() {
-            drop(stop);
-            let _ = thread.join();
-        }
-    }
-}
-
-async fn serve(
-    socket: tokio::net::TcpListener,
-    builder: ClientBuilder,
-    broker: impl FnOnce(Client) -> Broker,
-    mut stopped: oneshot::Receiver<()>,
-) {
-    let client = loop {
-        tokio::select! {
-            _ = &mut stopped => return,
-            connected = builder.clone().connect() => match connected {
-                Ok(client) => break client,
-                Err(_) => sleep(RETRY_PAUSE).await,
-            },
-        }
-    };
-    let broker = Rc::new(broker(client.clone()));
-    tokio::select! {
-        _ = stopped => {}
-        () = accept(&broker, socket) => {}
-        () = broker.register() => {}
-        () = broker.run_surveys() => {}
-        () = broker.coordinate() => {}
-    }
-    let _ = timeout(STOP_TIMEOUT, client.close()).await;
-}
-
-async fn accept(broker: &Rc<Broker>, socket: tokio::net::TcpListener) {
-    let mut connections = JoinSet::new();
-    let mut pending: VecDeque<(AbortHandle, Rc<Cell<bool>>)> = VecDeque::new();
-    loop {
-        tokio::select! {
-            accepted = socket.accept() => match accepted {
-                Ok((stream, peer)) if connections.len() < CONNECTION_COUNT_MAX => {
-                    pending.retain(|(task, is_pending)| is_pending.get() && !task.is_finished());
-                    if pending.len() == PENDING_COUNT_MAX {
-                        pending.pop_front().inspect(|(task, _)| task.abort());
-                    }
-                    let is_pending = Rc::new(Cell::new(true));
-                    let serve = login::serve(Rc::clone(broker), stream, peer.ip(), Rc::clone(&is_pending));
-                    pending.push_back((connections.spawn_local(serve), is_pending));
-                    yield_now().await;
-                }
-                Ok(_) => {}
-                // Such as a lack of file descriptors.
-                Err(_) => sleep(RETRY_PAUSE).await,
-            },
-            Some(_) = connections.join_next() => {}
-        }
+        Ok(Listener {
+            advertised,
+            _threads: threads::Threads::start(node.shard_count(), socket, common, &client)?,
+        })
     }
 }

@@ -1,9 +1,8 @@
 //! The listener's memory budget. Each use has a fixed share, so slow consumers cannot delay
 //! producers, and nothing waits for a share while it holds a part of that share.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringwood_core::id::GroupId;
 use tokio::sync::{Notify, Semaphore};
@@ -15,15 +14,15 @@ pub(crate) const ELEMENT_SIZE: usize = 256;
 /// The shares, apart from that of the groups.
 pub(crate) struct Budget {
     /// Requests that are being received, or that wait for their turn.
-    pub(crate) requests: Rc<Pool>,
+    pub(crate) requests: Arc<Pool>,
     /// What connections remember of idempotent producers.
-    pub(crate) producers: Rc<Pool>,
+    pub(crate) producers: Arc<Pool>,
     /// Records that wait for their commit. A log without a quorum can fill only its own part.
-    pub(crate) appends: Rc<Pool>,
+    pub(crate) appends: Arc<Pool>,
     /// Requests that are being answered, and their unsent replies.
-    pub(crate) replies: Rc<Pool>,
+    pub(crate) replies: Arc<Pool>,
     /// Records in unsent Fetch replies.
-    pub(crate) records: Rc<Pool>,
+    pub(crate) records: Arc<Pool>,
     /// Reads from the cluster, of about 1 MiB each.
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
@@ -58,59 +57,72 @@ impl Budget {
 pub(crate) enum Owner {
     /// Plaintext clients cannot be told apart, so only the pool's total limits them.
     Anonymous,
-    User(Rc<str>),
+    User(Arc<str>),
     Log(GroupId),
 }
 
 /// A limited quantity. It admits a charge of any size while anything is free, so large requests do
-/// not starve, and it is overdrawn by at most the charges that grow after their admission.
+/// not starve, and it is overdrawn by at most one charge per thread, and those that grow after their admission.
 pub(crate) struct Pool {
     limit: usize,
     owner_limit: usize,
-    used: Cell<usize>,
-    used_by: RefCell<BTreeMap<Owner, usize>>,
-    released: Rc<Notify>,
+    usage: Mutex<Usage>,
+    released: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Usage {
+    total: usize,
+    by_owner: BTreeMap<Owner, usize>,
 }
 
 /// A part of a pool, which is returned on drop.
 pub(crate) struct Charge {
-    pool: Rc<Pool>,
+    pool: Arc<Pool>,
     owner: Owner,
     size: usize,
 }
 
 impl Pool {
-    pub(crate) fn new(limit: usize, owner_limit: usize) -> Rc<Self> {
-        Rc::new(Self {
+    pub(crate) fn new(limit: usize, owner_limit: usize) -> Arc<Self> {
+        Arc::new(Self {
             limit,
             owner_limit,
-            used: Cell::new(0),
-            used_by: RefCell::default(),
-            released: Rc::default(),
+            usage: Mutex::default(),
+            released: Arc::default(),
         })
     }
 
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn free(&self, owner: &Owner) -> usize {
-        let used = self.used_by.borrow().get(owner).copied();
+        let usage = self.usage();
+        let used = usage.by_owner.get(owner).copied();
         let own = used.map_or(usize::MAX, |used| self.owner_limit.saturating_sub(used));
-        own.min(self.limit.saturating_sub(self.used.get()))
+        own.min(self.limit.saturating_sub(usage.total))
     }
 
     /// Waits until something is free.
     pub(crate) async fn admit(&self, owner: &Owner) {
         // Each waiter holds a clone. Those that a release has woken go first.
-        if Rc::strong_count(&self.released) > 1 {
+        if Arc::strong_count(&self.released) > 1 {
             tokio::task::yield_now().await;
         }
         while self.free(owner) == 0 {
-            Rc::clone(&self.released).notified().await;
+            // Another thread may release between the check and the wait.
+            let released = Arc::clone(&self.released).notified_owned();
+            if self.free(owner) == 0 {
+                released.await;
+            }
         }
     }
 
     /// Never waits.
-    pub(crate) fn charge(self: &Rc<Self>, owner: &Owner, size: usize) -> Charge {
+    pub(crate) fn charge(self: &Arc<Self>, owner: &Owner, size: usize) -> Charge {
         let mut charge = Charge {
-            pool: Rc::clone(self),
+            pool: Arc::clone(self),
             owner: owner.clone(),
             size: 0,
         };
@@ -127,15 +139,19 @@ impl Charge {
 
     pub(crate) fn set(&mut self, size: usize) {
         let (pool, old) = (&self.pool, std::mem::replace(&mut self.size, size));
-        pool.used.set(pool.used.get() + size - old);
-        if self.owner != Owner::Anonymous && size != old {
-            let mut used_by = pool.used_by.borrow_mut();
-            let used = used_by.entry(self.owner.clone()).or_default();
+        if size == old {
+            return;
+        }
+        let mut usage = pool.usage();
+        usage.total = usage.total + size - old;
+        if self.owner != Owner::Anonymous {
+            let used = usage.by_owner.entry(self.owner.clone()).or_default();
             *used = *used + size - old;
             if *used == 0 {
-                used_by.remove(&self.owner);
+                usage.by_owner.remove(&self.owner);
             }
         }
+        drop(usage);
         if size < old {
             pool.released.notify_waiters();
         }
@@ -171,6 +187,6 @@ mod tests {
         assert!(waiting.now_or_never().is_some());
         assert_eq!((pool.free(&alice), pool.free(&bob)), (10, 60));
         drop(held);
-        assert!(pool.used_by.borrow().is_empty());
+        assert!(pool.usage().by_owner.is_empty());
     }
 }

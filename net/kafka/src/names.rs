@@ -2,6 +2,7 @@
 //! deleted and created again gets a new one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use ringwood_core::id::GroupId;
@@ -122,8 +123,12 @@ impl Broker {
     }
 
     pub(crate) async fn expect_named(&self, mut logs: impl Iterator<Item: AsRef<str>>) {
-        if logs.any(|log| self.client.log_id(log.as_ref()).is_none()) {
+        let deletions = self.deletions.load(Ordering::Relaxed);
+        if deletions != self.deletions_seen.get()
+            || logs.any(|log| self.client.log_id(log.as_ref()).is_none())
+        {
             self.refresh().await;
+            self.deletions_seen.set(deletions);
         }
     }
 

@@ -43,7 +43,7 @@ const STREAM_SIZE: usize = 256;
 
 /// The state of one connection.
 pub(crate) struct Producer {
-    memory: Rc<Pool>,
+    memory: Arc<Pool>,
     /// The user of the latest request.
     owner: Owner,
     /// By log, producer id and epoch.
@@ -144,9 +144,9 @@ fn to_append(
 }
 
 impl Producer {
-    pub(crate) fn new(memory: &Rc<Pool>) -> Self {
+    pub(crate) fn new(memory: &Arc<Pool>) -> Self {
         Self {
-            memory: Rc::clone(memory),
+            memory: Arc::clone(memory),
             owner: Owner::Anonymous,
             streams: BTreeMap::new(),
         }

@@ -13,7 +13,7 @@ mod topics;
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::messages::MetadataRequest;
+use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
 
 use self::raw::Raw;
 use crate::fleet::Fleet;
@@ -29,8 +29,10 @@ struct Brokers {
 
 impl Brokers {
     fn start(count: usize, serve_args: &str) -> Self {
+        // A single node has two shards, and so two listener threads.
+        let shards = if count == 1 { 2 } else { 1 };
         let mut brokers = Self {
-            fleet: Fleet::init(count, "--logs a"),
+            fleet: Fleet::init(count, &format!("--logs a --shards {shards}")),
             addresses: BTreeMap::new(),
             serve_args: serve_args.into(),
         };
@@ -115,4 +117,42 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         report["readers"]["records"].as_u64() >= Some(200) && report["readers"]["errors"] == 0,
         "{report}"
     );
+}
+
+#[test]
+fn connections_are_spread_over_one_listener_thread_per_shard() {
+    let brokers = Brokers::start(1, "");
+    let tasks = format!("/proc/{}/task", brokers.fleet.running["n1"].0.id());
+    let wake_ups = || -> Vec<u64> {
+        let tasks = std::fs::read_dir(&tasks).unwrap();
+        let count = |task: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(task.path().join("status")).ok()?;
+            let (_, rest) = status
+                .strip_prefix("Name:\tkafka\n")?
+                .split_once("\nvoluntary_ctxt_switches:")?;
+            rest.split_whitespace().next()?.parse().ok()
+        };
+        tasks.flatten().filter_map(count).collect()
+    };
+    let mut connections = [(); 2].map(|()| brokers.connect("n1"));
+    let mut busiest = Vec::new();
+    for at in 0..2 {
+        // The other thread learns of the new topic, although it knew the name.
+        let delete = DeleteTopicsRequest::default().with_topic_names(vec![raw::text("t")]);
+        connections[1 - at].call(5, &delete);
+        connections[1 - at].create("t", 1, 1, &[]);
+        let before = wake_ups();
+        for offset in 0..300 {
+            assert_eq!(
+                connections[at]
+                    .produce("t", 0, raw::record("x"))
+                    .base_offset,
+                offset
+            );
+        }
+        let after = wake_ups();
+        busiest.extend((0..after.len()).max_by_key(|thread| after[*thread] - before[*thread]));
+    }
+    busiest.sort_unstable();
+    assert_eq!(busiest, [0, 1]);
 }

@@ -1,0 +1,234 @@
+//! The listener's threads, one per shard. Each has its own client of the cluster, and serves the records
+//! of its connections. The first also accepts connections, coordinates, and answers all other requests.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use kafka_protocol::messages::ApiKey;
+use ringwood_net::client::ClientBuilder;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use crate::access::User;
+use crate::wire::Frame;
+use crate::wire::request::{Header, Query};
+use crate::{Broker, CONNECTION_COUNT_MAX, Common, RETRY_PAUSE, THREAD_NAME, login};
+
+/// Connections that have not authenticated, on all threads. Beyond its part, a thread closes its oldest.
+const PENDING_COUNT_MAX: usize = 512;
+/// How long a stop waits to hand over the coordination of groups.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Work for a thread. Each connection has at most one job queued, which bounds the queues.
+pub(crate) enum Job {
+    Connection(TcpStream, IpAddr, OwnedSemaphorePermit),
+    Query(Box<Forwarded>),
+}
+
+/// A request that another thread has received.
+pub(crate) struct Forwarded {
+    header: Header,
+    peer: IpAddr,
+    query: Query,
+    user: User,
+    reply: oneshot::Sender<Option<Frame>>,
+}
+
+/// Dropping it stops the threads.
+#[derive(Debug)]
+pub(crate) struct Threads {
+    stop: watch::Sender<()>,
+    handles: Vec<JoinHandle<()>>,
+}
+
+impl Threads {
+    pub(crate) fn start(
+        count: usize,
+        socket: TcpListener,
+        common: Common,
+        client: &ClientBuilder,
+    ) -> io::Result<Self> {
+        let (queues, inboxes): (Vec<_>, Vec<_>) =
+            (0..count).map(|_| mpsc::unbounded_channel()).unzip();
+        let (common, mut socket) = (Arc::new(common), Some(socket));
+        let mut threads = Self {
+            stop: watch::Sender::new(()),
+            handles: Vec::new(),
+        };
+        for inbox in inboxes {
+            let thread = Thread {
+                common: Arc::clone(&common),
+                client: client.clone(),
+                queues: queues.clone(),
+                inbox,
+                stopped: threads.stop.subscribe(),
+            };
+            let (socket, (report, started)) = (socket.take(), std::sync::mpsc::channel());
+            // The runtime is built and dropped on its thread, because the caller may be in another.
+            let run = move || {
+                let _ = thread
+                    .run(socket, || report.send(Ok(())))
+                    .map_err(|error| report.send(Err(error)));
+            };
+            let builder = std::thread::Builder::new().name(THREAD_NAME.into());
+            threads.handles.push(builder.spawn(run)?);
+            started.recv().map_err(io::Error::other)??;
+        }
+        Ok(threads)
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.stop.send_replace(());
+        for handle in self.handles.drain(..) {
+            let _ = handle.join();
+        }
+    }
+}
+
+struct Thread {
+    common: Arc<Common>,
+    client: ClientBuilder,
+    /// Those of all threads, in order.
+    queues: Vec<mpsc::UnboundedSender<Job>>,
+    inbox: mpsc::UnboundedReceiver<Job>,
+    stopped: watch::Receiver<()>,
+}
+
+impl Thread {
+    /// The first thread has the socket.
+    fn run<T>(self, socket: Option<TcpListener>, on_start: impl FnOnce() -> T) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let socket = runtime
+            .block_on(async { socket.map(tokio::net::TcpListener::from_std).transpose() })?;
+        on_start();
+        LocalSet::new().block_on(&runtime, self.serve(socket));
+        runtime.shutdown_background();
+        Ok(())
+    }
+
+    async fn serve(mut self, socket: Option<tokio::net::TcpListener>) {
+        let client = loop {
+            tokio::select! {
+                _ = self.stopped.changed() => return,
+                connected = self.client.clone().connect() => match connected {
+                    Ok(client) => break client,
+                    Err(_) => sleep(RETRY_PAUSE).await,
+                },
+            }
+        };
+        let first = socket.is_none().then(|| self.queues[0].clone());
+        let broker = Rc::new(Broker::new(self.common, client.clone(), first));
+        let lead = async {
+            let socket = socket?;
+            tokio::join!(
+                accept(socket, &self.queues),
+                broker.register(),
+                broker.coordinate()
+            );
+            Some(())
+        };
+        tokio::select! {
+            _ = self.stopped.changed() => {}
+            () = run_jobs(&broker, self.inbox, PENDING_COUNT_MAX / self.queues.len()) => {}
+            () = broker.run_surveys() => {}
+            Some(()) = lead => {}
+        }
+        let _ = timeout(STOP_TIMEOUT, client.close()).await;
+    }
+}
+
+/// Gives connections to the threads in turn.
+async fn accept(socket: tokio::net::TcpListener, queues: &[mpsc::UnboundedSender<Job>]) {
+    let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));
+    for queue in queues.iter().cycle() {
+        let Ok((stream, peer)) = socket.accept().await else {
+            // Such as for lack of file descriptors.
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        if let (Ok(stream), Ok(slot)) = (stream.into_std(), Arc::clone(&slots).try_acquire_owned())
+        {
+            let _ = queue.send(Job::Connection(stream, peer.ip(), slot));
+        }
+        yield_now().await;
+    }
+}
+
+async fn run_jobs(
+    broker: &Rc<Broker>,
+    mut inbox: mpsc::UnboundedReceiver<Job>,
+    pending_max: usize,
+) {
+    let mut tasks = JoinSet::new();
+    let mut pending: VecDeque<(AbortHandle, Rc<Cell<bool>>)> = VecDeque::new();
+    while let Some(job) = inbox.recv().await {
+        while tasks.try_join_next().is_some() {}
+        let broker = Rc::clone(broker);
+        match job {
+            Job::Connection(stream, peer, slot) => {
+                let Ok(stream) = tokio::net::TcpStream::from_std(stream) else {
+                    continue;
+                };
+                pending.retain(|(task, is_pending)| is_pending.get() && !task.is_finished());
+                if pending.len() == pending_max {
+                    pending.pop_front().inspect(|(task, _)| task.abort());
+                }
+                let is_pending = Rc::new(Cell::new(true));
+                let serve = login::serve(broker, stream, peer, Rc::clone(&is_pending));
+                let task = tasks.spawn_local(async move {
+                    serve.await;
+                    drop(slot);
+                });
+                pending.push_back((task, is_pending));
+                yield_now().await;
+            }
+            Job::Query(mut it) => drop(tasks.spawn_local(async move {
+                tokio::select! {
+                    biased;
+                    () = it.reply.closed() => {}
+                    frame = broker.answer(&it.header, it.peer, it.query, &it.user) => drop(it.reply.send(frame)),
+                }
+            })),
+        }
+    }
+}
+
+impl Broker {
+    /// Answers a request on the thread that is responsible for it. Dropping the future abandons it there.
+    pub(crate) async fn route(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        query: Query,
+        user: &User,
+    ) -> Option<Frame> {
+        let Some(first) = self
+            .first_thread
+            .as_ref()
+            .filter(|_| header.key != ApiKey::ListOffsets)
+        else {
+            return self.answer(header, peer, query, user).await;
+        };
+        let (reply, frame) = oneshot::channel();
+        let forwarded = Forwarded {
+            header: header.clone(),
+            peer,
+            query,
+            user: user.clone(),
+            reply,
+        };
+        first.send(Job::Query(Box::new(forwarded))).ok()?;
+        frame.await.ok()?
+    }
+}
