@@ -13,9 +13,9 @@ if [[ ! -x ${1:-} || ! -d ${2:-} ]]; then
 fi
 ringwood=$1
 home=$(mktemp -d "$2/ringwood-polled.XXXXXX")
-trap 'jobs -p | xargs -r kill; wait; rm -rf "$home"' EXIT
+trap 'jobs -p | xargs -r kill 2>/dev/null || true; wait; rm -rf "$home"' EXIT
 export RINGWOOD_ENDPOINTS=${RINGWOOD_ADDRESS:-127.0.0.1:7451}
-"$ringwood" init "$home/n1" --cluster polled --node n1 --voters "n1=$RINGWOOD_ENDPOINTS" --logs log-0 >/dev/null
+"$ringwood" init "$home/n1" --cluster polled --node n1 --voters "n1=$RINGWOOD_ENDPOINTS" --logs log-0 &>/dev/null
 
 load() { "$ringwood" bench --closed --warmup 1s --duration 3s -o json --concurrency "$1"; }
 

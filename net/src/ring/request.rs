@@ -120,10 +120,11 @@ impl Ring {
             "a direct write is aligned"
         );
         self.note_load();
-        // Background writes go to many files, and few to each.
-        let is_hot = mode != WriteMode::DurableInPieces;
+        // Segments are not registered: one may be closed and locked again within a turn, before the
+        // table could release it.
+        let is_journal = mode != WriteMode::DurableInPieces;
         let write = Write {
-            slot: is_hot.then(|| self.slot_of(file)).flatten(),
+            slot: is_journal.then(|| self.slot_of(file)).flatten(),
             file: file.clone(),
             position,
             mode,
