@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ringwood_core::id::Nanos;
 use ringwood_net::client::{Client, FetchError, Record};
 use ringwood_net::clock;
 use serde::{Deserialize, Serialize};
@@ -241,10 +242,8 @@ fn spawn_reader(source: Source, from: ReadFrom, count: Rc<RefCell<Counters>>) {
 }
 
 async fn read_kafka(mut reader: kafka::Reader, from: ReadFrom, count: Rc<RefCell<Counters>>) {
-    while let Err(error) = reader
-        .read(from, |records| count.borrow_mut().on_records(records))
-        .await
-    {
+    let add = |it: kafka::Fetched| count.borrow_mut().add(it.count, it.size, it.stamps);
+    while let Err(error) = reader.read(from, add).await {
         count.borrow_mut().on_error(&error);
         sleep(ERROR_PAUSE).await;
     }
@@ -302,20 +301,22 @@ struct Counters {
 
 impl Counters {
     fn on_records(&mut self, records: &[Record]) {
+        let size = records.iter().map(|it| it.bytes.len() as u64).sum();
+        let stamps = records.iter().filter_map(|it| stamp::sent_at(&it.bytes));
+        self.add(records.len() as u64, size, stamps);
+    }
+
+    fn add(&mut self, count: u64, size: u64, stamps: impl IntoIterator<Item = Nanos>) {
         let now = clock::now();
         let Some(window) = self.window.get() else {
             return;
         };
-        let sent = records
-            .iter()
-            .filter_map(|record| stamp::sent_at(&record.bytes));
-        for sent in sent.filter(|sent| window.measures(*sent)) {
+        for sent in stamps.into_iter().filter(|sent| window.measures(*sent)) {
             self.delivery.record(now.since(sent));
         }
         if window.measures(now) {
-            let sizes = records.iter().map(|record| record.bytes.len() as u64);
-            self.reading.records += records.len() as u64;
-            self.reading.bytes += sizes.sum::<u64>();
+            self.reading.records += count;
+            self.reading.bytes += size;
         }
     }
 

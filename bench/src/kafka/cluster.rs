@@ -10,7 +10,7 @@ use bytes::BufMut;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::wire::{self, CREATE_TOPICS, METADATA, Reply, put_string};
+use super::wire::{self, CREATE_TOPICS, DELETE_TOPICS, METADATA, Reply, put_string};
 
 /// Before a broker is asked again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -172,6 +172,29 @@ impl Cluster {
         })
     }
 
+    fn timeout_ms(&self) -> i32 {
+        self.timeout.as_millis().try_into().unwrap_or(i32::MAX)
+    }
+
+    /// Deletes the topics of all partitions.
+    ///
+    /// # Errors
+    /// If no broker answers, or it refuses.
+    pub async fn delete_topics(&self) -> io::Result<()> {
+        let (_, mut stream) = self.bootstrap().await?;
+        let (mut request, topics) = (wire::request(DELETE_TOPICS), self.topics());
+        request.put_u32(topics.len() as u32);
+        topics.keys().for_each(|it| put_string(&mut request, it));
+        request.put_i32(self.timeout_ms());
+        let reply = &mut wire::call(&mut stream, request).await?;
+        let _throttle_time = reply.i32()?;
+        let results = reply.array(|it| {
+            let topic = it.string()?;
+            it.success(&format!("delete topic {topic}"))
+        });
+        results.map(drop)
+    }
+
     async fn create_topics(&self) -> io::Result<()> {
         let (metadata, mut stream) = self.bootstrap().await?;
         let replicas = metadata.brokers.len().min(REPLICA_COUNT);
@@ -184,7 +207,7 @@ impl Cluster {
             // No assignments and no settings.
             request.put_bytes(0, 8);
         }
-        request.put_u32(self.timeout.as_millis().min(i32::MAX as u128) as u32);
+        request.put_i32(self.timeout_ms());
         // Not a dry run.
         request.put_u8(0);
         let reply = &mut wire::call(&mut stream, request).await?;

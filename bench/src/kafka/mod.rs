@@ -6,10 +6,12 @@
 
 mod batch;
 mod cluster;
+mod prepared;
 mod producer;
 mod reader;
 mod wire;
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,34 +19,51 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
+pub use self::batch::Compression;
+pub(crate) use self::batch::Fetched;
 pub use self::cluster::{Cluster, Partition};
+pub use self::prepared::{Prepared, Shape};
 use self::producer::{Pending, Producer};
 pub(crate) use self::reader::Reader;
+use crate::report::Report;
 use crate::stamp;
 use crate::target::Target;
-use crate::workload::{Measured, Plan};
+use crate::workload::{self, Measured, Plan};
 
 /// For `Report::durability`. What it guarantees depends on the broker.
-pub const DURABILITY: &str = "acks=all";
+pub(crate) const DURABILITY: &str = "acks=all";
+
+/// How records become batches.
+#[derive(Debug)]
+pub enum Batching {
+    /// Records gather while requests are in flight. A batch ends once it has this many bytes.
+    UpTo(usize),
+    /// The same batches are sent again and again. They carry no send times.
+    Prepared(Prepared),
+}
 
 /// Producers that write to some partitions.
 #[derive(Debug)]
 pub struct KafkaTarget {
     cluster: Cluster,
     producers: Vec<Arc<Producer>>,
+    batching: Batching,
+    offer_count: Cell<usize>,
     _tasks: JoinSet<()>,
 }
 
 impl KafkaTarget {
-    /// Starts `producer_count` producers on this runtime. A batch ends once it has `batch_size` bytes.
+    /// Starts `producer_count` producers on this runtime.
     #[must_use]
-    pub fn start(cluster: Cluster, producer_count: usize, batch_size: usize) -> Self {
-        let new = |_| Arc::new(Producer::new(cluster.clone(), batch_size));
+    pub fn start(cluster: Cluster, producer_count: usize, batching: Batching) -> Self {
+        let new = |_| Arc::new(Producer::new(cluster.clone()));
         let producers = Vec::from_iter((0..producer_count).map(new));
         Self {
             _tasks: producers.iter().map(|it| Arc::clone(it).run()).collect(),
             cluster,
             producers,
+            batching,
+            offer_count: Cell::new(0),
         }
     }
 
@@ -67,15 +86,41 @@ impl KafkaTarget {
         plan: &'a Plan,
         stamps: bool,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(stamp::run(self, plan, stamps))
+        let Batching::Prepared(prepared) = &self.batching else {
+            return Box::pin(stamp::run(self, plan, stamps));
+        };
+        Box::pin(async {
+            let mut measured = workload::run(self, &prepared.plan(plan)).await?;
+            prepared.count_records(&mut measured);
+            Ok(measured)
+        })
+    }
+
+    /// Adds what the report of a run does not know from its plan.
+    pub fn complete(&self, report: &mut Report) {
+        report.durability = DURABILITY.into();
+        if let Batching::Prepared(prepared) = &self.batching {
+            report.payload = format!("{} ({prepared})", report.payload);
+            for half in &mut report.halves {
+                half.acked *= prepared.record_count();
+            }
+        }
     }
 }
 
 impl Target for KafkaTarget {
     type Pending = Pending;
 
-    fn offer(&self, lane: usize, record: Bytes) -> impl Future<Output = Pending> {
+    async fn offer(&self, lane: usize, record: Bytes) -> Pending {
         let count = self.cluster.partitions().len();
-        self.producers[lane / count].offer(lane % count, record)
+        let (producer, partition) = (&self.producers[lane / count], lane % count);
+        match &self.batching {
+            Batching::UpTo(size) => producer.offer(partition, record, *size).await,
+            Batching::Prepared(Prepared { batches, .. }) => {
+                let number = self.offer_count.replace(self.offer_count.get() + 1);
+                let batch = Arc::clone(&batches[number % batches.len()]);
+                producer.offer_batch(partition, batch).await
+            }
+        }
     }
 }

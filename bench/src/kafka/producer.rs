@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use futures_util::task::AtomicWaker;
 use ringwood_net::client::{Durability, NotCommittedReason, Outcome};
 use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::sleep;
 
@@ -28,11 +29,11 @@ const QUEUE_SIZE: usize = 32 << 20;
 const RECORD_OVERHEAD: usize = 16;
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
 const MESSAGE_TOO_LARGE: i16 = 10;
+const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 
 #[derive(Debug)]
 pub(super) struct Producer {
     cluster: Cluster,
-    batch_size: usize,
     /// The unsent batches of each partition.
     queues: Mutex<Vec<VecDeque<Batch>>>,
     room: Semaphore,
@@ -42,7 +43,7 @@ pub(super) struct Producer {
 
 #[derive(Debug, Default)]
 struct Batch {
-    records: Builder,
+    records: Arc<Builder>,
     /// What it has taken from `room`.
     cost: usize,
     resolver: Resolver,
@@ -94,7 +95,7 @@ impl Future for Pending {
 }
 
 impl Producer {
-    pub(super) fn new(cluster: Cluster, batch_size: usize) -> Self {
+    pub(super) fn new(cluster: Cluster) -> Self {
         Self {
             queues: Mutex::new(
                 cluster
@@ -104,7 +105,6 @@ impl Producer {
                     .collect(),
             ),
             cluster,
-            batch_size,
             room: Semaphore::new(QUEUE_SIZE),
             offered: Notify::new(),
             first_error: OnceLock::new(),
@@ -119,26 +119,49 @@ impl Producer {
         self.first_error.get().map(String::as_str)
     }
 
-    pub(super) async fn offer(&self, partition: usize, record: Bytes) -> Pending {
+    pub(super) async fn offer(
+        &self,
+        partition: usize,
+        record: Bytes,
+        batch_size: usize,
+    ) -> Pending {
         let cost = record.len() + RECORD_OVERHEAD;
-        let permits = self.room.acquire_many(cost as u32).await;
-        permits.expect("it is never closed").forget();
+        self.take_room(cost).await;
         let queue = &mut self.queues()[partition];
         if queue
             .back()
-            .is_none_or(|it| it.records.size() + cost > self.batch_size)
+            .is_none_or(|it| it.records.size() + cost > batch_size)
         {
             queue.push_back(Batch::default());
             self.offered.notify_waiters();
         }
         let batch = queue.back_mut().expect("one was added");
         let index = batch.records.count();
-        batch.records.push(&record);
+        Arc::make_mut(&mut batch.records).push(&record);
         batch.cost += cost;
         Pending {
             batch: Arc::clone(&batch.resolver.0),
             index,
         }
+    }
+
+    /// Offers a whole batch, whose outcome is that of its first record.
+    pub(super) async fn offer_batch(&self, partition: usize, records: Arc<Builder>) -> Pending {
+        let (cost, resolver) = (records.size(), Resolver::default());
+        self.take_room(cost).await;
+        let batch = Arc::clone(&resolver.0);
+        self.queues()[partition].push_back(Batch {
+            records,
+            cost,
+            resolver,
+        });
+        self.offered.notify_waiters();
+        Pending { batch, index: 0 }
+    }
+
+    async fn take_room(&self, cost: usize) {
+        let permits = self.room.acquire_many(cost as u32).await;
+        permits.expect("it is never closed").forget();
     }
 
     /// After any error, it starts again with new leaders and a new producer id.
@@ -165,14 +188,7 @@ impl Producer {
     /// Sends the batches of these partitions to their leader.
     async fn serve(&self, leader: &str, partitions: &[usize]) -> io::Result<()> {
         let mut stream = wire::connect(leader).await?;
-        let mut request = wire::request(INIT_PRODUCER_ID);
-        // No transactional id.
-        request.put_i16(-1);
-        request.put_i32(REQUEST_TIMEOUT_MS);
-        let mut reply = wire::call(&mut stream, request).await?;
-        let _throttle_time = reply.i32()?;
-        reply.success("get a producer id")?;
-        let (producer, epoch) = (reply.i64()?, reply.i16()?);
+        let (producer, epoch) = init_producer(&mut stream).await?;
         let mut turns = VecDeque::from_iter(partitions.iter().map(|it| {
             (
                 *it,
@@ -251,13 +267,34 @@ impl Producer {
     }
 }
 
+/// Gets a producer id and its epoch. A Kafka broker that has just started has none to give yet.
+async fn init_producer(stream: &mut TcpStream) -> io::Result<(i64, i16)> {
+    loop {
+        let mut request = wire::request(INIT_PRODUCER_ID);
+        // No transactional id.
+        request.put_i16(-1);
+        request.put_i32(REQUEST_TIMEOUT_MS);
+        let mut reply = wire::call(stream, request).await?;
+        let _throttle_time = reply.i32()?;
+        let is_loading = reply
+            .0
+            .starts_with(&COORDINATOR_LOAD_IN_PROGRESS.to_be_bytes());
+        if !is_loading {
+            reply.success("get a producer id")?;
+            return Ok((reply.i64()?, reply.i16()?));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
 /// Resolves the batches of a reply. Fails if any has failed, since later sequences then have a gap.
 fn resolve(mut reply: Reply, sent: Sent<'_>) -> io::Result<()> {
     let mut failure = None;
     reply.array(|it| {
         let topic = it.string()?;
         it.array(|it| {
-            let (index, code, offset, _append_time) = (it.i32()?, it.i16()?, it.i64()?, it.i64()?);
+            let (index, code, offset) = (it.i32()?, it.i16()?, it.i64()?);
+            let (_append_time, _log_start) = (it.i64()?, it.i64()?);
             let outcome = match code {
                 0 => Outcome::Committed {
                     offset: offset.cast_unsigned(),

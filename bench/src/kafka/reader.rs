@@ -3,10 +3,9 @@
 use std::io;
 
 use bytes::BufMut;
-use ringwood_net::client::Record;
 use tokio::net::TcpStream;
 
-use super::batch;
+use super::batch::{self, Fetched};
 use super::cluster::{Cluster, Partition};
 use super::wire::{self, FETCH, LIST_OFFSETS};
 use crate::readers::ReadFrom;
@@ -40,7 +39,7 @@ impl Reader {
     pub(crate) async fn read(
         &mut self,
         from: ReadFrom,
-        mut on_records: impl FnMut(&[Record]),
+        mut on_records: impl FnMut(Fetched),
     ) -> io::Result<()> {
         let partition = &self.cluster.partitions()[self.position];
         let stream = &mut wire::connect(&self.cluster.leaders().await?[self.position]).await?;
@@ -62,23 +61,31 @@ impl Reader {
                 .into_iter()
                 .for_each(|it| request.put_i32(it));
             request.put_i8(0);
+            // No fetch session.
+            request.put_i32(0);
+            request.put_i32(-1);
             partition.put_alone(&mut request);
+            // No leader epoch before the offset, and no follower's log start after it.
+            request.put_i32(-1);
             request.put_u64(*next);
+            request.put_i64(-1);
             request.put_i32(FETCH_SIZE);
+            // No topics to forget.
+            request.put_i32(0);
             let mut reply = wire::call(stream, request).await?;
             let _throttle_time = reply.i32()?;
+            reply.success("fetch")?;
+            let _session = reply.i32()?;
             reply.first_partition()?;
             if reply.0.starts_with(&OFFSET_OUT_OF_RANGE.to_be_bytes()) {
                 self.next = None;
                 continue;
             }
             reply.success("fetch")?;
-            let (end, _stable_end, _aborted) =
-                (reply.i64()?, reply.i64()?, reply.array(|it| it.take(16))?);
-            let size = reply.i32()?;
-            let records = batch::read(reply.take(size)?, next)?;
-            on_records(&records);
-            if from == ReadFrom::Start && !records.is_empty() && *next >= end.cast_unsigned() {
+            let (end, _stable_end, _start) = (reply.i64()?, reply.i64()?, reply.i64()?);
+            let (_aborted, size) = (reply.array(|it| it.take(16))?, reply.i32()?);
+            on_records(batch::read(reply.take(size)?, next)?);
+            if from == ReadFrom::Start && size > 0 && *next >= end.cast_unsigned() {
                 self.next = None;
             }
         }

@@ -9,11 +9,13 @@ use tokio::net::TcpStream;
 /// An API's key, and the version in use.
 pub(super) type Api = (i16, i16);
 
-pub(super) const PRODUCE: Api = (0, 3);
-pub(super) const FETCH: Api = (1, 4);
+/// These two are the first versions that allow zstd.
+pub(super) const PRODUCE: Api = (0, 7);
+pub(super) const FETCH: Api = (1, 10);
 pub(super) const LIST_OFFSETS: Api = (2, 1);
 pub(super) const METADATA: Api = (3, 4);
 pub(super) const CREATE_TOPICS: Api = (19, 2);
+pub(super) const DELETE_TOPICS: Api = (20, 1);
 pub(super) const INIT_PRODUCER_ID: Api = (22, 0);
 
 const REPLY_SIZE_MAX: usize = 64 << 20;

@@ -77,6 +77,31 @@ impl Brokers {
 }
 
 #[test]
+fn bench_counts_the_records_of_prepared_batches_with_every_codec() {
+    let brokers = Brokers::start(1, "");
+    let bench = format!(
+        "bench --kafka {} --logs 1 --warmup 0s --duration 500ms --timeout 60s",
+        brokers.list()
+    );
+    let huge = format!("{bench} --prepared 9 --payload 1MiB");
+    brokers.fleet.fails(2, &huge, "exceed the 8 MiB");
+    let mut acked = 0;
+    for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
+        let load = format!("--rate 95 --prepared 10 --json-records --compression {codec}");
+        let report = brokers.fleet.json(&format!("{bench} {load}"));
+        assert!(
+            report["acked"] == 50 && report["rate_per_s"] == 100 && report["payload_bytes"] == 256,
+            "{report}"
+        );
+        acked += 50;
+    }
+    let stored = brokers.fleet.run("read log-0");
+    assert_eq!(stored.lines().count(), acked);
+    let is_event = |it: &str| it.len() == 256 && it.starts_with("{\"timestamp\":");
+    assert!(stored.lines().all(is_event), "{stored}");
+}
+
+#[test]
 fn bench_writes_and_reads_over_the_kafka_protocol() {
     let brokers = Brokers::start(2, "");
     let bench = format!(

@@ -25,6 +25,7 @@ use ringwood_bench::floor::{self, FloorError, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::hiccups::Meter;
 use ringwood_bench::intervals::Intervals;
+use ringwood_bench::kafka::Compression;
 use ringwood_bench::objective::{Objective, ObjectiveReport, Search};
 use ringwood_bench::payload::Payload;
 use ringwood_bench::readers::{ReadFrom, Readers};
@@ -96,6 +97,7 @@ Examples:
   ringwood bench --payload 64..4KiB:lognormal --producers 4 --hdr-log run.hlog
   ringwood bench --rate 2000 --readers 1 --read-from start
   ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
+  ringwood bench --kafka 127.0.0.1:9092 --rate 2000000 --prepared 1000 --json-records --compression zstd
   ringwood bench --slo p99=5ms --rate 20000
   ringwood bench --floor --dir /var/lib/ringwood"
 )]
@@ -189,6 +191,29 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SIZE", default_value = "256KiB", requires = "kafka", value_parser = parse_batch_size)]
     batch_size: usize,
 
+    /// Send Kafka batches of N records, 1 to 65536, that are built before the run
+    ///
+    /// The generator then does no work per record. --rate and --concurrency still count records, and
+    /// are rounded up to whole batches. Each batch is one latency sample, and readers time none.
+    #[arg(long, value_name = "N", requires = "kafka", conflicts_with_all = ["batch_size", "slo"])]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=1 << 16))]
+    prepared: Option<usize>,
+
+    /// Fill prepared batches with JSON-like text, which compresses, instead of random bytes
+    #[arg(long, requires = "prepared")]
+    json_records: bool,
+
+    /// Compress prepared batches: none, gzip, snappy, lz4 or zstd
+    ///
+    /// Readers do not decompress, so their bytes per second are compressed bytes.
+    #[arg(
+        long,
+        value_name = "CODEC",
+        default_value = "none",
+        requires = "prepared"
+    )]
+    compression: Compression,
+
     /// Repeat the run N times, 1 to 100, and report median and range
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
@@ -246,17 +271,18 @@ impl Args {
 
     /// A closed loop ignores `rate_per_s`.
     pub(super) fn plan(&self, rate_per_s: u64, global: &Global) -> Plan {
+        let batch = self.prepared.unwrap_or(1);
         Plan {
             mode: match self.closed {
                 true => Mode::Closed {
-                    concurrency: self.concurrency,
+                    concurrency: self.concurrency.next_multiple_of(batch),
                     burst_size: match self.arrivals {
                         ArrivalPattern::Bursts(size) => size as usize,
                         ArrivalPattern::Even | ArrivalPattern::Poisson => 1,
                     },
                 },
                 false => Mode::Open {
-                    rate_per_s,
+                    rate_per_s: rate_per_s.next_multiple_of(batch as u64),
                     arrivals: match self.arrivals {
                         ArrivalPattern::Even => Arrivals::Even,
                         ArrivalPattern::Poisson => Arrivals::Poisson { seed: self.seed },
@@ -398,7 +424,11 @@ impl Bench<'_> {
         let started = SystemTime::now();
         let warm = async {
             tokio::time::sleep(plan.warmup).await;
-            Ok(self.target.status().await)
+            let status = self.target.status().await;
+            // At a low rate, the last append comes well before the end of the readers' window.
+            let rest = window.until.since(clock::now());
+            tokio::time::sleep(Duration::from_nanos(rest.0)).await;
+            Ok(status)
         };
         let stamps = matches!((&readers, self.args.read_from), (Some(_), ReadFrom::End));
         let run = self.target.run(plan, stamps);
@@ -415,8 +445,8 @@ impl Bench<'_> {
         let report = Report::new(plan, logs, &measured, self.command.clone(), environment)
             .with_breakdown(breakdown);
         let mut report = Annotated::new(report);
-        if !self.args.kafka.is_empty() {
-            report.document.durability = ringwood_bench::kafka::DURABILITY.into();
+        if let Target::Kafka(target) = &self.target {
+            target.complete(&mut report.document);
         }
         report.hiccups.push(meter.end());
         if let Some((reading, delivery)) = readers.map(Readers::end_timed) {

@@ -14,9 +14,10 @@ use ringwood_bench::floor::{self, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::html::Html;
 use ringwood_net::client::Client;
+use ringwood_net::clock;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
+use crate::cli::flags::{Global, parse_address};
 use crate::cli::output;
 use crate::cli::signals::Stop;
 use crate::command::bench::target::Target;
@@ -68,12 +69,32 @@ const QUICK: Suite = Suite {
     ],
 };
 
+/// The loads of `--kafka`, with their number of partitions. Each gets a topic of its own.
+const KAFKA: [(usize, &str); 7] = [
+    (1, "--closed --concurrency 1 --readers 1"),
+    (1, "--rate 1000 --readers 1"),
+    (6, "--rate 50000 --readers 6"),
+    (100, "--closed --concurrency 64000 --prepared 64"),
+    (
+        6,
+        "--closed --concurrency 15000 --prepared 250 --payload 1KiB",
+    ),
+    (
+        6,
+        "--closed --concurrency 60000 --prepared 1000 --json-records --compression zstd",
+    ),
+    (6, "--sweep rate=8k..8M:x4 --prepared 64"),
+];
+
 /// Benchmark this machine and write an HTML report
 ///
 /// Starts three node processes and measures single-append latency against the machine's floor (see
 /// 'bench --help'), several fixed rates, 1,024 appends in flight, and a rate sweep. The report is
 /// one self-contained file, updated after each measurement. Takes about ten minutes and up to 15
 /// GiB of temporary disk space; --quick halves both.
+///
+/// --kafka measures a running Kafka cluster instead: latency, large and compressed batches, and a
+/// sweep. Each load creates a topic named ringwood-bench-..., and deletes it afterwards.
 ///
 /// --from builds the report from saved output of 'bench -o json' or 'bench report -o json'. Each
 /// run with one append in flight is compared with the floor measurement that precedes it.
@@ -84,6 +105,7 @@ const QUICK: Suite = Suite {
 Examples:
   ringwood bench report --quick
   ringwood bench report --dir /var/lib --html disk-b.html -o json > disk-b.json
+  ringwood bench report --quick --kafka 127.0.0.1:9092
   ringwood bench report --from floor.json run.json sweep.json"
 )]
 pub(crate) struct Args {
@@ -98,6 +120,11 @@ pub(crate) struct Args {
     /// Directory for temporary node data, on the disk to measure [default: /var/tmp]
     #[arg(long)]
     dir: Option<PathBuf>,
+
+    /// Measure these Kafka brokers, of any cluster, instead of starting nodes
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(conflicts_with_all = ["dir", "from"])]
+    kafka: Vec<String>,
 
     /// Read results from these JSON files instead of measuring
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["quick", "dir"])]
@@ -121,7 +148,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if let Some(path) = &args.rivals {
         page.findings.add_annotated(read_rivals(path)?);
     }
-    if args.from.is_empty() {
+    if !args.kafka.is_empty() {
+        page.check_writable()?;
+        measure_kafka(&args.kafka.join(","), args.quick, global, &mut page).await?;
+    } else if args.from.is_empty() {
         page.check_writable()?;
         let suite = if args.quick { &QUICK } else { &FULL };
         measure(suite, args.dir.as_deref(), global, &mut page).await?;
@@ -235,6 +265,54 @@ async fn measure(
     ended
 }
 
+async fn measure_kafka(
+    brokers: &str,
+    is_quick: bool,
+    global: &Global,
+    page: &mut Page,
+) -> Result<(), Failure> {
+    let (mut stop, environment) = (Stop::listen()?, Environment::look());
+    let times = match is_quick {
+        true => "--warmup 1s --duration 4s",
+        false => "--duration 15s",
+    };
+    for (partition_count, load) in KAFKA {
+        let line = format!("--kafka {brokers} --logs {partition_count} {load} {times}");
+        let command = format!("ringwood bench {line}");
+        output::message(&command);
+        let (mut args, topic) = (parse(&line), clock::random_u64());
+        let log = |index| format!("ringwood-bench-{topic:016x}-{index}");
+        args.log = (0..partition_count).map(log).collect();
+        let bench = Bench {
+            target: Target::open(&args, global).await?,
+            environment: environment.clone(),
+            command,
+            args: &args,
+            global,
+        };
+        let document = tokio::select! {
+            document = run_load(&bench) => document,
+            _ = stop.requested() => Err(Failure::new(Exit::Interrupted, "interrupted")),
+        };
+        if let Target::Kafka(target) = &bench.target {
+            let deleted = target.cluster().delete_topics().await;
+            deleted.map_err(|error| Failure::new(Exit::Refused, error))?;
+        }
+        page.add(document?)?;
+    }
+    Ok(())
+}
+
+/// Runs a sweep or a single load.
+async fn run_load(bench: &Bench<'_>) -> Result<Annotated<Document>, Failure> {
+    if let Some(ladder) = &bench.args.sweep {
+        let sweep = bench.run_sweep(ladder).await?;
+        return Ok(sweep.map(Box::new).map(Document::Sweep));
+    }
+    let plan = bench.args.plan(bench.args.rate, bench.global);
+    Ok(bench.measure(&plan).await?.map(Box::new).map(Document::Run))
+}
+
 struct Cluster<'a> {
     client: Client,
     global: &'a Global,
@@ -282,21 +360,12 @@ impl Cluster<'_> {
             args: &args,
             global: self.global,
         };
-        let document = match &args.sweep {
-            Some(ladder) => bench
-                .run_sweep(ladder)
-                .await?
-                .map(Box::new)
-                .map(Document::Sweep),
-            None => {
-                let plan = args.plan(args.rate, self.global);
-                let mut run = bench.measure(&plan).await?;
-                let cores = self.environment.cores;
-                let shared = format!("three nodes and the load generator share {cores} cores");
-                run.document.cautions.push(shared);
-                run.map(Box::new).map(Document::Run)
-            }
-        };
+        let mut document = run_load(&bench).await?;
+        if let Document::Run(run) = &mut document.document {
+            let cores = self.environment.cores;
+            let shared = format!("three nodes and the load generator share {cores} cores");
+            run.cautions.push(shared);
+        }
         connect::trim_all(&self.client, LOG).await?;
         Ok(document)
     }
@@ -317,6 +386,9 @@ mod tests {
     #[test]
     fn suite_arguments_are_valid_bench_flags() {
         parse(WARM_UP);
+        for (_, load) in KAFKA {
+            parse(&format!("--kafka localhost:9092 {load}"));
+        }
         for suite in [FULL, QUICK] {
             let all = suite.others.into_iter().chain([suite.one_in_flight]);
             let loads: Vec<bench::Args> = all.map(parse).collect();

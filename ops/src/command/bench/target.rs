@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ringwood_bench::kafka::{Cluster, KafkaTarget};
+use ringwood_bench::kafka::{Batching, Cluster, KafkaTarget, Prepared, Shape};
 use ringwood_bench::readers::{Readers, StartError};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
@@ -42,12 +42,10 @@ impl Target {
 
     pub(super) async fn open(args: &Args, global: &Global) -> Result<Self, Failure> {
         if !args.kafka.is_empty() {
+            let batching = batching(args)?;
             let cluster = open_kafka(args, global).await?;
-            return Ok(Self::Kafka(KafkaTarget::start(
-                cluster,
-                args.producers,
-                args.batch_size,
-            )));
+            let target = KafkaTarget::start(cluster, args.producers, batching);
+            return Ok(Self::Kafka(target));
         }
         let mut clients = vec![connect::open(global).await?];
         if args.logs.is_some() {
@@ -124,6 +122,21 @@ impl Target {
         }
         failure
     }
+}
+
+fn batching(args: &Args) -> Result<Batching, Failure> {
+    let Some(record_count) = args.prepared else {
+        return Ok(Batching::UpTo(args.batch_size));
+    };
+    let shape = Shape {
+        record_count,
+        is_json: args.json_records,
+        compression: args.compression,
+    };
+    let prepared = Prepared::new(shape, &args.payload, args.seed);
+    prepared
+        .map(Batching::Prepared)
+        .map_err(|cause| Failure::new(Exit::Usage, cause).fix("lower --prepared or --payload"))
 }
 
 async fn open_kafka(args: &Args, global: &Global) -> Result<Cluster, Failure> {

@@ -75,24 +75,30 @@ fn ringwood_answers_as_kafka_does_but_for_the_listed_differences() {
     assert_results(&run_scenarios(&jars, &brokers.list()), &expected);
 }
 
-#[test]
-#[ignore = "`.ci/soak kafka` runs it"]
-fn the_transcript_is_that_of_apache_kafka() {
-    let Some(jars) = built("broker") else { return };
-    let (dir, broker, controller) = (tempdir(), unused_address(), unused_address());
+/// Starts one Apache Kafka broker in `dir`, and returns its address too.
+pub(super) fn start_apache_kafka(jars: &Path, dir: &Path) -> (Served, String) {
+    let (broker, controller) = (unused_address(), unused_address());
     let settings = std::fs::read_to_string(source("java/broker.properties")).unwrap()
         + &format!(
             "listeners=PLAINTEXT://{broker},CONTROLLER://{controller}\n\
              controller.quorum.voters=987654321@{controller}\n\
              log.dirs=data\n"
         );
-    std::fs::write(dir.path().join("settings"), settings).unwrap();
+    std::fs::write(dir.join("settings"), settings).unwrap();
     let format = "kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAg -c settings";
-    succeed(java(&jars, format).current_dir(&dir), "");
-    let mut kafka = java(&jars, "kafka.Kafka settings");
-    let _kafka = Served(kafka.current_dir(&dir).spawn().unwrap());
+    succeed(java(jars, format).current_dir(dir), "");
+    let mut kafka = java(jars, "kafka.Kafka settings");
+    let kafka = Served(kafka.current_dir(dir).spawn().unwrap());
     eventually("Kafka listens", || TcpStream::connect(&broker).is_ok());
+    (kafka, broker)
+}
 
+#[test]
+#[ignore = "`.ci/soak kafka` runs it"]
+fn the_transcript_is_that_of_apache_kafka() {
+    let Some(jars) = built("jars") else { return };
+    let dir = tempdir();
+    let (_kafka, broker) = start_apache_kafka(&jars, dir.path());
     let actual = run_scenarios(&jars, &broker);
     match is_rewriting() {
         true => std::fs::write(source("apache-kafka.txt"), actual).unwrap(),

@@ -1,0 +1,155 @@
+"""Compares three Ringwood nodes with three Apache Kafka brokers on this machine.
+
+Kafka runs by default, which syncs no write, and with flush.messages=1. The JVMs are warmed until their
+rate is level. Then the systems take turns at each load, made by `ringwood bench --kafka` and by Kafka's
+own tools. Needs Java 17, and the libraries that .ci/build-kafka-clients fetches.
+"""
+
+import argparse
+import json
+import os
+import platform
+import signal
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from dataclasses import asdict
+from pathlib import Path
+from statistics import geometric_mean
+from typing import Any
+
+import report
+from clusters import Cluster, Failure, Tools, start_kafka, start_ringwood
+from loads import CLIENTS, LOADS, Runner, Sample
+
+ROOT = Path(__file__).resolve().parents[3]
+# The rate is level when a pass over all loads gains at most this much on the better of the two before,
+GAIN_MAX = 1.03
+# and the JIT compilers take at most this share of the servers' CPU time.
+COMPILER_SHARE_MAX = 0.05
+
+
+def positive(text: str) -> float:
+    if float(text) <= 0:
+        raise ValueError(text)
+    return float(text)
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python3 bench/compare/kafka", description=__doc__)
+
+    def add(flag: str, meaning: str, default: object = None, **more: Any) -> None:
+        shown = " ".join(default) if isinstance(default, list) else default
+        parser.add_argument(flag, help=meaning + (f" (default: {shown})" if shown else ""), default=default, **more)
+
+    add("--ringwood", "the binary that serves", str(ROOT / "target/release/ringwood"), metavar="FILE")
+    add("--generator", "the binary that runs `bench`, if it is another", metavar="FILE")
+    add("--shards", "threads per Ringwood node", 1, type=int)
+    add("--serve-flags", "further flags for `ringwood serve`, as in --serve-flags='--spin never'", "")
+    add("--jars", "Kafka's libraries", ROOT / "target/kafka-clients/jars", type=Path, metavar="DIR")
+    add("--dir", "for temporary data, on the disk to measure", "/var/tmp")
+    add("--port", "the first of 12 ports", 19400, type=int)
+    add("--loads", "the loads to run", list(LOADS), nargs="+", choices=LOADS)
+    add("--clients", "what makes the loads", list(CLIENTS), nargs="+", choices=CLIENTS)
+    add("--warm-up", "no further warm-up pass starts after this time", 900, type=float, metavar="SECONDS")
+    add("--rounds", "how often each system runs each load", 5, type=int, choices=range(1, 100), metavar="N")
+    add("--seconds", "the length of one measurement", 5, type=positive)
+    add("--baseline", "start only Ringwood, and take Kafka's figures from this earlier --json", type=Path)
+    add("--json", "write all samples and medians to this file", type=Path, metavar="FILE")
+    add("--svg", "write a chart to this file", type=Path, metavar="FILE")
+    return parser.parse_args()
+
+
+def progress(message: str) -> None:
+    print(message, file=sys.stderr, flush=True)
+
+
+def warm_up(runner: Runner, system: str, cluster: Cluster, args: argparse.Namespace) -> str:
+    """Repeats the loads until their rate is level, and tells how that went. It also warms the tools' JVM."""
+    started, state = time.monotonic(), "not at all"
+    scores: list[float] = []
+    while time.monotonic() - started < args.warm_up:
+        failure_count = len(runner.failures)
+        cpu, compiler = cluster.cpu_seconds(), cluster.compiler_seconds()
+        samples = [it for name in args.loads for it in runner.run(system, cluster, name, is_warm_up=True)]
+        if len(runner.failures) > failure_count:
+            continue
+        scores.append(geometric_mean(1 / it.value if it.is_latency else it.value for it in samples))
+        share = (cluster.compiler_seconds() - compiler) / (cluster.cpu_seconds() - cpu)
+        is_level = len(scores) >= 3 and scores[-1] <= GAIN_MAX * max(scores[-3:-1]) and share <= COMPILER_SHARE_MAX
+        state = (
+            f"{time.monotonic() - started:.0f} s, {'level' if is_level else 'NOT LEVEL'}; relative rates "
+            f"{' '.join(f'{it / scores[0]:.2f}' for it in scores)}; JIT {share:.0%} of the servers' CPU time"
+        )
+        progress(f"warming {system}: {state}")
+        if is_level:
+            break
+    return f"{system} warmed {state}"
+
+
+def write_results(args: argparse.Namespace, notes: list[str], samples: list[Sample]) -> str:
+    rows = report.summarise(samples)
+    if args.json:
+        document = {"notes": notes, "rows": list(map(asdict, rows)), "samples": list(map(asdict, samples))}
+        args.json.write_text(json.dumps(document, indent=1) + "\n")
+    if args.svg:
+        args.svg.write_text(report.svg(rows, notes[0]))
+    return "\n".join([*notes, report.text(rows)])
+
+
+def compare(args: argparse.Namespace, stack: ExitStack) -> None:
+    broker = next(args.jars.glob("kafka_2.13-*.jar"), None)
+    if broker is None:
+        raise Failure(f"{args.jars} lacks Kafka's broker; run .ci/build-kafka-clients")
+    machine = f"{len(os.sched_getaffinity(0))} cores and one disk, Linux {platform.release()}"
+    notes = [
+        f"Kafka {broker.stem.partition('-')[2]}; three replicas, acks=all; servers and client share {machine}",
+        f"{' '.join(sys.argv)}; load average before {os.getloadavg()[0]:.2f}",
+    ]
+    samples = []
+    if args.baseline:
+        try:
+            earlier = json.loads(args.baseline.read_text())
+            samples = [Sample(**it) for it in earlier["samples"] if it["system"] != "ringwood"]
+        except (ValueError, LookupError, TypeError) as error:
+            raise Failure(f"{args.baseline} was not written by --json: {error!r}") from error
+        notes += [f"Kafka's figures are from an earlier run: {it}" for it in earlier["notes"][1:]]
+    # A bad path must fail before the run.
+    for path in filter(None, (args.json, args.svg)):
+        path.touch()
+
+    home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwood-compare-", dir=args.dir))).resolve()
+    runner = Runner(home, args.generator or args.ringwood, Tools(stack, args.jars), args.clients, args.seconds)
+    systems = {"ringwood": start_ringwood(stack, home, args.port, args.ringwood, args.shards, args.serve_flags.split())}
+    if not args.baseline:
+        systems["kafka"] = systems["kafka-flush"] = start_kafka(stack, home, args.port + 6, args.jars)
+    coldest = "ringwood" if args.baseline else "kafka"
+    notes.append(warm_up(runner, coldest, systems[coldest], args))
+
+    for number in range(args.rounds):
+        for name in args.loads:
+            for system in reversed(systems) if number % 2 else systems:
+                for it in runner.run(system, systems[system], name, is_warm_up=False):
+                    progress(f"round {number + 1}: {it.title}, {it.client}, {system}: {report.number(it.value)}")
+                    samples.append(it)
+            # An interrupted run keeps its results.
+            results = write_results(args, notes + runner.failures, samples)
+    print(results)
+    if runner.failures:
+        raise Failure("some measurements failed")
+
+
+def main() -> None:
+    args = parse()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with ExitStack() as stack:
+            compare(args, stack)
+    except (Failure, OSError) as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+main()
