@@ -21,6 +21,8 @@ pub mod gossip;
 pub mod lease;
 pub mod log;
 #[doc(hidden)]
+pub mod pack;
+#[doc(hidden)]
 pub mod placement;
 pub mod raft;
 #[doc(hidden)]

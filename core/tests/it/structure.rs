@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// Each list has the top layer first. The modules of one layer do not import each other.
 const CORE: &[&str] = &[
     "sim",
-    "router",
+    "pack router",
     "catalog client shard",
     "raft",
     "gossip lease log topology",

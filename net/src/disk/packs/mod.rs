@@ -4,7 +4,6 @@
 //! Readers see the file with its packed writes laid over it. A merge is synced before a later pack
 //! records it, and packs are deleted oldest first, so a restart never finds outdated data.
 
-mod format;
 mod index;
 pub(crate) mod queue;
 #[cfg(test)]
@@ -16,6 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SEGMENT_WRITE_COUNT_MAX;
+use ringwood_core::pack::format;
 use ringwood_core::shard::SegmentWriteId;
 use ringwood_core::topology::CATALOG;
 use rustix::fs::OFlags;

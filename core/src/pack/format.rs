@@ -8,36 +8,36 @@
 //! ```
 
 use bytes::{Buf, BufMut};
-use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::GroupId;
-use ringwood_core::limits::SECTOR_SIZE;
+use crate::frame::sum::crc32c;
+use crate::id::GroupId;
+use crate::limits::SECTOR_SIZE;
 
 const MAGIC: &[u8; 4] = b"RWPK";
 const VERSION: u32 = 1;
 const HEADER_SIZE: usize = 16 << 10;
 const ENTRY_SIZE: usize = 24;
-pub(super) const ENTRY_COUNT_MAX: usize = (HEADER_SIZE - 16) / ENTRY_SIZE;
-pub(super) const DATA_AT: usize = 2 * HEADER_SIZE;
+pub const ENTRY_COUNT_MAX: usize = (HEADER_SIZE - 16) / ENTRY_SIZE;
+pub const DATA_AT: usize = 2 * HEADER_SIZE;
 
 /// A write of this size or more goes to its segment.
-pub(super) const PACKED_SIZE_MAX: usize = 64 << 10;
+pub const PACKED_SIZE_MAX: usize = 64 << 10;
 
 /// A group and a segment number.
-pub(crate) type Segment = (GroupId, u32);
+pub type Segment = (GroupId, u32);
 
 /// One write to a segment. It supersedes the segment's earlier entries from `position` on. An entry of
 /// size 0 at position 0 thus records that the segment file has all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) segment: Segment,
-    pub(super) position: u64,
-    pub(super) size: u32,
+pub struct Entry {
+    pub segment: Segment,
+    pub position: u64,
+    pub size: u32,
     /// Without the trailing zeros.
-    pub(super) stored_size: u32,
+    pub stored_size: u32,
 }
 
 /// A pack of these writes, and its entries.
-pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
+pub fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
     assert!(writes.len() <= ENTRY_COUNT_MAX, "batches are bounded");
     let (mut pack, mut entries) = (vec![0; DATA_AT], Vec::new());
     let mut header = Vec::with_capacity(HEADER_SIZE);
@@ -69,7 +69,7 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) 
 }
 
 /// The entries in the first valid copy of the header.
-pub(super) fn decode(start: &[u8]) -> Option<Vec<Entry>> {
+pub fn decode(start: &[u8]) -> Option<Vec<Entry>> {
     let mut copies = start.chunks_exact(HEADER_SIZE).take(2);
     copies.find_map(|header| {
         let mut rest = header.strip_prefix(MAGIC)?;
