@@ -207,6 +207,10 @@ UncommittedFenceIgnored,
     FullFollowerMissesTrim,
     /// A leader keeps records that no majority has room for, and no trim can commit behind them.
     UnstorableRecordsBlockTrim,
+    /// A pack records a merge before the segment's file has the data.
+    MergeRecordedBeforeSync,
+    /// A rebuilt segment is read with the packed writes of the file that it replaced.
+    PiecesSurviveReplacement,
 }
 
 #[cfg(feature = "bugs")]

@@ -7,20 +7,21 @@
 //!           | group | segment | position | size | stored size |
 //! ```
 
-use bytes::{Buf, BufMut};
 use crate::frame::sum::crc32c;
 use crate::id::GroupId;
 use crate::limits::SECTOR_SIZE;
+use bytes::{Buf, BufMut};
 
 const MAGIC: &[u8; 4] = b"RWPK";
 const VERSION: u32 = 1;
 const HEADER_SIZE: usize = 16 << 10;
 const ENTRY_SIZE: usize = 24;
-pub const ENTRY_COUNT_MAX: usize = (HEADER_SIZE - 16) / ENTRY_SIZE;
+pub(super) const ENTRY_COUNT_MAX: usize = (HEADER_SIZE - 16) / ENTRY_SIZE;
+/// The size of both copies of the header.
 pub const DATA_AT: usize = 2 * HEADER_SIZE;
 
 /// A write of this size or more goes to its segment.
-pub const PACKED_SIZE_MAX: usize = 64 << 10;
+pub(super) const PACKED_SIZE_MAX: usize = 64 << 10;
 
 /// A group and a segment number.
 pub type Segment = (GroupId, u32);
@@ -29,15 +30,15 @@ pub type Segment = (GroupId, u32);
 /// size 0 at position 0 thus records that the segment file has all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub segment: Segment,
-    pub position: u64,
-    pub size: u32,
+    pub(super) segment: Segment,
+    pub(super) position: u64,
+    pub(super) size: u32,
     /// Without the trailing zeros.
-    pub stored_size: u32,
+    pub(super) stored_size: u32,
 }
 
 /// A pack of these writes, and its entries.
-pub fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
+pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
     assert!(writes.len() <= ENTRY_COUNT_MAX, "batches are bounded");
     let (mut pack, mut entries) = (vec![0; DATA_AT], Vec::new());
     let mut header = Vec::with_capacity(HEADER_SIZE);
@@ -69,7 +70,7 @@ pub fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
 }
 
 /// The entries in the first valid copy of the header.
-pub fn decode(start: &[u8]) -> Option<Vec<Entry>> {
+pub(super) fn decode(start: &[u8]) -> Option<Vec<Entry>> {
     let mut copies = start.chunks_exact(HEADER_SIZE).take(2);
     copies.find_map(|header| {
         let mut rest = header.strip_prefix(MAGIC)?;
@@ -90,4 +91,35 @@ pub fn decode(start: &[u8]) -> Option<Vec<Entry>> {
         });
         (is_valid && count <= ENTRY_COUNT_MAX).then(|| entries.collect())?
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::test_rng::Rng;
+    use crate::pack::PackIndex;
+
+    #[test]
+    fn the_header_has_the_published_layout_and_survives_mutations() {
+        let mut bytes = vec![7; 10];
+        bytes.resize(SECTOR_SIZE, 0);
+        let (pack, entries) = encode(&[((GroupId(3), 4), 8192, &bytes)]);
+        let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0]
+            .map(u32::to_le_bytes)
+            .concat();
+        assert_eq!((&pack[..4], &pack[8..44]), (&b"RWPK"[..], &fields[..]));
+        assert_eq!(pack[DATA_AT..], [7; 10]);
+        assert_eq!(decode(&pack), Some(entries));
+        let mut rng = Rng::new(1);
+        for _ in 0..500 {
+            let mut header = pack[..DATA_AT / 2].to_vec();
+            header[8 + rng.below(56) as usize] ^= 1 << rng.below(8);
+            assert_eq!(decode(&header), None);
+            let sum = crc32c(&header[8..]);
+            header[4..8].copy_from_slice(&sum.to_le_bytes());
+            let mut index = PackIndex::default();
+            index.add_found(0, 0, &header);
+            assert!(index.live_size <= PACKED_SIZE_MAX as u64);
+        }
+    }
 }

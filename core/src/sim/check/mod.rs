@@ -6,6 +6,7 @@
 //! | `ledger`, `journal` | that a disk holds what its node claims, and that a restart recovers it |
 //! | `history`, `linear` | that the replies to clients are linearizable and agree with the final logs |
 //! | `outcomes` | that the final logs agree with what the real client reported |
+//! | `segments` | that segments read as they were written, in runs with packs |
 //! | `trims` | that a log starts only at committed offsets |
 //! | `liveness`, `quiet_period` | that the cluster recovers in time, and is stable without faults |
 
@@ -19,4 +20,5 @@ pub(crate) mod liveness;
 pub(crate) mod oracle;
 mod outcomes;
 pub(crate) mod quiet_period;
+pub(crate) mod segments;
 pub(crate) mod trims;

@@ -20,6 +20,7 @@ use crate::shard::{Shard, Source};
 use crate::sim::check::ledger::Extent;
 use crate::sim::report::trace::Lane;
 use crate::sim::rng::{Rng, hash};
+use crate::sim::world::disk::Target;
 use crate::sim::world::network::Party;
 use crate::sim::world::node::DiskTrigger;
 use crate::sim::world::{Event, World};
@@ -189,7 +190,9 @@ impl World<'_> {
         machine.is_damaged = true;
         machine.is_misread = false;
         let source = Source::Journal { slot };
-        let how = machine.disk.damage(source, position, size, rng);
+        let how = machine
+            .disk
+            .damage(Target::File(source), position, size, rng);
         self.marks.damages += 1;
         let text = format_args!("{how} in the {which} at {lsn} of {size} bytes");
         self.trace.emit(Lane::Node(node), "damage", text);
@@ -232,8 +235,8 @@ impl World<'_> {
         }
     }
 
-    /// Corrupts a random segment: anywhere while its process runs, or in its first sector before a restart.
-    /// The node must detect this and rebuild the segment.
+    /// Corrupts a random segment or pack: anywhere while its process runs, or in its first sector before a
+    /// restart, when a pack may also be missing. The node must detect this and rebuild the segments.
     pub(crate) fn damage_segment(&mut self) {
         if !self.burst_swarm.segment_damage || !self.can_damage() {
             return;
@@ -242,18 +245,30 @@ impl World<'_> {
         let intact: Vec<Party> = (0..self.swarm.node_count).filter(is_intact).collect();
         let node = self.rng.pick(&intact);
         let machine = &mut self.nodes[node];
-        let segments = machine.disk.segments();
-        if segments.is_empty() {
+        let mut files = machine.disk.packs();
+        if files.is_empty() || self.rng.one_in(3) {
+            files = machine.disk.segments();
+        }
+        if files.is_empty() {
             return;
         }
-        let (source, mut size) = self.rng.pick(&segments);
+        let (target, mut size) = self.rng.pick(&files);
         machine.is_damaged = true;
-        if self.rng.one_in(2) {
+        let is_stopped = self.rng.one_in(2);
+        if is_stopped {
             self.crash(node, false);
             size = SECTOR_SIZE;
         }
-        let how = self.nodes[node].disk.damage(source, 0, size, &mut self.rng);
-        let text = format_args!("{how} in {source:?}");
+        let disk = &mut self.nodes[node].disk;
+        let mut how = disk.damage(target, 0, size, &mut self.rng);
+        if let Target::Pack(number) = target
+            && is_stopped
+            && self.rng.one_in(2)
+        {
+            disk.delete_pack(number);
+            how = "a total loss";
+        }
+        let text = format_args!("{how} in {target:?}");
         self.trace.emit(Lane::Node(node), "damage", text);
     }
 

@@ -453,6 +453,11 @@ impl Swarm {
         [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
     }
 
+    /// Whether small segment writes go into packs. A real shard needs far more logs for that.
+    pub(crate) fn has_packs(&self) -> bool {
+        self.seed % 13 >= 10
+    }
+
     /// The read lease of every node; 0 unless the clocks are good enough.
     pub(crate) fn read_lease(&self) -> Nanos {
         let factor = if self.freeze > 0 { 12 } else { 4 };

@@ -4,6 +4,8 @@
 //! torn at 512 or 4096 bytes. The next process can read such data, but a power loss can still undo it until
 //! it is synced.
 
+mod packs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,7 +17,9 @@ use crate::log::block::blocks;
 use crate::log::recovery::DiskFault;
 use crate::log::ring::Ring;
 use crate::log::segment::link::LinkMap;
+use crate::pack::PackIndex;
 use crate::shard::{JournalLink, Source};
+use crate::sim::check::segments::WrittenSegments;
 use crate::sim::rng::Rng;
 
 /// The smallest unit that drives write atomically.
@@ -113,6 +117,7 @@ pub(crate) enum Target {
         group: GroupId,
         number: u32,
     },
+    Pack(u64),
 }
 
 /// One write that has not been reported complete.
@@ -161,6 +166,12 @@ pub(crate) struct Disk {
     next_write: u64,
     /// Journal files that were linked to a segment.
     pub(crate) link_count: u64,
+    packs: BTreeMap<u64, File>,
+    /// The running process's view of `packs`.
+    pub(crate) pack_index: PackIndex,
+    pub(crate) deleted_pack_count: u64,
+    /// `None` in a run without packs.
+    pub(crate) written: Option<WrittenSegments>,
 }
 
 impl Disk {
@@ -183,6 +194,10 @@ impl Disk {
             writes: BTreeMap::new(),
             next_write: 0,
             link_count: 0,
+            packs: BTreeMap::new(),
+            pack_index: PackIndex::default(),
+            deleted_pack_count: 0,
+            written: None,
         }
     }
 
@@ -204,6 +219,7 @@ impl Disk {
             Target::File(Source::Pins) => self.identities.get_or_insert_default(),
             Target::File(Source::Persist) => self.marker.get_or_insert_default(),
             Target::Rebuilt { group, number } => self.rebuilt.entry((group.0, number)).or_default(),
+            Target::Pack(number) => self.packs.entry(number).or_default(),
         }
     }
 
@@ -344,6 +360,12 @@ impl Disk {
             .expect("a write is refused once");
     }
 
+    /// Ends a write that runs out of space. Parts of it may be stored.
+    pub(crate) fn abort(&mut self, number: u64, rng: &mut Rng) {
+        let write = self.writes.remove(&number).expect("a write ends once");
+        self.tear(&write, rng);
+    }
+
     /// Completes a write but loses part or all of it. Returns what should have been stored.
     pub(crate) fn lose(&mut self, number: u64, rng: &mut Rng) -> Lost {
         let write = self.writes.remove(&number).expect("a write completes once");
@@ -381,12 +403,17 @@ impl Disk {
     /// Corrupts durable bytes within the given range. Returns a description for the trace.
     pub(crate) fn damage(
         &mut self,
-        source: Source,
+        target: Target,
         position: u64,
         size: usize,
         rng: &mut Rng,
     ) -> &'static str {
-        let file = self.file_mut(Target::File(source));
+        if let Some(written) = &mut self.written
+            && !matches!(target, Target::File(Source::Journal { .. }))
+        {
+            written.on_damage();
+        }
+        let file = self.file_mut(target);
         let begin = usize::try_from(position).expect("small files");
         let unit = rng.pick(&[SECTOR, 8 * SECTOR]);
         let unit_count = size / unit;
@@ -437,9 +464,21 @@ impl Disk {
         self.journal.iter_mut().for_each(File::sync);
     }
 
+    /// Reads a file as a process does: a segment includes its packed writes.
+    pub(crate) fn read(
+        &self,
+        source: Source,
+        position: u64,
+        size: usize,
+        rng: &mut Rng,
+    ) -> Result<Bytes, DiskFault> {
+        let bytes = self.read_file(source, position, size, rng)?;
+        Ok(self.with_packed(source, position, size, bytes))
+    }
+
     /// Reads up to the end of the file. A range with a write in flight may return a mix of old and new
     /// sectors.
-    pub(crate) fn read(
+    fn read_file(
         &self,
         source: Source,
         position: u64,
@@ -504,9 +543,12 @@ impl Disk {
                 .values_mut()
                 .for_each(|file| file.lose_power(rng));
             let small = self.identities.iter_mut().chain(&mut self.marker);
-            small.for_each(|file| file.lose_power(rng));
+            small
+                .chain(self.packs.values_mut())
+                .for_each(|file| file.lose_power(rng));
             if rng.one_in(2) {
                 self.segments.retain(|_, file| file.synced_size > 0);
+                self.packs.retain(|_, file| file.synced_size > 0);
             }
         }
     }
@@ -533,7 +575,7 @@ impl Disk {
     }
 
     /// The non-empty segment files and their sizes.
-    pub(crate) fn segments(&self) -> Vec<(Source, usize)> {
+    pub(crate) fn segments(&self) -> Vec<(Target, usize)> {
         let source = |&(group, number): &(u32, u32)| Source::Segment {
             group: GroupId(group),
             number,
@@ -541,7 +583,7 @@ impl Disk {
         let segments = self.segments.iter();
         segments
             .filter(|(_, file)| file.size() > 0)
-            .map(|(name, file)| (source(name), file.size()))
+            .map(|(name, file)| (Target::File(source(name)), file.size()))
             .collect()
     }
 
@@ -563,6 +605,9 @@ impl Disk {
         let count = removed.len();
         self.removed.extend(removed);
         self.corrupt.retain(|key| !is_removed(key));
+        if let Some(written) = &mut self.written {
+            written.on_removed(group, below);
+        }
         count
     }
 

@@ -13,6 +13,7 @@ use crate::frame::refusal::Refusal;
 use crate::frame::v2::batch::Packer;
 use crate::frame::{Kind, Lane};
 use crate::id::{Nanos, NodeId};
+use crate::pack::PackWrite;
 use crate::shard::{Effect, Outgoing, Source};
 use crate::sim::check::journal;
 use crate::sim::report::trace;
@@ -85,7 +86,17 @@ impl World<'_> {
             } => {
                 self.marks.segment_rolls += u64::from(position == 0 && number > 0);
                 let target = Target::File(Source::Segment { group, number });
-                let number = match self.process(node).shard.link_of(write) {
+                let link = self.process(node).shard.link_of(write);
+                let packed = PackWrite {
+                    write,
+                    segment: (group, number),
+                    position,
+                    buffer: buffer.clone(),
+                };
+                if self.maybe_pack(node, packed, link.is_some()) {
+                    return;
+                }
+                let number = match link {
                     Some(link) => self.nodes[node].disk.link(target, buffer, link),
                     None => self.nodes[node].disk.write(target, position, [buffer]),
                 };
@@ -107,10 +118,7 @@ impl World<'_> {
                 group,
                 number,
                 ..
-            } => {
-                let number = self.nodes[node].disk.replace(group, number);
-                self.schedule_completion(node, DiskOperation::Segment(number, write));
-            }
+            } => self.replace_segment(node, write, (group, number)),
             Effect::SegmentDiscard { group, number } => {
                 self.nodes[node].disk.discard(group, number);
             }
@@ -120,8 +128,10 @@ impl World<'_> {
             }
             Effect::SegmentRemove { group, below } => {
                 self.oracle.ledgers[node].on_removed(group, below);
+                self.forget_packed(node, group, below);
                 let count = self.nodes[node].disk.remove_segments(group, below);
                 self.marks.segments_removed += count as u64;
+                self.advance_packs(node);
             }
             Effect::Load {
                 load,
@@ -203,7 +213,7 @@ impl World<'_> {
         }
     }
 
-    fn schedule_completion(&mut self, node: Party, operation: DiskOperation) {
+    pub(super) fn schedule_completion(&mut self, node: Party, operation: DiskOperation) {
         let swarm = &self.swarm;
         let mut at = self
             .now

@@ -29,6 +29,9 @@ impl World<'_> {
         machine.has_power = true;
         // The real event loop also syncs these files before reading them.
         machine.disk.sync_pairs();
+        if self.swarm.has_packs() {
+            machine.disk.open_packs();
+        }
         machine.generation += 1;
         let generation = machine.generation;
         let drift = self.swarm.drift;

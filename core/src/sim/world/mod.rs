@@ -11,6 +11,7 @@ mod lifecycle;
 pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod node;
+mod packs;
 pub(crate) mod sharded;
 mod turn;
 
@@ -71,6 +72,10 @@ pub(crate) enum Event {
         generation: u32,
         operation: DiskOperation,
     },
+    /// A batch of packed writes may be due.
+    Packs {
+        node: Party,
+    },
     /// A machine starts its process.
     Start {
         node: Party,
@@ -90,6 +95,8 @@ pub(crate) enum DiskOperation {
     Marker(u64, Lsn),
     /// A segment write, rebuild write or replacement.
     Segment(u64, SegmentWriteId),
+    /// The current step of a batch of packed writes.
+    PackStep,
     Read(Box<PendingRead>),
 }
 
@@ -100,7 +107,7 @@ impl DiskOperation {
             | Self::Identities(number)
             | Self::Marker(number, _)
             | Self::Segment(number, _) => Some(number),
-            Self::Read(_) => None,
+            Self::PackStep | Self::Read(_) => None,
         }
     }
 }
@@ -382,6 +389,16 @@ impl<'s> World<'s> {
             }
             Event::Completion {
                 node,
+                operation: DiskOperation::PackStep,
+                ..
+            } => {
+                let number = self.pack_write_number(node);
+                if !self.fire_trigger(node, number) {
+                    self.end_pack_step(node);
+                }
+            }
+            Event::Completion {
+                node,
                 generation,
                 operation,
             } => {
@@ -390,6 +407,7 @@ impl<'s> World<'s> {
                     self.arrive(node, generation, arrival);
                 }
             }
+            Event::Packs { node } => self.advance_packs(node),
             Event::Operate => self.operate(),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.on_fault(fault),
@@ -424,13 +442,14 @@ impl<'s> World<'s> {
             DiskOperation::Segment(number, write) => {
                 let before = machine.disk.segment_count();
                 machine.disk.complete(number);
-                self.marks.segment_writes += 1;
                 assert!(
                     machine.disk.segment_count() == before,
                     "a write's completion created a file"
                 );
+                self.on_segment_stored(node, write);
                 Arrival::SegmentStored(write, true)
             }
+            DiskOperation::PackStep => unreachable!("it has its own handler"),
             DiskOperation::Read(read) => Arrival::Loaded(read.load, self.read(node, &read)),
         }
     }

@@ -12,6 +12,7 @@ use super::clock::Clock;
 use super::disk::{Disk, Lost};
 use super::link::Link;
 use super::network::{Chunk, Party, StreamId};
+use super::packs::PackHost;
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::RefusedReason;
@@ -103,6 +104,7 @@ pub(crate) struct Process {
     pub(crate) stop_by: Option<Nanos>,
     /// The process has stopped and only waits for writes in flight.
     pub(crate) is_exiting: bool,
+    pub(super) packs: PackHost,
 }
 
 impl Process {
@@ -134,6 +136,7 @@ impl Process {
             crash_countdown: None,
             stop_by: None,
             is_exiting: false,
+            packs: PackHost::new(),
         }
     }
 

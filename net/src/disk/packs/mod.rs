@@ -1,8 +1,4 @@
-//! Packs: files that hold small segment writes of many logs, so that together they cost one write and one sync.
-//!
-//! A segment's writes stay in packs until they add up to a large one, and are then merged into its file.
-//! Readers see the file with its packed writes laid over it. A merge is synced before a later pack
-//! records it, and packs are deleted oldest first, so a restart never finds outdated data.
+//! Performs the disk operations that [`ringwood_core::pack`] decides on.
 
 mod index;
 pub(crate) mod queue;
@@ -14,32 +10,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::SEGMENT_WRITE_COUNT_MAX;
-use ringwood_core::pack::format;
+pub(crate) use ringwood_core::pack::PackWrite;
+use ringwood_core::pack::{Batch, Merge, NewPack, Segment, Step};
 use ringwood_core::shard::SegmentWriteId;
-use ringwood_core::topology::CATALOG;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use super::segments::relative_path;
 use super::{Directory, DiskError, SegmentWrite, log_name, sync_directory, sync_file, write_all};
 use crate::ring::{AlignedBuffer, File, IoError};
-use format::{ENTRY_COUNT_MAX, PACKED_SIZE_MAX, Segment};
-use index::io_error;
 pub use index::{PackIndex, Packed};
+use index::{io_error, read_pack};
 
 /// The directory of a shard's packs.
 pub const PACKS_DIRECTORY: &str = "packs";
-
-/// Beyond these totals, or this much waste, the oldest writes are merged however small they are.
-const SIZE_MAX: u64 = 1 << 30;
-const COUNT_MAX: usize = 2048;
-const WASTE_SIZE_MAX: u64 = 64 << 20;
-
-/// Segments that one batch merges for that reason. Each is open meanwhile.
-const EVICTED_COUNT_MAX: usize = 128;
-
-const _: () = assert!(SEGMENT_WRITE_COUNT_MAX + EVICTED_COUNT_MAX <= ENTRY_COUNT_MAX);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic ends the process")
@@ -49,28 +33,13 @@ fn pack_name(number: u64) -> String {
     format!("pack-{number:012}")
 }
 
-/// Whether a segment's packed writes are enough to merge. The limit lies between 64 and 124 KiB and
-/// differs by log, so that logs that grow alike are not all merged at once.
-fn is_enough((group, _): Segment, size: u64) -> bool {
-    size >= PACKED_SIZE_MAX as u64 + u64::from(group.0 % 16) * 4096
-}
-
-/// A write to a segment.
-#[derive(Debug)]
-pub(crate) struct PackWrite {
-    pub(crate) write: SegmentWriteId,
-    pub(crate) segment: Segment,
-    pub(crate) position: u64,
-    pub(crate) buffer: Bytes,
-}
-
 /// One shard's packs, shared by its threads.
 #[derive(Debug)]
 pub struct Packs {
     /// Never held during I/O, because the event loop uses it.
     index: Mutex<PackIndex>,
-    /// The next pack's number. Held by the thread that writes.
-    next: Mutex<u64>,
+    /// Held by the thread that runs a batch.
+    writer: Mutex<()>,
     /// Keeps packs from being deleted under a reader.
     deletion: RwLock<()>,
 }
@@ -82,8 +51,7 @@ impl Packs {
     /// `Io`.
     pub fn open(directory: &Directory) -> Result<Self, DiskError> {
         let index = PackIndex::load(&directory.path).map_err(read_error(directory))?;
-        let last = index.numbers().next_back();
-        if let Some(last) = last {
+        if let Some(last) = index.pieces.newest() {
             let packs = directory.child(PACKS_DIRECTORY)?;
             if let Ok(fd) = packs.open_at(&pack_name(last), OFlags::RDONLY | OFlags::NONBLOCK) {
                 sync_file(&fd.into(), &packs.path)?;
@@ -92,19 +60,19 @@ impl Packs {
         }
         Ok(Self {
             index: Mutex::new(index),
-            next: Mutex::new(last.map_or(0, |last| last + 1)),
+            writer: Mutex::new(()),
             deletion: RwLock::new(()),
         })
     }
 
     /// Whether reads and writes of a segment must go through the packs.
     pub(crate) fn holds(&self, segment: Segment) -> bool {
-        !lock(&self.index).pieces(segment).is_empty()
+        lock(&self.index).pieces.holds(segment)
     }
 
     /// Forgets a group's segments below a number. Returns whether that may free a pack.
     pub(super) fn forget(&self, group: GroupId, below: u32) -> bool {
-        lock(&self.index).forget(group, below)
+        lock(&self.index).pieces.forget(group, below)
     }
 
     /// Reads a segment's file with `read`, and lays its packed writes over the result.
@@ -132,29 +100,9 @@ impl Packs {
         directory: &Directory,
         writes: &[PackWrite],
     ) -> Result<(), DiskError> {
-        let mut next = lock(&self.next);
-        let index = lock(&self.index);
-        let is_small = |write: &&PackWrite| {
-            let first = index.pieces(write.segment).first();
-            let start = first.map_or(write.position, |piece| piece.position);
-            let end = write.position + write.buffer.len() as u64;
-            // The catalog is rarely trimmed, and one of its writes would keep all later packs.
-            write.segment.0 != CATALOG
-                && write.position > 0
-                && write.buffer.len() < PACKED_SIZE_MAX
-                && !is_enough(write.segment, end.saturating_sub(start))
-        };
-        let (small, large): (Vec<_>, Vec<_>) = writes.iter().partition(is_small);
-        let is_crowded = index.size > SIZE_MAX.min(2 * index.live_size + WASTE_SIZE_MAX)
-            || index.numbers().len() > COUNT_MAX;
-        let mut evicted = is_crowded.then(|| index.oldest(EVICTED_COUNT_MAX));
-        drop(index);
-        let evicted = evicted.get_or_insert_default();
-        evicted.retain(|segment| large.iter().all(|write| write.segment != *segment));
-        let mut merged = self.merge(directory, evicted, &large)?;
-        merged.retain(|segment| self.holds(*segment));
-        self.write_pack(directory, &mut next, &merged, &small)?;
-        self.delete_obsolete(directory)
+        let _writer = lock(&self.writer);
+        let batch = Batch::store(&lock(&self.index).pieces, writes);
+        self.run(directory, batch, |_| true)
     }
 
     /// Moves a segment's packed writes into its file. Call it before the file is replaced.
@@ -162,75 +110,35 @@ impl Packs {
     /// # Errors
     /// `Io`.
     pub fn unpack(&self, directory: &Directory, segment: Segment) -> Result<(), DiskError> {
-        let mut next = lock(&self.next);
-        if !self.holds(segment) {
-            return Ok(());
-        }
-        match self.merge(directory, &[segment], &[]) {
-            Err(error) if error.is_inconclusive() => Err(error),
-            // The file is corrupt, and may not take a write. Its replacement has the data.
-            _ => self.write_pack(directory, &mut next, &[segment], &[]),
-        }
+        let _writer = lock(&self.writer);
+        let batch = Batch::unpack(&lock(&self.index).pieces, segment);
+        self.run(directory, batch, DiskError::is_inconclusive)
     }
 
-    /// Durably writes the pieces of `evicted`, and `writes` with the pieces before them, to their
-    /// segment files. Returns all these segments.
-    fn merge(
+    /// `is_fatal` tells whether an error of the merge ends the batch.
+    fn run(
         &self,
         directory: &Directory,
-        evicted: &[Segment],
-        writes: &[&PackWrite],
-    ) -> Result<Vec<Segment>, DiskError> {
-        let evicted = evicted.iter().map(|segment| (*segment, None));
-        let all = evicted.chain(writes.iter().map(|write| (write.segment, Some(*write))));
-        let (mut segments, mut batch) = (Vec::new(), Vec::new());
-        for (segment, write) in all {
-            segments.push(segment);
-            let Some(file) = open_for_merge(directory, segment, write.is_some())? else {
-                continue;
-            };
-            let packed = lock(&self.index).packed(segment);
-            let runs = runs_of(packed.as_ref(), write).map_err(read_error(directory))?;
-            batch.extend(runs.into_iter().map(|(position, bytes)| {
-                let mut buffer = AlignedBuffer::zeroed(bytes.len());
-                buffer.as_mut_slice().copy_from_slice(&bytes);
-                SegmentWrite {
-                    write: SegmentWriteId(0),
-                    group: segment.0,
-                    number: segment.1,
-                    position,
-                    buffer: buffer.into_bytes(bytes.len()),
-                    file: Some(file.clone()),
-                }
-            }));
-        }
-        let stored = directory.store_together(batch);
-        stored.synced?;
-        let mut results = stored
-            .writes
-            .into_iter()
-            .map(|write| write.result.map(drop));
-        results.try_for_each(|result| result).map(|()| segments)
-    }
-
-    /// Durably records that some segments were merged, and then stores `writes`.
-    fn write_pack(
-        &self,
-        directory: &Directory,
-        next: &mut u64,
-        merged: &[Segment],
-        writes: &[&PackWrite],
+        mut batch: Batch,
+        is_fatal: fn(&DiskError) -> bool,
     ) -> Result<(), DiskError> {
-        let merged = merged.iter().map(|segment| (*segment, 0, &[][..]));
-        let writes = writes
-            .iter()
-            .map(|it| (it.segment, it.position, &it.buffer[..]));
-        let entries: Vec<_> = merged.chain(writes).collect();
-        if entries.is_empty() {
-            return Ok(());
+        loop {
+            let step = batch.next_step(&lock(&self.index).pieces);
+            match step {
+                None => return Ok(()),
+                Some(Step::Merge(merges)) => match merge(directory, &merges) {
+                    Err(error) if is_fatal(&error) => return Err(error),
+                    _ => {}
+                },
+                Some(Step::Write(pack)) => self.write(directory, &pack)?,
+                Some(Step::Delete(number)) => self.delete(directory, number)?,
+            }
         }
-        let (bytes, entries) = format::encode(&entries);
-        let (packs, name) = (directory.child(PACKS_DIRECTORY)?, pack_name(*next));
+    }
+
+    fn write(&self, directory: &Directory, pack: &NewPack) -> Result<(), DiskError> {
+        let (bytes, entries) = pack.encode();
+        let (packs, name) = (directory.child(PACKS_DIRECTORY)?, pack_name(pack.number));
         let path = packs.path.join(&name);
         // The page cache keeps the data for the merge.
         let fd = packs.open_at(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC);
@@ -239,35 +147,56 @@ impl Packs {
             .and_then(|()| sync_file(&file, &path))
             .and_then(|()| sync_directory(&packs.fd, &packs.path));
         if written.is_err() {
-            // Its header may be valid, and the writes may be repeated elsewhere.
             let removed =
                 (packs.unlink(&name)).and_then(|()| sync_directory(&packs.fd, &packs.path));
             let fatal = DiskError::io("removing", &path)(Errno::IO);
             return removed.map_err(|_| fatal).and(written);
         }
-        lock(&self.index).add(*next, bytes.len() as u64, &entries);
-        *next += 1;
+        lock(&self.index)
+            .pieces
+            .add(pack.number, bytes.len() as u64, &entries);
         Ok(())
     }
 
-    /// Each deletion is synced, because a later pack may be all that marks an earlier one as merged.
-    fn delete_obsolete(&self, directory: &Directory) -> Result<(), DiskError> {
-        loop {
-            let Some(number) = lock(&self.index).obsolete() else {
-                return Ok(());
-            };
-            let packs = directory.child(PACKS_DIRECTORY)?;
-            // Waits for the readers that started while the pack was needed.
-            drop(
-                self.deletion
-                    .write()
-                    .unwrap_or_else(PoisonError::into_inner),
-            );
-            packs.unlink(&pack_name(number))?;
-            sync_directory(&packs.fd, &packs.path)?;
-            lock(&self.index).remove(number);
+    fn delete(&self, directory: &Directory, number: u64) -> Result<(), DiskError> {
+        let packs = directory.child(PACKS_DIRECTORY)?;
+        // Waits for the readers that started while the pack was needed.
+        drop(
+            self.deletion
+                .write()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        packs.unlink(&pack_name(number))?;
+        sync_directory(&packs.fd, &packs.path)?;
+        lock(&self.index).pieces.remove(number);
+        Ok(())
+    }
+}
+
+fn merge(directory: &Directory, merges: &[Merge]) -> Result<(), DiskError> {
+    let (path, mut batch) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
+    for merge in merges {
+        let Some(file) = open_for_merge(directory, merge.segment, merge.may_create())? else {
+            continue;
+        };
+        let runs = merge.runs(|number, at, target| read_pack(&path, number, at, target));
+        for (position, bytes) in runs.map_err(read_error(directory))? {
+            let mut buffer = AlignedBuffer::zeroed(bytes.len());
+            buffer.as_mut_slice().copy_from_slice(&bytes);
+            batch.push(SegmentWrite {
+                write: SegmentWriteId(0),
+                group: merge.segment.0,
+                number: merge.segment.1,
+                position,
+                buffer: buffer.into_bytes(bytes.len()),
+                file: Some(file.clone()),
+            });
         }
     }
+    let stored = directory.store_together(batch);
+    stored.synced?;
+    let mut writes = stored.writes.into_iter();
+    writes.try_for_each(|write| write.result.map(drop))
 }
 
 /// `None` if the segment is deleted. The file is not locked, since the event loop may have it open.
@@ -289,28 +218,6 @@ fn open_for_merge(
         }
         opened => Ok(Some(opened?.into())),
     }
-}
-
-/// The contiguous ranges of a segment's pieces, followed by a write that supersedes the later ones.
-fn runs_of(packed: Option<&Packed>, write: Option<&PackWrite>) -> io::Result<Vec<(u64, Vec<u8>)>> {
-    let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
-    if let Some(packed) = packed {
-        let end = write.map_or(u64::MAX, |write| write.position);
-        let count = packed.pieces.partition_point(|piece| piece.position < end);
-        for run in packed.pieces[..count].chunk_by(|a, b| a.end() >= b.position) {
-            let (position, mut bytes) = (run[0].position, Vec::new());
-            let size = run[run.len() - 1].end().min(end) - position;
-            packed.fill(position, size as usize, &mut bytes)?;
-            runs.push((position, bytes));
-        }
-    }
-    match (runs.last_mut(), write) {
-        (Some((at, bytes)), Some(write)) if *at + bytes.len() as u64 == write.position => {
-            bytes.extend_from_slice(&write.buffer);
-        }
-        (_, write) => runs.extend(write.map(|it| (it.position, it.buffer.to_vec()))),
-    }
-    Ok(runs)
 }
 
 fn read_error(directory: &Directory) -> impl Fn(io::Error) -> DiskError {

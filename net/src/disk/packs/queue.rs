@@ -1,21 +1,15 @@
-//! Collects small segment writes for the next pack, and hands them to a worker thread.
+//! Hands each batch of packed writes to a worker thread.
 
 use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::limits::PACK_LOG_COUNT_MIN;
+use ringwood_core::pack::{Queue, Segment};
 use ringwood_core::shard::SegmentWriteId;
 
-use super::format::{PACKED_SIZE_MAX, Segment};
-use super::{PackWrite, Packs};
+use super::{PackWrite, Packs, lock};
 use crate::disk::{Directory, DiskError};
 use crate::ring::Waker;
 use crate::threading::Worker;
-
-/// A pack is written once it has this many writes, or its first has waited this long. No
-/// acknowledgement waits for it.
-const WRITE_COUNT_MIN: usize = 128;
-const WAIT_MAX: Nanos = Nanos::from_millis(50);
 
 /// The writes of one batch, and its result.
 type Stored = (Vec<SegmentWriteId>, Result<(), DiskError>);
@@ -24,9 +18,7 @@ type Stored = (Vec<SegmentWriteId>, Result<(), DiskError>);
 pub(crate) struct PackQueue {
     pub(crate) packs: Arc<Packs>,
     worker: Worker<Vec<PackWrite>, Stored>,
-    next: Vec<PackWrite>,
-    /// When the next batch starts at the latest. An empty one only deletes packs.
-    due: Option<Nanos>,
+    next: Queue,
 }
 
 impl PackQueue {
@@ -43,39 +35,40 @@ impl PackQueue {
         Ok(Self {
             packs,
             worker: Worker::start("packs", 1, waker, work)?,
-            next: Vec::new(),
-            due: None,
+            next: Queue::default(),
         })
     }
 
     /// Whether a write belongs in this queue, on a shard with that many logs.
     pub(crate) fn wants(&self, segment: Segment, at: u64, size: usize, log_count: usize) -> bool {
-        at > 0 && size < PACKED_SIZE_MAX && log_count >= PACK_LOG_COUNT_MIN
-            || self.packs.holds(segment)
+        lock(&self.packs.index)
+            .pieces
+            .wants(segment, at, size, log_count)
     }
 
     pub(crate) fn push(&mut self, now: Nanos, write: PackWrite) {
-        self.due.get_or_insert(now.after(WAIT_MAX));
-        self.next.push(write);
+        self.next.push(now, write);
     }
 
     /// Drops the packed writes of a group's segments below a number.
     pub(in crate::disk) fn forget(&mut self, group: GroupId, below: u32) {
         if self.packs.forget(group, below) {
-            self.due = Some(Nanos(0));
+            self.next.expedite();
         }
     }
 
     pub(crate) fn deadline(&self) -> Option<Nanos> {
-        self.due.filter(|_| self.worker.pending_count() == 0)
+        self.next
+            .deadline()
+            .filter(|_| self.worker.pending_count() == 0)
     }
 
     /// Starts the next batch if it is due.
     pub(crate) fn advance(&mut self, now: Nanos) {
-        let is_due = |due| due <= now || self.next.len() >= WRITE_COUNT_MIN;
-        if self.deadline().is_some_and(is_due) {
-            self.due = None;
-            self.worker.submit(std::mem::take(&mut self.next));
+        if self.deadline().is_some()
+            && let Some(writes) = self.next.take(now)
+        {
+            self.worker.submit(writes);
         }
     }
 

@@ -4,6 +4,9 @@ use std::path::Path;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
+use ringwood_core::pack::format::DATA_AT;
+use ringwood_core::topology::CATALOG;
+
 use super::*;
 use crate::disk::Access;
 
@@ -186,7 +189,17 @@ fn a_quiet_log_does_not_keep_later_packs_for_ever() {
     model.append(0..3, 2);
     model.directory.remove_segments(log(2), 1).unwrap();
     model.expected.remove(&(log(2), 0));
-    lock(&model.packs.index).size += SIZE_MAX;
+    // A pack without a valid header, which makes the packs too large.
+    let path = model
+        .directory
+        .path()
+        .join(PACKS_DIRECTORY)
+        .join(pack_name(1));
+    std::fs::File::create(path)
+        .unwrap()
+        .set_len(1 << 30)
+        .unwrap();
+    model.restart();
     model.append(1..2, 3);
     assert_eq!(
         (model.file_size(0), model.pack_paths().len()),
@@ -205,7 +218,7 @@ fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
     let path = &model.pack_paths()[1];
     let mut pack = std::fs::read(path).unwrap();
     for copy in 0..2 {
-        pack[copy * format::DATA_AT / 2 + 20] ^= 1;
+        pack[copy * DATA_AT / 2 + 20] ^= 1;
         std::fs::write(path, &pack).unwrap();
         model.restart();
         if copy == 1 {
@@ -215,28 +228,4 @@ fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
     }
     (model.packs.unpack(&model.directory, (log(0), 0))).unwrap();
     model.check(usize::MAX);
-}
-
-#[test]
-fn the_header_has_the_published_layout_and_survives_mutations() {
-    let mut bytes = vec![7; 10];
-    bytes.resize(SECTOR, 0);
-    let (pack, entries) = format::encode(&[((GroupId(3), 4), 8192, &bytes)]);
-    let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0]
-        .map(u32::to_le_bytes)
-        .concat();
-    assert_eq!((&pack[..4], &pack[8..44]), (&b"RWPK"[..], &fields[..]));
-    assert_eq!(pack[format::DATA_AT..], [7; 10]);
-    assert_eq!(format::decode(&pack), Some(entries));
-    let mut rng = SplitMix64::seed_from_u64(1);
-    for _ in 0..500 {
-        let mut header = pack[..format::DATA_AT / 2].to_vec();
-        header[8 + rng.next_u32() as usize % 56] ^= 1 << (rng.next_u32() % 8);
-        assert_eq!(format::decode(&header), None);
-        let sum = ringwood_core::frame::sum::crc32c(&header[8..]);
-        header[4..8].copy_from_slice(&sum.to_le_bytes());
-        let mut index = PackIndex::default();
-        index.add(0, 0, &format::decode(&header).unwrap_or_default());
-        assert!(index.live_size <= PACKED_SIZE_MAX as u64);
-    }
 }
