@@ -119,9 +119,15 @@ pub const PRODUCER_COUNT_MAX: usize = 256;
 pub const LOG_PRODUCER_COUNT_MAX: usize = 12_288;
 /// The most bytes that one producer takes in a checkpoint.
 pub(crate) const EXTENDED_PRODUCER_SIZE_MAX: usize = 24 + PRODUCER_WINDOW * 17;
-/// The largest encoded state of a log: its producers, and a sector for everything else.
-pub(crate) const LOG_STATE_SIZE_MAX: usize =
-    LOG_PRODUCER_COUNT_MAX * EXTENDED_PRODUCER_SIZE_MAX + SECTOR_SIZE;
+/// Open transactions of one log. Each takes 20 bytes in its checkpoint.
+pub const LOG_TRANSACTION_COUNT_MAX: usize = 1024;
+/// Open transactions of all logs together, which bounds their part of the state rewritten to a journal.
+/// The coordinator enforces it.
+pub const TRANSACTION_COUNT_MAX: usize = 32_768;
+/// The largest encoded state of a log: its producers and transactions, and a sector for everything else.
+pub(crate) const LOG_STATE_SIZE_MAX: usize = LOG_PRODUCER_COUNT_MAX * EXTENDED_PRODUCER_SIZE_MAX
+    + LOG_TRANSACTION_COUNT_MAX * 20
+    + SECTOR_SIZE;
 
 /// Producers tracked over all groups of a shard. They are part of the state rewritten to the journal.
 pub const PRODUCER_SHARD_COUNT_MAX: usize = 256_000;

@@ -7,7 +7,7 @@ use crate::frame::code::NotCommittedReason;
 use crate::frame::v2::append::Reason;
 use crate::limits::{
     APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX,
-    RECORD_SIZE_MAX,
+    LOG_TRANSACTION_COUNT_MAX, RECORD_SIZE_MAX,
 };
 use crate::log::block::RECORD_PREFIX_SIZE;
 
@@ -45,6 +45,20 @@ pub enum AppendError {
     NotUpgraded,
     /// The user may not append to the log. As an [`Outcome`], this is `Fenced`.
     Denied,
+    /// The producer has an open Kafka transaction, and the append is not part of it.
+    InTransaction,
+    /// The append is transactional, and its producer has no open transaction in that epoch.
+    #[doc(hidden)]
+    NoTransaction,
+    /// The log has accepted a transaction step with a higher ticket.
+    #[doc(hidden)]
+    StaleTicket {
+        /// That ticket's token.
+        token: u64,
+    },
+    /// The log has as many open transactions as it may.
+    #[doc(hidden)]
+    TooManyTransactions,
     /// The batch has no record.
     EmptyBatch,
     /// The batch has too many bytes or records for one append.
@@ -69,6 +83,10 @@ impl AppendError {
             Reason::SequenceConflict => Self::SequenceConflict,
             Reason::UnknownProducer => Self::UnknownProducer,
             Reason::Denied => Self::Denied,
+            Reason::StaleTicket => Self::StaleTicket { token: detail },
+            Reason::TooManyTransactions => Self::TooManyTransactions,
+            Reason::NoTransaction => Self::NoTransaction,
+            Reason::InTransaction => Self::InTransaction,
         }
     }
 
@@ -93,7 +111,11 @@ impl AppendError {
             Self::StaleToken { .. }
             | Self::EndMismatch { .. }
             | Self::StaleEpoch { .. }
+            | Self::StaleTicket { .. }
+            | Self::NoTransaction
+            | Self::InTransaction
             | Self::Denied => NotCommittedReason::Fenced,
+            Self::TooManyTransactions => NotCommittedReason::Overloaded,
             Self::SequenceGap { .. } | Self::UnknownProducer => NotCommittedReason::SequenceGap,
             Self::SequenceTooOld | Self::SequenceConflict => NotCommittedReason::WindowPassed,
             Self::NotUpgraded | Self::EmptyBatch => NotCommittedReason::Malformed,
@@ -154,6 +176,20 @@ impl fmt::Display for AppendError {
             }
             Self::NotUpgraded => f.write_str("the cluster has not been upgraded from 0.1.0"),
             Self::Denied => f.write_str("not authorised to append to this log"),
+            Self::InTransaction => f.write_str(
+                "the producer has an open transaction, and the records are not part of it",
+            ),
+            Self::NoTransaction => {
+                f.write_str("the producer has no open transaction in this epoch")
+            }
+            Self::StaleTicket { token } => write!(
+                f,
+                "the log has accepted a later step, from the coordinator with token {token}"
+            ),
+            Self::TooManyTransactions => write!(
+                f,
+                "a log has at most {LOG_TRANSACTION_COUNT_MAX} open transactions"
+            ),
             Self::EmptyBatch => f.write_str("the batch has no record"),
             Self::BatchTooLarge => write!(
                 f,

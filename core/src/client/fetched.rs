@@ -13,6 +13,7 @@ use crate::log::block::Block;
 use crate::log::block::batch::Batch;
 use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader, blocks};
+use crate::log::transactions::Marker;
 
 /// Reading stops after the stored Kafka batch with which their records reach this many bytes of memory.
 const DECODED_SIZE_MAX: usize = 16 << 20;
@@ -91,11 +92,19 @@ impl Fetched {
                 let wanted = (offset..)
                     .zip(append.messages())
                     .filter(|it| it.0 >= from.0);
-                let messages = wanted.map(|(offset, message)| StoredMessage {
+                let mut messages = wanted.map(|(offset, message)| StoredMessage {
                     offset,
                     term,
                     message: message.share(&self.blocks),
                 });
+                if let Some(marker) = append.marker() {
+                    parts.extend(
+                        messages
+                            .next()
+                            .map(|it| Part::Marker(Box::new((marker, it)))),
+                    );
+                    continue;
+                }
                 match parts.last_mut() {
                     Some(Part::Messages(earlier)) => earlier.extend(messages),
                     _ => parts.push(Part::Messages(messages.collect())),
@@ -196,6 +205,8 @@ pub enum Part {
         /// The batch, with base offset 0.
         batch: Batch,
     },
+    /// The end of a transaction, and the record that stores it.
+    Marker(Box<(Marker, StoredMessage)>),
 }
 
 impl Part {
@@ -205,6 +216,7 @@ impl Part {
         match self {
             Self::Messages(messages) => messages.last().map_or(0, |it| it.offset + 1),
             Self::Batch { offset, batch, .. } => offset + u64::from(batch.count()),
+            Self::Marker(it) => it.0.offset + 1,
         }
     }
 
@@ -216,6 +228,7 @@ impl Part {
                 _ if size >= DECODED_SIZE_MAX => break,
                 Self::Messages(messages) if all.is_empty() => all = messages,
                 Self::Messages(messages) => all.extend(messages),
+                Self::Marker(it) => all.push(it.1),
                 Self::Batch {
                     offset,
                     term,

@@ -22,6 +22,7 @@ mod direct;
 mod effects;
 mod fetched;
 mod input;
+mod isolation;
 mod log;
 mod outcome;
 mod produce;
@@ -40,6 +41,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::frame::status_request::Wish;
+#[doc(hidden)]
+pub use crate::frame::v2::fetch::Isolation;
 pub use crate::log::block::message::Message;
 pub use append_error::{AppendError, check_batch};
 #[doc(hidden)]
@@ -50,6 +53,8 @@ pub use fetched::{BadBlocks, Fetched, Record};
 #[doc(hidden)]
 pub use fetched::{BlockMark, Part};
 pub use input::{Config, Input};
+#[doc(hidden)]
+pub use isolation::{AbortSearch, Hidden, Outline};
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
@@ -309,7 +314,7 @@ impl Client {
                 group,
                 token,
                 request,
-            } => self.on_request_submitted(now, group, token, RequestKind::Fetch(request), effects),
+            } => self.fetch(now, group, token, request, Isolation::None, effects),
             Input::Trim {
                 group,
                 token,
@@ -365,6 +370,26 @@ impl Client {
             _ => log.direct.push(group, waiting, sequencing),
         }
         self.drive(now, group, effects);
+    }
+
+    /// Like [`Input::Fetch`], with an isolation. Pass the result to [`Fetched::take_stability`].
+    #[doc(hidden)]
+    pub fn fetch(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        token: u64,
+        request: FetchRequest,
+        isolation: Isolation,
+        effects: &mut Effects,
+    ) {
+        self.on_request_submitted(
+            now,
+            group,
+            token,
+            RequestKind::Fetch(request, isolation),
+            effects,
+        );
     }
 
     fn on_request_submitted(

@@ -22,7 +22,9 @@ use crate::frame::code::{FetchOutcome, ReadMode, TransferOutcome, TrimOutcome};
 use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
+use crate::frame::v2::fetch::Isolation;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
+use crate::log::transactions::Stability;
 
 /// A long poll is split into waits of this length, so that a live node replies at least this often.
 const WAIT_MAX: Nanos = Nanos::from_millis(1_000);
@@ -117,7 +119,7 @@ impl std::error::Error for AskError {}
 /// The kind of a request, with its arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RequestKind {
-    Fetch(FetchRequest),
+    Fetch(FetchRequest, Isolation),
     Transfer { to: NodeId },
     Trim { before: Offset },
 }
@@ -129,7 +131,7 @@ impl RequestKind {
 
     fn failed(&self, token: u64, error: AskError) -> Effect {
         match self {
-            Self::Fetch(_) => Effect::Fetched {
+            Self::Fetch(..) => Effect::Fetched {
                 token,
                 result: Err(error),
             },
@@ -178,7 +180,7 @@ struct LostBlocks {
 impl Request {
     fn needs_leader(&self) -> bool {
         let any =
-            matches!(self.kind, RequestKind::Fetch(fetch) if fetch.mode == ReadMode::AnyReplica);
+            matches!(self.kind, RequestKind::Fetch(fetch, _) if fetch.mode == ReadMode::AnyReplica);
         !any && self.lost_blocks.is_none()
     }
 
@@ -217,7 +219,7 @@ impl Requests {
 
     pub(super) fn push(&mut self, now: Nanos, token: u64, kind: RequestKind, timeout: Nanos) {
         let wait = match kind {
-            RequestKind::Fetch(fetch) => fetch.wait,
+            RequestKind::Fetch(fetch, _) => fetch.wait,
             RequestKind::Transfer { .. } | RequestKind::Trim { .. } => Nanos(0),
         };
         self.list.push(Request {
@@ -320,7 +322,7 @@ impl Requests {
             let group = group.0;
             let mut due = now;
             match pending.kind {
-                RequestKind::Fetch(fetch) => {
+                RequestKind::Fetch(fetch, isolation) => {
                     let mut wait = pending.wait_until.since(now).min(WAIT_MAX);
                     let mut mode = fetch.mode;
                     let uses_leases = rpc.uses_leases;
@@ -345,7 +347,7 @@ impl Requests {
                             0
                         },
                     };
-                    rpc.send(connection, &body, effects);
+                    rpc.send_fetch(connection, &body, isolation, effects);
                 }
                 RequestKind::Transfer { to } => {
                     let body = Transfer {
@@ -406,7 +408,7 @@ impl Requests {
         let end_offset = Offset(reply.end_offset.to_native());
         let first_offset = Offset(reply.first_offset.to_native());
         pending.current = None;
-        let is_empty = payload.is_empty() && outcome == FetchOutcome::Ok;
+        let is_empty = payload.size() <= Stability::SIZE && outcome == FetchOutcome::Ok;
         let error = match outcome {
             FetchOutcome::Damaged => {
                 pending.on_blocks_lost(now, connection, end_offset);
@@ -420,7 +422,7 @@ impl Requests {
                 pending.on_blocks_lost(now, connection, Offset(0));
                 return Some(served);
             }
-            FetchOutcome::Ok if payload.is_empty() && now < pending.wait_until => {
+            FetchOutcome::Ok if is_empty && now < pending.wait_until => {
                 return Some(served);
             }
             FetchOutcome::Ok => {

@@ -9,9 +9,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::effects::{Effect, Effects};
 use super::sealed::AppendId;
+use crate::frame::client::Fetch;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
 use crate::frame::v2::append::Conditions;
+use crate::frame::v2::fetch::Isolation;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
@@ -104,6 +106,18 @@ impl Rpc {
         );
     }
 
+    pub(super) fn send_fetch(
+        &mut self,
+        connection: ConnectionId,
+        body: &Fetch,
+        isolation: Isolation,
+        effects: &mut Effects,
+    ) {
+        self.write(body, PayloadClaim::default());
+        isolation.write(&mut self.scratch);
+        self.send_written(connection, Vec::new(), effects);
+    }
+
     /// `payload` ends with its padding.
     pub(super) fn send_with_payload<B: Body>(
         &mut self,
@@ -114,14 +128,27 @@ impl Rpc {
         payload: Vec<Bytes>,
         effects: &mut Effects,
     ) {
+        self.write(body, claim);
+        if *conditions != Conditions::NONE {
+            conditions.extend(&mut self.scratch);
+        }
+        self.send_written(connection, payload, effects);
+    }
+
+    fn write<B: Body>(&mut self, body: &B, claim: PayloadClaim) {
         if self.scratch.capacity() < 512 {
             self.scratch = BytesMut::with_capacity(SCRATCH_SIZE);
         }
         self.writer
             .write_with_payload(body, claim, &mut self.scratch);
-        if *conditions != Conditions::NONE {
-            conditions.extend(&mut self.scratch);
-        }
+    }
+
+    fn send_written(
+        &mut self,
+        connection: ConnectionId,
+        payload: Vec<Bytes>,
+        effects: &mut Effects,
+    ) {
         effects.push(Effect::Send {
             connection,
             head: self.scratch.split().freeze(),

@@ -7,6 +7,7 @@
 pub mod append;
 pub mod batch;
 mod control;
+pub mod fetch;
 mod gossip;
 mod report;
 

@@ -30,6 +30,8 @@ pub use meta::{persist, pins};
 pub use recovery::partial_log as pieces;
 pub use segment::{footer, lead_in};
 pub use state::tail::{Base, Entry, Tail};
+#[doc(hidden)]
+pub use state::transactions;
 pub use state::{producers, tail, trims};
 
 use std::fmt;

@@ -240,7 +240,8 @@ impl Shard {
                 }
                 Message::Fetch(body) => {
                     let version = self.peers.client_version(connection);
-                    self.requests().on_fetch(slot, connection, version, body)
+                    self.requests()
+                        .on_fetch(slot, connection, version, body, frame)
                 }
                 Message::TrimRequest(body) => self.requests().on_trim(slot, connection, body),
                 Message::Transfer(body) => self.replication().on_transfer(connection, body),

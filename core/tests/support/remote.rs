@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ringwood_core::client::{
-    AppendError, Client, Config, Effect, Effects, Identity, Input, LinkFault, Options, Outcome,
-    Records,
+    AppendError, AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input,
+    Isolation, LinkFault, Options, Outcome, Records,
 };
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId};
@@ -35,6 +35,7 @@ pub(crate) struct Remote {
     links: BTreeMap<ConnectionId, Link>,
     /// The offset or error of each request that has ended.
     pub(crate) results: BTreeMap<u64, Result<u64, AppendError>>,
+    pub(crate) fetches: BTreeMap<u64, Result<Fetched, AskError>>,
 }
 
 impl Remote {
@@ -58,6 +59,7 @@ impl Remote {
             effects: Effects::new(),
             links: BTreeMap::new(),
             results: BTreeMap::new(),
+            fetches: BTreeMap::new(),
         }
     }
 
@@ -73,6 +75,18 @@ impl Remote {
             client, effects, ..
         } = self;
         client.submit(now, group, (request, now), records, options, effects);
+    }
+
+    pub(crate) fn fetch(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        token: u64,
+        request: FetchRequest,
+        isolation: Isolation,
+    ) {
+        self.client
+            .fetch(now, group, token, request, isolation, &mut self.effects);
     }
 
     pub(crate) fn disconnect(&mut self, now: Nanos) {
@@ -97,6 +111,7 @@ impl Remote {
             effects,
             links,
             results,
+            fetches,
         } = self;
         let now = cluster.now;
         for (&connection, link) in links.iter_mut().filter(|(_, link)| !link.is_broken) {
@@ -154,6 +169,7 @@ impl Remote {
                     };
                     assert!(results.insert(token, result).is_none());
                 }
+                Effect::Fetched { token, result } => _ = fetches.insert(token, result),
                 _ => {}
             }
         }

@@ -78,9 +78,13 @@ impl Broker {
             Query::InitProducerId { is_transactional } => {
                 encode(header, produce::init_producer(is_transactional))
             }
-            Query::ListOffsets { topics, .. } => {
-                encode(header, self.list_offsets(user, topics).await)
-            }
+            Query::ListOffsets {
+                topics,
+                is_committed_only,
+            } => encode(
+                header,
+                self.list_offsets(user, topics, is_committed_only).await,
+            ),
             Query::DeleteRecords(topics) => encode(header, self.delete_records(user, topics).await),
             Query::CreateTopics { topics, is_dry_run } => {
                 let response = self.create_topics(user, topics, is_dry_run).await;

@@ -1,11 +1,14 @@
-//! Fetch. Readers see only committed records, so the high watermark is the log's end.
+//! Fetch. Readers see only replicated records, so the high watermark is the log's end. With
+//! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kafka_protocol::messages::FetchResponse;
-use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::fetch_response::{
+    AbortedTransaction, FetchableTopicResponse, PartitionData,
+};
+use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_net::client::{Client, FetchError, Parts, ReadMode};
@@ -17,6 +20,7 @@ use crate::Broker;
 use crate::access::User;
 use crate::memory::Charge;
 use crate::names::log_name;
+use crate::tails::Offsets;
 use crate::wire::request::Fetch;
 use crate::wire::{Code, batch, text};
 
@@ -45,14 +49,16 @@ struct Partition {
     size_max: usize,
     format: batch::Format,
     records: Vec<u8>,
-    first_offset: Option<u64>,
-    end_offset: Option<u64>,
+    /// The first offset and producer of each aborted transaction among the records.
+    aborted: BTreeSet<(u64, u64)>,
+    offsets: Option<Offsets>,
     error: Option<Code>,
 }
 
 /// A response in the making.
 struct Response<'a> {
     broker: &'a Broker,
+    isolation: Isolation,
     /// In the order of the request.
     partitions: Vec<Partition>,
     memory: &'a mut Charge,
@@ -78,13 +84,16 @@ pub(crate) fn read(
     log: &str,
     from: u64,
     size_max: usize,
+    isolation: Isolation,
 ) -> impl Future<Output = Result<Parts, FetchError>> + use<> {
     let (client, log, size_max) = (
         client.clone(),
         log.to_owned(),
         size_max.min(FETCH_SIZE_MAX as usize),
     );
-    let fetch = move |mode| client.fetch_parts(&log, from, size_max as u32, Duration::ZERO, mode);
+    let fetch = move |mode| {
+        client.fetch_parts(&log, from, size_max as u32, Duration::ZERO, mode, isolation)
+    };
     let first = fetch(ReadMode::Committed);
     async move {
         match first.await {
@@ -112,6 +121,10 @@ impl Fetcher {
         broker.memory.records.admit(&user.owner).await;
         let mut response = Response {
             broker,
+            isolation: match request.is_committed_only {
+                true => Isolation::Committed,
+                false => Isolation::Uncommitted,
+            },
             partitions: Vec::new(),
             memory,
             size: 0,
@@ -171,17 +184,29 @@ impl Partition {
         }
     }
 
-    fn set_offsets(&mut self, offsets: Range<u64>) {
-        (self.first_offset, self.end_offset) = (Some(offsets.start), Some(offsets.end));
+    /// A new leader may report an earlier end than the consumer has reached.
+    fn set_offsets(&mut self, mut offsets: Offsets) {
+        if offsets.end < self.next && offsets.stable_end == offsets.end {
+            offsets.stable_end = self.next;
+        }
+        offsets.end = offsets.end.max(self.next);
+        offsets.first = offsets.first.or(self.offsets.and_then(|it| it.first));
+        self.offsets = Some(offsets);
     }
 
     fn into_data(self) -> PartitionData {
         let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
+        let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
+            AbortedTransaction::default()
+                .with_producer_id(producer.cast_signed().into())
+                .with_first_offset(first_offset.cast_signed())
+        });
         PartitionData::default()
             .with_error_code(self.error.map_or(0, |it| it.code()))
-            .with_high_watermark(offset(self.end_offset))
-            .with_last_stable_offset(offset(self.end_offset))
-            .with_log_start_offset(offset(self.first_offset))
+            .with_high_watermark(offset(self.offsets.map(|it| it.end)))
+            .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
+            .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
+            .with_aborted_transactions(Some(aborted.collect()))
             .with_records(Some(self.records.into()))
     }
 }
@@ -237,8 +262,8 @@ impl Response<'_> {
         let mut unread = Vec::new();
         for &at in &watched {
             let it = &mut self.partitions[at];
-            match tails.offsets(it.group) {
-                Some(offsets) if will_wait && offsets.end == it.next => it.set_offsets(offsets),
+            match tails.offsets((it.group, self.isolation), it.next) {
+                Some(offsets) if will_wait => it.set_offsets(offsets),
                 _ => unread.push(at),
             }
         }
@@ -251,7 +276,7 @@ impl Response<'_> {
             // A partition without a poll to wait for is read again, which starts one.
             let subscribe = |at: &mut usize| {
                 let it = &self.partitions[*at];
-                tails.subscribe(it.group, it.next, &waiter, *at)
+                tails.subscribe((it.group, self.isolation), it.next, &waiter, *at)
             };
             watched.extract_if(.., subscribe).for_each(drop);
             unread = watched.clone();
@@ -293,7 +318,8 @@ impl Response<'_> {
                 // A response that is nearly full needs only the partition's end.
                 let is_skipped = self.size > self.room();
                 let from = if is_skipped { u64::MAX } else { it.next };
-                let read = read(&broker.client, &it.log, from, it.size_max.min(self.room()));
+                let size_max = it.size_max.min(self.room());
+                let read = read(&broker.client, &it.log, from, size_max, self.isolation);
                 reads.push_back((
                     at,
                     is_skipped,
@@ -312,9 +338,18 @@ impl Response<'_> {
                 _ => Err(FetchError::TimedOut),
             };
             match result {
+                Ok(read) if is_skipped => {
+                    it.set_offsets(Offsets::of(&read));
+                    self.on_full(at);
+                }
                 Ok(read) => self.add(at, &read),
-                Err(FetchError::BeyondEnd { end_offset }) if is_skipped => {
-                    it.end_offset = Some(end_offset.max(it.next));
+                // The log has had no transaction.
+                Err(FetchError::BeyondEnd { end_offset: end }) if is_skipped => {
+                    it.set_offsets(Offsets {
+                        first: None,
+                        stable_end: end,
+                        end,
+                    });
                     self.on_full(at);
                 }
                 Err(error) => {
@@ -340,15 +375,20 @@ impl Response<'_> {
                 break;
             }
         }
-        it.set_offsets(read.first_offset..read.end_offset.max(it.next));
+        let aborted = read.aborted.iter().filter(|marker| marker.offset >= from);
+        let aborted = aborted.map(|it| (it.transaction.first_offset, it.transaction.producer));
+        it.aborted
+            .extend(aborted.filter(|(first_offset, _)| from.max(*first_offset) < it.next));
+        let offsets = Offsets::of(read);
+        it.set_offsets(offsets);
         self.size += it.records.len() - before;
         self.memory.set(self.size);
         if is_cut {
             self.on_full(at);
-        } else if it.next >= read.end_offset {
+        } else if it.next >= offsets.readable_end(self.isolation) {
             self.broker
                 .tails
-                .follow(&it.log, it.group, read.first_offset..it.next);
+                .follow(&it.log, (it.group, self.isolation), offsets);
         }
     }
 
@@ -356,7 +396,8 @@ impl Response<'_> {
         let it = &self.partitions[at];
         let is_own_limit =
             self.memory.available() / MEMORY_DIVISOR < self.size_max && self.room() < it.size_max;
-        if is_own_limit && it.records.is_empty() && it.end_offset > Some(it.next) {
+        let end = it.offsets.map(|it| it.readable_end(self.isolation));
+        if is_own_limit && it.records.is_empty() && end > Some(it.next) {
             self.left_out.get_or_insert(it.group);
         }
         self.is_final = true;

@@ -12,6 +12,7 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
+use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::{FetchError, ReadMode};
@@ -74,11 +75,15 @@ impl Broker {
         &self,
         user: &User,
         topics: ByPartition<i64>,
+        is_committed_only: bool,
     ) -> ListOffsetsResponse {
         let mut response = ListOffsetsResponse::default();
         for (name, partitions) in topics {
             let find = async |log: &str, time| match time {
                 ..LATEST_TIERED => Err(Code::UnsupportedVersion),
+                LATEST | HIGHEST_TIMESTAMP | 0.. if is_committed_only => {
+                    self.find_stable(log, time).await.map_err(code_of)
+                }
                 _ => self.find_offset(log, time).await.map_err(code_of),
             };
             let allowed = user.check_topic(Right::Read, &name);
@@ -98,6 +103,16 @@ impl Broker {
         response
     }
 
+    /// For `read_committed`, the log ends at its stable end.
+    async fn find_stable(&self, log: &str, time: i64) -> Result<Found, FetchError> {
+        let group = self.client.log_id(log).ok_or(FetchError::UnknownLog)?;
+        let end = self.client.transactions(group).await?.stable_end;
+        Ok(match time {
+            LATEST => Some((end, None)),
+            _ => self.find_offset(log, time).await?.filter(|it| it.0 < end),
+        })
+    }
+
     async fn find_offset(&self, log: &str, time: i64) -> Result<Found, FetchError> {
         let offset = match time {
             0.. => return self.find_time(log, time).await,
@@ -115,7 +130,7 @@ impl Broker {
 
     /// `end` is a recent end of the log, where a read finds few records or none.
     async fn read_start(&self, log: &str, end: u64) -> Result<u64, FetchError> {
-        match read(&self.client, log, end, 1).await {
+        match read(&self.client, log, end, 1, Isolation::None).await {
             Err(FetchError::Trimmed { first_offset }) => Ok(first_offset),
             read => Ok(read?.first_offset),
         }

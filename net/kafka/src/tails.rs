@@ -1,12 +1,12 @@
-//! One long poll per log, shared by all consumers that wait at its end. An idle partition thus costs
-//! a fetch no read, and no connection holds records between its requests.
+//! One long poll per log and isolation level, shared by all consumers that wait at its end. An idle
+//! partition thus costs a fetch no read, and no connection holds records between its requests.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{Client, Parts, ReadMode};
 use tokio::sync::mpsc::UnboundedSender;
@@ -18,14 +18,45 @@ const POLL_WAIT: Duration = Duration::from_secs(1);
 /// A partition's position in its request, and the new records. `None` if the poll has failed.
 pub(crate) type Arrival = (usize, Option<Rc<Parts>>);
 
+/// A log, and how it is read.
+pub(crate) type Source = (GroupId, Isolation);
+
+/// What a response reports about a partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Offsets {
+    pub(crate) first: Option<u64>,
+    pub(crate) stable_end: u64,
+    pub(crate) end: u64,
+}
+
+impl Offsets {
+    pub(crate) fn of(read: &Parts) -> Self {
+        Self {
+            first: Some(read.first_offset),
+            stable_end: read.stable_end,
+            end: read.end_offset,
+        }
+    }
+
+    /// Where a consumer has to wait.
+    pub(crate) fn readable_end(self, isolation: Isolation) -> u64 {
+        match isolation {
+            Isolation::Committed => self.stable_end,
+            _ => self.end,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Tails {
     client: Client,
-    by_log: Rc<RefCell<BTreeMap<GroupId, Tail>>>,
+    by_log: Rc<RefCell<BTreeMap<Source, Tail>>>,
 }
 
 struct Tail {
-    offsets: Range<u64>,
+    offsets: Offsets,
+    /// Where the poll waits.
+    from: u64,
     waiters: Vec<(UnboundedSender<Arrival>, usize)>,
     /// A consumer has asked for it during the present poll.
     is_used: bool,
@@ -39,20 +70,22 @@ impl Tails {
         }
     }
 
-    /// The log's offsets, if a poll is waiting at its end.
-    pub(crate) fn offsets(&self, group: GroupId) -> Option<Range<u64>> {
+    /// The log's offsets, if a poll is waiting at offset `next`.
+    pub(crate) fn offsets(&self, source: Source, next: u64) -> Option<Offsets> {
         let mut by_log = self.by_log.borrow_mut();
-        let tail = by_log.get_mut(&group)?;
+        let tail = by_log.get_mut(&source)?;
         tail.is_used = true;
-        Some(tail.offsets.clone())
+        (tail.from == next).then_some(tail.offsets)
     }
 
     /// Starts a poll at the end of these offsets, unless the log has one.
-    pub(crate) fn follow(&self, log: &str, group: GroupId, offsets: Range<u64>) {
-        self.by_log.borrow_mut().entry(group).or_insert_with(|| {
-            tokio::task::spawn_local(self.clone().poll(log.to_owned(), group, offsets.end));
+    pub(crate) fn follow(&self, log: &str, source: Source, offsets: Offsets) {
+        self.by_log.borrow_mut().entry(source).or_insert_with(|| {
+            let from = offsets.readable_end(source.1);
+            tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from));
             Tail {
                 offsets,
+                from,
                 waiters: Vec::new(),
                 is_used: false,
             }
@@ -62,13 +95,13 @@ impl Tails {
     /// Sends one arrival to `waiter`. Returns false if no poll would see the record at offset `next`.
     pub(crate) fn subscribe(
         &self,
-        group: GroupId,
+        source: Source,
         next: u64,
         waiter: &UnboundedSender<Arrival>,
         position: usize,
     ) -> bool {
         let mut by_log = self.by_log.borrow_mut();
-        let Some(tail) = by_log.get_mut(&group).filter(|it| it.offsets.end <= next) else {
+        let Some(tail) = by_log.get_mut(&source).filter(|it| it.from <= next) else {
             return false;
         };
         if tail.waiters.len() == tail.waiters.capacity() {
@@ -79,17 +112,18 @@ impl Tails {
     }
 
     /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
-    async fn poll(self, log: String, group: GroupId, mut end: u64) {
+    async fn poll(self, log: String, source: Source, mut from: u64) {
+        let ((group, isolation), mode) = (source, ReadMode::Committed);
         loop {
-            let poll =
-                self.client
-                    .fetch_parts(&log, end, POLL_SIZE, POLL_WAIT, ReadMode::Committed);
+            let poll = self
+                .client
+                .fetch_parts(&log, from, POLL_SIZE, POLL_WAIT, mode, isolation);
             let read = poll
                 .await
                 .ok()
                 .filter(|_| self.client.log_id(&log) == Some(group));
             let mut by_log = self.by_log.borrow_mut();
-            let tail = by_log.get_mut(&group).expect("only this task removes it");
+            let tail = by_log.get_mut(&source).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
             let is_idle = read.as_ref().is_some_and(|it| it.parts.is_empty());
             let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
@@ -100,11 +134,12 @@ impl Tails {
                 }
             }
             let Some(read) = read.filter(|_| is_wanted) else {
-                by_log.remove(&group);
+                by_log.remove(&source);
                 return;
             };
-            end = if is_idle { end } else { read.end_offset };
-            (tail.offsets, tail.is_used) = (read.first_offset..end, false);
+            let offsets = Offsets::of(&read);
+            from = from.max(offsets.readable_end(isolation));
+            (tail.offsets, tail.from, tail.is_used) = (offsets, from, false);
         }
     }
 }

@@ -69,6 +69,13 @@ impl Batch {
         self.starts_anywhere = true;
         self
     }
+
+    /// With [`sequenced`](Self::sequenced): the batch belongs to its producer's open transaction.
+    #[doc(hidden)]
+    pub fn transactional(mut self) -> Self {
+        self.options.conditions.is_transactional = true;
+        self
+    }
 }
 
 /// A batch that is durable on a quorum.

@@ -125,15 +125,14 @@ impl Driver {
                 Command::Fetch {
                     group,
                     request,
+                    isolation,
                     answer,
-                } => (
-                    Waiter::Fetch(answer),
-                    Input::Fetch {
-                        group,
-                        token,
-                        request,
-                    },
-                ),
+                } => {
+                    let (now, effects) = (clock::now(), &mut self.effects);
+                    self.core
+                        .fetch(now, group, token, request, isolation, effects);
+                    (Waiter::Fetch(answer), Input::Tick)
+                }
                 Command::Transfer { group, to, answer } => (
                     Waiter::Transfer(answer),
                     Input::Transfer { group, token, to },

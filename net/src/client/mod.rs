@@ -24,6 +24,7 @@ mod builder;
 mod calls;
 pub(crate) mod channel;
 mod cluster_status;
+mod committed;
 mod dial;
 mod driver;
 mod error;
@@ -37,15 +38,17 @@ mod search;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringwood_core::client::{self as protocol, FetchRequest, Wish};
+use ringwood_core::client::{self as protocol, FetchRequest, Isolation, Wish};
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
+use ringwood_core::log::transactions::Stability;
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::oneshot;
 
@@ -53,6 +56,7 @@ pub use batch::{Batch, Committed, PendingBatch};
 pub use builder::ClientBuilder;
 pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
+pub use committed::CommittedMessages;
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
@@ -67,9 +71,13 @@ pub use ringwood_core::client::{
 pub use ringwood_core::frame::client::Status;
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
 #[doc(hidden)]
+pub use ringwood_core::log::transactions::{OpenTransaction, Ticket};
+#[doc(hidden)]
 pub use search::Parts;
 pub use search::{Messages, ResolveError};
 pub use tail::Tail;
+#[doc(hidden)]
+pub use transaction::{TransactionStep, Transactions};
 
 use queue::{Command, Shared};
 
@@ -109,6 +117,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Handle {
+    markers: committed::MarkerCache,
     shared: Arc<Shared>,
 }
 
@@ -127,7 +136,10 @@ impl Client {
 
     fn new(shared: Arc<Shared>) -> Self {
         Self {
-            handle: Arc::new(Handle { shared }),
+            handle: Arc::new(Handle {
+                markers: <_>::default(),
+                shared,
+            }),
             token: 0,
             on_behalf_of: None,
         }
@@ -204,6 +216,18 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> Result<PendingFetch, FetchError> {
+        self.start_isolated(group, from, size_max, wait, mode, Isolation::None)
+    }
+
+    fn start_isolated(
+        &self,
+        group: Option<GroupId>,
+        from: u64,
+        size_max: u32,
+        wait: Duration,
+        mode: ReadMode,
+        isolation: Isolation,
+    ) -> Result<PendingFetch, FetchError> {
         let group = group.ok_or(FetchError::UnknownLog)?;
         let from = Offset(from);
         let request = FetchRequest {
@@ -216,11 +240,14 @@ impl Client {
         self.shared().command(Command::Fetch {
             group,
             request,
+            isolation,
             answer,
         });
         Ok(PendingFetch {
             group,
             from,
+            isolation,
+            stability: None,
             result,
         })
     }
@@ -355,6 +382,9 @@ impl Client {
 struct PendingFetch {
     group: GroupId,
     from: Offset,
+    isolation: Isolation,
+    /// Known once the answer has arrived, if the log has had a transaction.
+    stability: Option<Stability>,
     result: oneshot::Receiver<Result<protocol::Fetched, error::Failed>>,
 }
 
@@ -367,7 +397,9 @@ impl PendingFetch {
 
     /// As `answer`, but the blocks are not validated or decoded.
     async fn blocks(&mut self) -> Result<protocol::Fetched, FetchError> {
-        Ok((&mut self.result).await.map_err(|_| FetchError::Closed)??)
+        let mut fetched = (&mut self.result).await.map_err(|_| FetchError::Closed)??;
+        self.stability = fetched.take_stability(self.isolation);
+        Ok(fetched)
     }
 
     fn decode(&self, fetched: &protocol::Fetched) -> Result<Fetched, FetchError> {

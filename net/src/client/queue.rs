@@ -182,6 +182,7 @@ pub(super) enum Command {
     Fetch {
         group: GroupId,
         request: FetchRequest,
+        isolation: ringwood_core::client::Isolation,
         answer: oneshot::Sender<Result<Fetched, Failed>>,
     },
     Transfer {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use ringwood_core::client as protocol;
+use ringwood_core::client::{self as protocol, Isolation};
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::limits::FETCH_SIZE_MAX;
+use ringwood_core::log::transactions::Marker;
 use thiserror::Error;
 
 use super::{
@@ -29,6 +30,10 @@ pub struct Messages {
 #[derive(Clone, Debug)]
 pub struct Parts {
     pub parts: Vec<protocol::Part>,
+    /// With `Isolation::Committed`: the markers of the aborted transactions that overlap the parts.
+    pub aborted: Vec<Marker>,
+    /// The log's end with `Isolation::None`.
+    pub stable_end: u64,
     pub end_offset: u64,
     pub first_offset: u64,
 }
@@ -91,14 +96,19 @@ impl Client {
         size_max: u32,
         wait: Duration,
         mode: ReadMode,
+        isolation: Isolation,
     ) -> impl Future<Output = Result<Parts, FetchError>> + Send + use<> {
-        let asked = self.start_fetch(self.group(log), from, size_max, wait, mode);
+        let asked = self.start_isolated(self.group(log), from, size_max, wait, mode, isolation);
+        let client = self.clone();
         async move {
             let mut asked = asked?;
             let blocks = asked.blocks().await?;
+            let (_, aborted) = client.aborted(&asked, &blocks).await?;
             let parts = blocks.parts(asked.group, asked.from);
             Ok(Parts {
                 parts: parts.map_err(FetchError::BadBlocks)?,
+                aborted,
+                stable_end: asked.stable_end(&blocks),
                 end_offset: blocks.end_offset.0,
                 first_offset: blocks.first_offset.0,
             })

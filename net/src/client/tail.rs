@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ringwood_core::client::BlockMark;
+use ringwood_core::client::{BlockMark, Hidden, Isolation};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::GroupId;
 use ringwood_core::id::Offset;
@@ -30,6 +30,7 @@ pub struct Tail {
     log: String,
     /// Fixed once known: a log that is deleted and created again is another log.
     group: Option<GroupId>,
+    isolation: Isolation,
     /// Offset of the next record to be fetched.
     from: u64,
     /// The highest committed end offset reported so far.
@@ -63,6 +64,7 @@ enum Step {
 struct Batch {
     blocks: ringwood_core::client::Fetched,
     fetched: Fetched,
+    hidden: Hidden,
     first_block: Option<BlockMark>,
     last_block: Option<BlockMark>,
 }
@@ -73,6 +75,7 @@ impl Tail {
             group: client.group(&log),
             client,
             log,
+            isolation: Isolation::None,
             from,
             end_offset: 0,
             fetched: VecDeque::new(),
@@ -81,6 +84,14 @@ impl Tail {
             step: Step::Start,
             request: None,
         }
+    }
+
+    /// Reads as [`Client::fetch_committed`] does: only the records that are outside Kafka transactions or
+    /// in committed ones. Their offsets have gaps. Call it before the first read.
+    #[must_use]
+    pub fn committed_only(mut self) -> Self {
+        self.isolation = Isolation::Committed;
+        self
     }
 
     /// Offset of the record that comes next.
@@ -134,7 +145,8 @@ impl Tail {
         let mut messages = blocks
             .messages(group, Offset(first.offset))
             .expect("the blocks were validated");
-        messages.truncate(records.len());
+        let mut offsets = records.iter().map(|it| it.offset).peekable();
+        messages.retain(|it| offsets.next_if_eq(&it.offset).is_some());
         messages
     }
 
@@ -172,18 +184,24 @@ impl Tail {
             self.request = Some(self.ask()?);
         }
         let request = self.request.as_mut().expect("a request is outstanding");
-        let answer = request.blocks().await.and_then(|blocks| {
+        let blocks = request.blocks().await;
+        // If the search for aborted transactions is cancelled, the request is made again.
+        let request = self.request.take().expect("a request is outstanding");
+        let client = &self.client;
+        let batch = async {
+            let blocks = blocks?;
             let fetched = request.decode(&blocks)?;
             // Compressed blocks may be decoded only in part.
             let last = fetched.records.last().map(|it| Offset(it.offset));
-            Ok(Batch {
+            Ok::<_, FetchError>(Batch {
                 fetched,
+                hidden: client.hidden(&request, &blocks).await?,
                 first_block: blocks.marks(request.from).next(),
                 last_block: last.and_then(|last| blocks.marks(last).next()),
                 blocks: blocks.clone(),
             })
-        });
-        self.request = None;
+        };
+        let answer = batch.await;
         match answer {
             Err(error) if error.is_retryable() => Err(error),
             answer => self.on_answer(answer),
@@ -245,6 +263,7 @@ impl Tail {
         }
         assert!(self.fetched.is_empty(), "the last batch was handed out");
         self.fetched = batch.fetched.records.into();
+        self.fetched.retain(|it| !batch.hidden.contains(it.offset));
         self.blocks = Some(batch.blocks);
         // Read ahead while the caller handles this batch.
         if self.from < self.end_offset {
@@ -262,7 +281,11 @@ impl Tail {
             Step::ConfirmEnd => (u64::MAX, 0, Duration::ZERO, Linearizable),
         };
         self.group = self.group.or_else(|| self.client.group(&self.log));
+        let isolation = match self.step {
+            Step::Start | Step::Follow => self.isolation,
+            _ => Isolation::None,
+        };
         self.client
-            .start_fetch(self.group, from, size_max, wait, mode)
+            .start_isolated(self.group, from, size_max, wait, mode, isolation)
     }
 }

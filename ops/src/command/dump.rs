@@ -323,6 +323,15 @@ fn record_lines(at: u64, depth: usize, bytes: &[u8]) -> Vec<Line> {
     if block.header().kind != BlockKind::Records {
         return Vec::new();
     }
+    if let Some(marker) = block.appends().find_map(|append| append.marker()) {
+        let line = Line::new(at, "marker")
+            .wide("offset", marker.offset)
+            .with("outcome", if marker.is_commit { "commit" } else { "abort" })
+            .wide("producer", marker.transaction.producer)
+            .with("epoch", marker.transaction.epoch)
+            .wide("first_offset", marker.transaction.first_offset);
+        return vec![Line { depth, ..line }];
+    }
     let line = |(offset, message): (u64, ringwood_core::client::Message)| {
         let record = message.value.unwrap_or_default();
         let mut line = Line::new(at, "record")

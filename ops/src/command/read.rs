@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ringwood_net::client::{FetchError, ReadMode};
+use ringwood_net::client::{Client, FetchError, ReadMode, Tail};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
@@ -19,7 +19,8 @@ use crate::remote::connect;
 /// Print a log's records
 ///
 /// Prints one record per line. Stops after --count records, or at the end offset that the log had
-/// when the command started.
+/// when the command started. Of Kafka transactions it prints only committed ones, and it stops
+/// before the first that is still open.
 ///
 /// With -o json, each line is an object with the record's "offset", and its bytes as "text" if they
 /// are UTF-8, otherwise as "base64". 'append --input json' reads that format. On a terminal,
@@ -52,6 +53,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 
+    /// Also print the records of open and aborted Kafka transactions, and their markers
+    #[arg(long)]
+    uncommitted: bool,
+
     /// Print the exact bytes, with no newline after a record
     #[arg(long)]
     raw: bool,
@@ -59,6 +64,29 @@ pub(crate) struct Args {
     /// Trust the leader's lease for the end offset, if nodes run with --read-lease
     #[arg(long)]
     lease: bool,
+}
+
+/// The offset at which a reader has to stop for now, and the log's end.
+pub(super) async fn ends(
+    client: &Client,
+    log: &str,
+    uncommitted: bool,
+) -> Result<(u64, u64), FetchError> {
+    let group = client.log_id(log).ok_or(FetchError::UnknownLog)?;
+    let it = client.transactions(group).await?;
+    let end = if uncommitted {
+        it.end_offset
+    } else {
+        it.stable_end
+    };
+    Ok((end, it.end_offset))
+}
+
+pub(super) fn follow(client: &Client, log: &str, from: u64, uncommitted: bool) -> Tail {
+    match uncommitted {
+        true => client.tail(log, from),
+        false => client.tail(log, from).committed_only(),
+    }
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
@@ -81,23 +109,31 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         };
         from = offset;
     }
-    let end = client.end_offset(&args.log).await.map_err(fault)?;
-    if from > end {
-        return Err(connect::beyond_end(&args.log, from, end));
+    let (end, log_end) = ends(&client, &args.log, args.uncommitted)
+        .await
+        .map_err(fault)?;
+    if from > log_end {
+        return Err(connect::beyond_end(&args.log, from, log_end));
     }
-    if from == end {
+    if from >= end {
         // Every user may see the end offset, so only a fetch shows a missing grant.
         let fetch = client.fetch(&args.log, from, 0, Duration::ZERO, ReadMode::Committed);
         if let Err(error @ FetchError::Denied) = fetch.await {
             return Err(fault(error));
         }
     }
-    let mut tail = client.tail(&args.log, from);
+    let mut tail = follow(&client, &args.log, from, args.uncommitted);
+    let mut left = args.count.unwrap_or(u64::MAX);
     let mut may_retry = false;
     loop {
         let next = tail.offset();
-        let until = end.min(from.saturating_add(args.count.unwrap_or(u64::MAX)));
+        let until = end.min(next.saturating_add(left));
         if next >= until {
+            if left > 0 && next < log_end && end < log_end {
+                output::message(format_args!(
+                    "a transaction is open from offset {end}; --uncommitted prints the records after it"
+                ));
+            }
             return Ok(Exit::Ok);
         }
         let mut records = match tail.try_next_batch().await {
@@ -105,7 +141,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             // Skip trimmed records only before the first is printed; later it would leave a gap.
             Err(FetchError::Trimmed { first_offset }) if args.from.is_none() && next == from => {
                 from = first_offset;
-                tail = client.tail(&args.log, from);
+                tail = follow(&client, &args.log, from, args.uncommitted);
                 continue;
             }
             // The read-ahead times out while stdout is full or the process is suspended. Only a
@@ -122,7 +158,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         if records.is_empty() && client.end_offset(&args.log).await.map_err(fault)? < until {
             return Err(fault(FetchError::Rewound { offset: until }));
         }
-        records.truncate((until - next) as usize);
+        records.truncate(
+            records
+                .partition_point(|it| it.offset < end)
+                .min(left as usize),
+        );
+        left -= records.len() as u64;
         // Let the client send the read-ahead before printing blocks this thread.
         tokio::task::yield_now().await;
         if printer.print(&tail, &records)? == Reader::Gone {

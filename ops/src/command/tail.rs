@@ -2,6 +2,7 @@
 
 use ringwood_net::client::FetchError;
 
+use super::read::{ends, follow};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::Reader;
@@ -14,7 +15,8 @@ use crate::remote::connect;
 ///
 /// Starts at the end of the log, or at --from, and continues across leader changes until Ctrl-C.
 /// --timeout limits the initial connection, not the wait for records. Never skips records: exits
-/// with 5 if they were trimmed, or if the log has gone backwards, as after a restore.
+/// with 5 if they were trimmed, or if the log has gone backwards, as after a restore. The records
+/// of a Kafka transaction are printed once it commits, and later records wait for it.
 ///
 /// With -o json, each line is an object with the record's "offset", and its bytes as "text" if they
 /// are UTF-8, otherwise as "base64". 'append --input json' reads that format. On a terminal,
@@ -40,6 +42,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = parse_time)]
     since: Option<i64>,
 
+    /// Also print the records of open and aborted Kafka transactions, and their markers
+    #[arg(long)]
+    uncommitted: bool,
+
     /// Print the exact bytes, with no newline after a record
     #[arg(long)]
     raw: bool,
@@ -52,10 +58,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_log(&client, &args.log)?;
     let fault = |error| connect::fetch_failure(&args.log, args.from.unwrap_or(0), error);
-    let end = client.end_offset(&args.log).await.map_err(fault)?;
+    let (end, log_end) = ends(&client, &args.log, args.uncommitted)
+        .await
+        .map_err(fault)?;
     let from = args.from.unwrap_or(end);
-    if from > end {
-        return Err(connect::beyond_end(&args.log, from, end));
+    if from > log_end {
+        return Err(connect::beyond_end(&args.log, from, log_end));
     }
     let from = match args.since {
         Some(time) => client
@@ -65,7 +73,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             .unwrap_or(end),
         None => from,
     };
-    let mut tail = client.tail(&args.log, from);
+    let mut tail = follow(&client, &args.log, from, args.uncommitted);
     loop {
         let records = tail.next_batch().await;
         if records == Err(FetchError::Denied) {

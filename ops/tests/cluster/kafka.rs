@@ -4,6 +4,7 @@ mod batches;
 mod clients;
 mod fetch;
 mod groups;
+mod isolation;
 mod memory;
 mod oracle;
 mod produce;

@@ -37,6 +37,14 @@ codes! {
         Fence = 3 "fence",
         /// Ends the producer's epoch. The reply's offset is the log's end.
         EndEpoch = 4 "end_epoch",
+        /// Opens the producer's transaction. The token and the sequence are the ticket.
+        Begin = 5 "begin",
+        /// Commits it, with a ticket.
+        Commit = 6 "commit",
+        /// Aborts it, with a ticket.
+        Abort = 7 "abort",
+        /// Aborts it without a ticket, if the sequence is its first offset.
+        ForceAbort = 8 "force_abort",
     }
 }
 
@@ -55,6 +63,24 @@ codes! {
         UnknownProducer = 68 "unknown_producer",
         /// The user may not append to the log.
         Denied = 69 "denied",
+        /// The log has a higher ticket. The reply's offset is its token.
+        StaleTicket = 70 "stale_ticket",
+        /// The log has as many open transactions as it may.
+        TooManyTransactions = 71 "too_many_transactions",
+        /// The producer has no open transaction in this epoch.
+        NoTransaction = 72 "no_transaction",
+        /// The producer has an open transaction, and the append is not part of it.
+        InTransaction = 73 "in_transaction",
+    }
+}
+
+impl Operation {
+    /// Whether it begins or ends a transaction.
+    pub(crate) fn is_step(self) -> bool {
+        matches!(
+            self,
+            Self::Begin | Self::Commit | Self::Abort | Self::ForceAbort
+        )
     }
 }
 
@@ -71,6 +97,8 @@ pub struct Conditions {
     pub has_attributes: bool,
     /// The payload is a Kafka batch. It needs feature level 2.
     pub is_batch: bool,
+    /// The records belong to the producer's open transaction.
+    pub is_transactional: bool,
 }
 
 impl Default for Conditions {
@@ -87,6 +115,7 @@ impl Conditions {
         operation: Operation::Append,
         has_attributes: false,
         is_batch: false,
+        is_transactional: false,
     };
 
     /// Whether the records of several submissions with these conditions may share an append.
@@ -97,7 +126,7 @@ impl Conditions {
 
     /// Whether only nodes may send it. A shard trusts their listeners to have checked a batch.
     pub(crate) fn needs_node(&self) -> bool {
-        self.is_batch
+        self.is_batch || self.is_transactional || self.operation.is_step()
     }
 
     /// Turns the header and body of an `Append` frame into those of an extended one.
@@ -110,7 +139,9 @@ impl Conditions {
         head.put_u64_le(self.if_end.unwrap_or(0));
         head.put_u8(self.operation.code());
         let flags = [self.if_end.is_some(), self.has_attributes, self.is_batch].map(u8::from);
-        head.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
+        head.put_u8(
+            flags[0] | flags[1] << 1 | flags[2] << 2 | u8::from(self.is_transactional) << 3,
+        );
         head.put_bytes(0, 14);
         (header.body_size, header.body_sum) = (BODY_SIZE as u32, crc32c(&head[HEADER_SIZE..]));
         head[..HEADER_SIZE].copy_from_slice(&header.write_as(KIND));
@@ -130,8 +161,9 @@ impl Conditions {
             operation,
             has_attributes: flags & 2 != 0,
             is_batch: flags & 4 != 0,
+            is_transactional: flags & 8 != 0,
         };
-        (flags < 8 && bytes == [0; 14]).then_some(conditions)
+        (flags < 16 && bytes == [0; 14]).then_some(conditions)
     }
 }
 
@@ -156,6 +188,7 @@ mod tests {
             operation: Operation::Sequenced,
             has_attributes: true,
             is_batch: false,
+            is_transactional: false,
         };
         let mut bytes = BytesMut::new();
         FrameWriter::new(tag).write(

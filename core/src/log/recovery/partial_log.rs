@@ -56,9 +56,7 @@ impl StoredBlock {
             first_offset: header.first_offset,
             record_count: header.record_count,
         };
-        let appends = block
-            .appends()
-            .filter(|append| append.header.record_count > 0);
+        let appends = block.appends().filter(|append| append.is_sequenced());
         let note = |append: crate::log::block::Append<'_>| {
             LoggedAppend::new(
                 header.index,

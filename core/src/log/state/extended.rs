@@ -9,15 +9,25 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::log_state::{LogState, Members};
 use super::producer_table::{CachedSum, Producer, ProducerTable, WindowEntry};
+use super::transactions::{OpenTransaction, Ticket, Transactions};
 use crate::id::{Epoch, Index, Offset, ProducerId, Sequence, Term};
-use crate::limits::{APPEND_RECORD_COUNT_MAX, LOG_PRODUCER_COUNT_MAX, PRODUCER_WINDOW};
+use crate::limits::{
+    APPEND_RECORD_COUNT_MAX, LOG_PRODUCER_COUNT_MAX, LOG_TRANSACTION_COUNT_MAX, PRODUCER_WINDOW,
+};
 
-pub(super) const VERSION: u8 = 2;
+const VERSION: u8 = 2;
+/// The same, with transactions after the time.
+const VERSION_TRANSACTIONS: u8 = 3;
+pub(super) const VERSIONS: [u8; 2] = [VERSION, VERSION_TRANSACTIONS];
 
 pub(super) fn encode(table: &ProducerTable, out: &mut BytesMut) {
-    out.put_u8(VERSION);
+    let transactions = Some(&table.state.transactions).filter(|it| !it.is_unused());
+    out.put_u8(transactions.map_or(VERSION, |_| VERSION_TRANSACTIONS));
     put_number(out, table.state.fence);
     put_number(out, table.state.time.into());
+    if let Some(transactions) = transactions {
+        encode_transactions(transactions, out);
+    }
     match &table.state.members {
         None => put_number(out, 0),
         Some(members) => {
@@ -43,10 +53,39 @@ pub(super) fn encode(table: &ProducerTable, out: &mut BytesMut) {
     }
 }
 
-/// Decodes what follows the version byte. All appends are committed, so they are attributed to the
-/// table's own `index` and `term`.
+fn encode_transactions(transactions: &Transactions, out: &mut BytesMut) {
+    transactions.ticket.encode(out);
+    put_number(out, transactions.abort_count);
+    for offset in &transactions.aborts {
+        put_number(out, *offset);
+    }
+    put_number(out, transactions.open.len() as u64);
+    transactions.open.iter().for_each(|it| it.encode(out));
+}
+
+fn decode_transactions(bytes: &mut &[u8]) -> Option<Transactions> {
+    let ticket = Ticket::decode(bytes).filter(|it| *it != Ticket::default())?;
+    let abort_count = number(bytes).filter(|count| *count < u64::MAX)?;
+    let aborts = (0..u64::count_ones(abort_count)).map(|_| number(bytes));
+    let aborts = aborts.collect::<Option<_>>()?;
+    let count: usize = number(bytes).filter(|count| *count <= LOG_TRANSACTION_COUNT_MAX)?;
+    let open = (0..count).map(|_| OpenTransaction::decode(bytes));
+    Some(Transactions {
+        ticket,
+        open: open.collect::<Option<_>>()?,
+        abort_count,
+        aborts,
+    })
+}
+
+/// All appends are committed, so they are attributed to the table's own `index` and `term`.
 pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<ProducerTable> {
+    let version = bytes.try_get_u8().ok()?;
     let (fence, time) = (number(bytes)?, number(bytes)?);
+    let transactions = match version {
+        VERSION => Transactions::default(),
+        _ => decode_transactions(bytes)?,
+    };
     let members = match Index(number(bytes)?) {
         Index(0) => None,
         at => {
@@ -59,6 +98,7 @@ pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Prod
             members,
             fence,
             time,
+            transactions,
         },
         evicted_below: Some(Offset(number(bytes)?)),
         count_max: LOG_PRODUCER_COUNT_MAX,
@@ -186,7 +226,7 @@ mod tests {
             "02 23 ac02 08 03 {lists} 00 01 0500000000000000 ffffffff0f 00 02 0a0201020304 030101020304"
         );
         assert_eq!((hex(&bytes), count), (golden.replace(' ', ""), 0));
-        let read = |bytes: &[u8]| decode(&mut &bytes[1..], AT.0, AT.1);
+        let read = |bytes: &[u8]| decode(&mut &bytes[..], AT.0, AT.1);
         assert_eq!(read(&bytes).as_ref(), Some(producers.latest()));
         for (at, byte) in
             (1..bytes.len()).flat_map(|at| [0, 1, 9, 0x80, 0xff].map(|byte| (at, byte)))
@@ -215,7 +255,22 @@ mod tests {
                 );
             }
         }
-        let size = producers.latest().encode(AT.0, AT.1).0.len();
+        let transaction = OpenTransaction {
+            producer: 0,
+            epoch: 0,
+            first_offset: 0,
+        };
+        let mut table = producers.latest().clone();
+        table.state.transactions = Transactions {
+            ticket: Ticket {
+                token: 1,
+                counter: 1,
+            },
+            open: vec![transaction; LOG_TRANSACTION_COUNT_MAX],
+            abort_count: u64::MAX - 1,
+            aborts: vec![u64::MAX; 63],
+        };
+        let size = table.encode(AT.0, AT.1).0.len();
         assert!((LOG_STATE_SIZE_MAX - 4096..LOG_STATE_SIZE_MAX - 512).contains(&size));
     }
 

@@ -1,4 +1,5 @@
-//! What a log's blocks determine besides its producers: members, fencing token and latest time.
+//! What a log's blocks determine besides its producers: members, fencing token, latest time and
+//! transactions.
 //!
 //! The released checkpoint and snapshot types cannot gain fields, so this state is stored inside
 //! their `ProducerTable`. `docs/FORMAT.md` has the layouts.
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use super::configuration::Configuration;
+use super::transactions::{OpenTransaction, Step, Ticket, Transactions};
 use crate::id::{Epoch, Offset, ProducerId};
 use crate::id::{Index, NodeId, Term};
 use crate::log::block::{Block, BlockKind};
@@ -16,6 +18,8 @@ use crate::log::block::{Block, BlockKind};
 const TAG_MEMBERS: u8 = 1;
 const TAG_FENCE: u8 = 2;
 const TAG_END_EPOCH: u8 = 3;
+const TAG_TICKET: u8 = 4;
+const TAG_BEGIN: u8 = 5;
 
 /// A log's state as of one index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +30,7 @@ pub(crate) struct LogState {
     pub(crate) fence: u64,
     /// The time mark of the last block with records.
     pub(crate) time: u32,
+    pub(crate) transactions: Transactions,
 }
 
 /// The members that a configuration block has set.
@@ -52,6 +57,7 @@ pub(crate) enum Change {
         term: Term,
         end: Offset,
     },
+    Transaction(Box<Step>),
 }
 
 impl LogState {
@@ -61,6 +67,11 @@ impl LogState {
             Change::Fence(token) => self.fence = self.fence.max(*token),
             Change::Time(mark) => self.time = self.time.max(*mark),
             Change::EndEpoch { .. } => {}
+            Change::Transaction(step) => {
+                // A marker has attributes but no timestamp.
+                self.time = self.time.max(matches!(**step, Step::End(_)).into());
+                self.transactions.apply(step);
+            }
         }
     }
 
@@ -108,12 +119,23 @@ impl Members {
     }
 }
 
+impl From<Step> for Change {
+    fn from(step: Step) -> Self {
+        Self::Transaction(Box::new(step))
+    }
+}
+
 impl Change {
     /// A configuration block with an invalid payload changes nothing, on any replica.
     pub(crate) fn of(block: &Block<'_>) -> Option<Self> {
         let header = block.header();
         if header.kind != BlockKind::Configuration {
-            return (block.time_mark() > 0).then(|| Self::Time(block.time_mark()));
+            if block.time_mark() == 0 {
+                return None;
+            }
+            // A marker is alone in its block.
+            let marker = block.appends().next()?.marker();
+            return Some(marker.map_or(Self::Time(block.time_mark()), |it| Step::End(it).into()));
         }
         let mut bytes = block.appends().next()?.payload;
         let change = match bytes.try_get_u8().ok()? {
@@ -125,6 +147,11 @@ impl Change {
                 term: header.term,
                 end: header.first_offset,
             },
+            TAG_TICKET => Step::Ticket(Ticket::decode(&mut bytes)?).into(),
+            TAG_BEGIN => {
+                let ticket = Ticket::decode(&mut bytes)?;
+                Step::Begin(ticket, OpenTransaction::decode(&mut bytes)?).into()
+            }
             _ => return None,
         };
         bytes.is_empty().then_some(change)
@@ -149,6 +176,18 @@ impl Change {
                 out.put_u64_le(producer.0);
                 out.put_u32_le(epoch.0);
             }
+            Self::Transaction(step) => match **step {
+                Step::Ticket(ticket) => {
+                    out.put_u8(TAG_TICKET);
+                    ticket.encode(&mut out);
+                }
+                Step::Begin(ticket, transaction) => {
+                    out.put_u8(TAG_BEGIN);
+                    ticket.encode(&mut out);
+                    transaction.encode(&mut out);
+                }
+                Step::End(_) => unreachable!("a marker is a record"),
+            },
             Self::Time(_) => unreachable!("the time is in block headers"),
         }
         out

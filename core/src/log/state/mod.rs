@@ -1,4 +1,4 @@
-//! Per-log state derived from blocks: the in-memory tail, trims and producer deduplication.
+//! Per-log state derived from blocks: the in-memory tail, trims, producers and transactions.
 
 pub(super) mod producer_table;
 pub mod producers;
@@ -8,3 +8,6 @@ pub mod trims;
 pub(crate) mod configuration;
 mod extended;
 pub(crate) mod log_state;
+mod marker;
+#[doc(hidden)]
+pub mod transactions;

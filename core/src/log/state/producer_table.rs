@@ -401,7 +401,12 @@ impl ProducerTable {
         index: Index,
         term: Term,
     ) -> Result<(Self, usize), ItemError> {
-        if let (0, Some((&extended::VERSION, mut rest))) = (count, bytes.split_first()) {
+        if count == 0
+            && bytes
+                .first()
+                .is_some_and(|it| extended::VERSIONS.contains(it))
+        {
+            let mut rest = bytes;
             let table = extended::decode(&mut rest, index, term).ok_or(ItemError::Contradiction)?;
             return Ok((table, bytes.len() - rest.len()));
         }

@@ -19,10 +19,11 @@ use std::collections::VecDeque;
 use super::log_state::{Change, LogState, Members};
 use super::producer_table::LoggedAppend;
 pub use super::producer_table::{ProducerRefusal, ProducerTable, Verdict};
+use super::transactions::{Stability, Step};
 use crate::id::{Epoch, Index, Offset, ProducerId, Sequence, Term};
 use crate::log::block::{AppendHeader, Block};
 
-/// No append starts at or after this sequence.
+/// No client's append starts at or after this sequence. Markers have it.
 pub(crate) const SEQUENCE_END: Sequence = Sequence(1 << 63);
 
 /// The producers of a group, from its last checkpoint to the end of its log.
@@ -99,6 +100,30 @@ impl Producers {
         token.unwrap_or(self.base.state.fence)
     }
 
+    /// The transactions as of `commit`, where the log ends at `end`. It undoes the later markers. A
+    /// later beginning needs no undoing, because its first offset is at least `end`.
+    pub(crate) fn stability(&self, commit: Index, end: Offset, lists_open: bool) -> Stability {
+        let latest = &self.state().transactions;
+        let uncommitted = self.changes.iter().rev().take_while(|(at, _)| *at > commit);
+        let markers = uncommitted.filter_map(|(_, change)| match change {
+            Change::Transaction(step) => match &**step {
+                Step::End(marker) => Some(marker),
+                _ => None,
+            },
+            _ => None,
+        });
+        let last_abort = markers.clone().last();
+        let ending = markers.map(|marker| &marker.transaction);
+        let open = latest.open.iter().chain(ending).copied();
+        let open = open.filter(|it| it.first_offset <= end.0);
+        let first_offsets = open.clone().map(|it| it.first_offset);
+        Stability {
+            stable_end: first_offsets.min().unwrap_or(end.0),
+            last_abort: last_abort.map_or(latest.last_abort(), |it| it.previous_abort),
+            open: open.filter(|_| lists_open).collect(),
+        }
+    }
+
     /// The members at the base, unless they are the founders, and all later ones.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Members> {
         let later = self.changes.iter().filter_map(|(_, change)| match change {
@@ -173,8 +198,7 @@ impl Producers {
             self.note_change(block.header().index, change);
         }
         for append in block.appends() {
-            // A trim has no producer.
-            if append.header.record_count > 0 {
+            if append.is_sequenced() {
                 let header = block.header();
                 self.note(
                     header.index,

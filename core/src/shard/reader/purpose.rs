@@ -1,6 +1,7 @@
 //! The tags of reads. The reader returns a tag with the result, and the shard routes by it.
 
 use crate::frame::code::ReadMode;
+use crate::frame::v2::fetch::Isolation;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Offset, RequestId};
 
 /// Why blocks are read.
@@ -37,6 +38,7 @@ pub(crate) struct FetchRequest {
     pub(crate) deadline: Nanos,
     pub(crate) mode: ReadMode,
     pub(crate) reads_attributes: bool,
+    pub(crate) isolation: Isolation,
     pub(crate) reads_batches: bool,
 }
 

@@ -33,7 +33,7 @@ pub(super) struct AppendRefusal {
 }
 
 impl AppendRefusal {
-    fn of(reason: NotCommittedReason) -> Self {
+    pub(super) fn of(reason: NotCommittedReason) -> Self {
         Self {
             reason: reason.code(),
             leader: None,
@@ -49,6 +49,12 @@ impl AppendRefusal {
             retry_after_us: 0,
             detail,
         }
+    }
+
+    pub(super) fn stale_epoch(newest: u32) -> Self {
+        refuse_producer(ProducerRefusal::Fenced {
+            newest: Epoch(newest),
+        })
     }
 
     /// The answer depends on a block that is about to commit.
@@ -85,10 +91,19 @@ impl Requests<'_> {
     ) -> Option<AppendReply> {
         let request = RequestId(body.request.to_native());
         let refusal = self.append(slot, connection, request, body, frame).err()?;
+        Some(self.refusal_reply(slot, request, refusal))
+    }
+
+    pub(super) fn refusal_reply(
+        &mut self,
+        slot: Slot,
+        request: RequestId,
+        refusal: AppendRefusal,
+    ) -> AppendReply {
         self.cx.counters.appends_refused += 1;
         // The term lets a client recognise a stale leader.
         let term = self.replicas.groups[slot].raft().term().0;
-        Some(AppendReply {
+        AppendReply {
             request: request.0,
             offset: refusal.detail,
             term,
@@ -97,7 +112,7 @@ impl Requests<'_> {
             outcome: Outcome::NotCommitted.code(),
             reason: refusal.reason,
             durability: 0,
-        })
+        }
     }
 
     fn append(
@@ -119,7 +134,9 @@ impl Requests<'_> {
 
         let conditions =
             &Conditions::of(frame).ok_or(AppendRefusal::of(NotCommittedReason::Malformed))?;
-        let is_control = matches!(conditions.operation, Operation::Fence | Operation::EndEpoch);
+        let is_step = conditions.operation.is_step();
+        let is_control =
+            is_step || matches!(conditions.operation, Operation::Fence | Operation::EndEpoch);
         let checked = match conditions.is_batch {
             true => header.check_limits(),
             false => header.judge(),
@@ -167,6 +184,7 @@ impl Requests<'_> {
             ..Ack::default()
         };
         match is_control {
+            true if is_step => self.transact(slot, &header, conditions, ack),
             true => self.control(slot, &header, conditions, ack),
             false => self.deduplicate(
                 slot,
@@ -301,7 +319,7 @@ impl Requests<'_> {
     }
 
     /// Refuses records that no quorum may have room for. No trim could commit behind them.
-    fn check_followers(&self, group: &Group) -> Result<(), AppendRefusal> {
+    pub(super) fn check_followers(&self, group: &Group) -> Result<(), AppendRefusal> {
         if !self.replicas.needs_full_peer(group, Fullness::Disk) || group.id() == CATALOG {
             return Ok(());
         }
@@ -326,6 +344,10 @@ impl Requests<'_> {
     ) -> Result<(), AppendRefusal> {
         if header.sequence >= SEQUENCE_END {
             return Err(AppendRefusal::of(NotCommittedReason::Malformed));
+        }
+        if let Some(reason) = self.transaction_conflict(slot, header, conditions) {
+            self.refuse_if_leader(slot, ack, reason);
+            return Ok(());
         }
         self.apply_conditions(slot, conditions)?;
         // The backlog can change only after the open block is closed.

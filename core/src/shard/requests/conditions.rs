@@ -124,6 +124,15 @@ impl Requests<'_> {
         if self.requests.logs[slot].control > self.replicas.groups[slot].raft().commit() {
             return Err(AppendRefusal::uncommitted());
         }
+        self.requests.logs[slot].control = self.put_change(slot, change)?;
+        Ok(self.requests.logs[slot].control)
+    }
+
+    pub(super) fn put_change(
+        &mut self,
+        slot: Slot,
+        change: Change,
+    ) -> Result<Index, AppendRefusal> {
         let (journal, id) = (&self.replicas.journal, self.replicas.groups[slot].id());
         let has_room = journal.pressure().size_free > 0 || journal.takes_priority(id);
         if !has_room || self.storage().is_backed_up(slot) {
@@ -134,7 +143,6 @@ impl Requests<'_> {
             .replicas()
             .put_change(slot, change)
             .ok_or(self.journal_full())?;
-        self.requests.logs[slot].control = self.replicas.groups[slot].propose(entry);
-        Ok(self.requests.logs[slot].control)
+        Ok(self.replicas.groups[slot].propose(entry))
     }
 }

@@ -5,17 +5,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
+use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
 use crate::frame::v2::append::MODE_ATTRIBUTES;
+use crate::frame::v2::fetch::Isolation;
 use crate::frame::v2::{LEASE_READ_MODE, VERSION_3};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::log::block::expand::Expansion;
+use crate::log::transactions::Stability;
 use crate::shard::Effect;
 use crate::shard::common::valid_blocks;
 use crate::shard::common::{Encoder, Slot};
 use crate::shard::reader::{FetchRequest, Found, Job, Purpose, ReadResult, Want};
+use crate::shard::replicas::Group;
 
 /// A fetch reply that lacks only its blocks.
 #[derive(Debug)]
@@ -43,6 +47,30 @@ impl DeferredReply {
     }
 }
 
+/// A fetch of this offset lists the open transactions.
+const LIST_OPEN: Offset = Offset(u64::MAX);
+
+fn stability(group: &Group, request: &FetchRequest) -> Option<Stability> {
+    let (commit, end) = (group.raft().commit(), group.end_offset());
+    wants_stability(group, request).then(|| {
+        group
+            .producers()
+            .stability(commit, end, request.from == LIST_OPEN)
+    })
+}
+
+fn wants_stability(group: &Group, request: &FetchRequest) -> bool {
+    request.isolation != Isolation::None && !group.producers().state().transactions.is_unused()
+}
+
+/// The offset at which a fetch stops and waits.
+pub(super) fn readable_end(group: &Group, request: &FetchRequest) -> Offset {
+    let stability = (request.isolation == Isolation::Committed).then(|| stability(group, request));
+    stability
+        .flatten()
+        .map_or(group.end_offset(), |it| Offset(it.stable_end))
+}
+
 impl Requests<'_> {
     pub(crate) fn on_fetch(
         &mut self,
@@ -50,6 +78,7 @@ impl Requests<'_> {
         connection: ConnectionId,
         version: u8,
         body: &ArchivedFetch,
+        frame: &Frame<'_>,
     ) {
         let now = self.cx.now;
         let wait = Nanos::from_micros(u64::from(body.wait_us.to_native()));
@@ -64,6 +93,10 @@ impl Requests<'_> {
                 .unwrap_or(ReadMode::Linearizable),
             reads_attributes: body.mode & MODE_ATTRIBUTES != 0,
             reads_batches: body.mode & MODE_ATTRIBUTES != 0 && version >= VERSION_3,
+            isolation: match version >= VERSION_3 {
+                true => Isolation::of(frame),
+                false => Isolation::None,
+            },
         };
 
         if request.mode != ReadMode::Linearizable || bugs::is_on(Bug::ReadWithoutQuorum) {
@@ -100,6 +133,7 @@ impl Requests<'_> {
     /// A quorum has confirmed this leader since the read arrived.
     pub(crate) fn on_read_ready(&mut self, slot: Slot, id: u64, index: Index) {
         assert!(self.replicas.groups[slot].raft().commit() >= index);
+        self.settle_refusal(slot, id, true);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
             let request = FetchRequest {
                 mode: ReadMode::Committed,
@@ -110,6 +144,7 @@ impl Requests<'_> {
     }
 
     pub(crate) fn on_read_failed(&mut self, slot: Slot, id: u64) {
+        self.settle_refusal(slot, id, false);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
             self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
         }
@@ -128,19 +163,24 @@ impl Requests<'_> {
             self.reply_fetch(slot, &request, FetchOutcome::Damaged);
             return;
         }
-        let end = group.end_offset();
+        let end = readable_end(group, &request);
         if request.from < group.trims().start() {
             self.reply_fetch(slot, &request, FetchOutcome::Trimmed);
-        } else if request.from > end {
+        } else if request.from == LIST_OPEN && wants_stability(group, &request) {
+            self.reply_fetch(slot, &request, FetchOutcome::Ok);
+        } else if request.from > group.end_offset() {
             self.reply_fetch(slot, &request, FetchOutcome::BeyondEnd);
         } else if request.from < end && is_busy {
             self.reply_fetch(slot, &request, FetchOutcome::Busy);
         } else if request.from < end {
-            let commit = group.raft().commit();
+            // The client drops unstable blocks, so the limit need not be found among older ones.
+            let stable =
+                (end < group.end_offset()).then(|| group.tail().index_of_offset(Offset(end.0 - 1)));
+            let last = stable.flatten().unwrap_or(group.raft().commit());
             let job = Job::new(
                 &self.cx.shape,
                 Want::Offset(request.from),
-                commit,
+                last,
                 request.size_max as usize,
             );
             if let Some(result) = self
@@ -170,14 +210,13 @@ impl Requests<'_> {
         // With the read budget spent, polls wait for the next turn unless they have expired.
         let may_read = !self.is_read_budget_spent();
         let group = &mut self.replicas.groups[slot];
-        let end = group.end_offset();
         let is_leader = group.raft().is_leader();
         let is_stopped = group.is_stopped();
         let woken: Vec<FetchRequest> = self.requests.logs[slot]
             .waiting
             .extract_if(.., |request| {
                 let leaderless = request.mode != ReadMode::AnyReplica && !is_leader;
-                may_read && request.from < end
+                may_read && request.from < readable_end(group, request)
                     || request.deadline <= self.cx.now
                     || leaderless
                     || is_stopped
@@ -239,13 +278,20 @@ impl Requests<'_> {
                 payload = InlineVec::from_iter([plain.freeze()]);
             }
         }
+        if let Some(stability) = stability(&self.replicas.groups[slot], request) {
+            payload.insert(0, stability.encode().into());
+        }
         let effect = reply.into_effect(Some(payload), &mut self.cx.encoder);
         self.cx.effects.push(effect);
     }
 
     fn reply_fetch(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {
         let reply = self.fetch_reply(slot, request, outcome);
-        self.cx.reply(request.connection, &reply);
+        let stability =
+            stability(&self.replicas.groups[slot], request).filter(|_| outcome == FetchOutcome::Ok);
+        let payload = stability.iter().map(|it| it.encode().into()).collect();
+        let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
+        self.cx.reply_frame(request.connection, frame);
     }
 
     fn fetch_reply(&self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) -> FetchReply {

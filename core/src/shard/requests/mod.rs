@@ -10,6 +10,7 @@ mod expiry;
 mod fetch;
 mod readmission;
 mod retries;
+mod transactions;
 mod trim;
 
 pub(super) use absent::RequestKind;
@@ -21,6 +22,7 @@ use super::reader::{FetchRequest, Reader, ReaderState};
 use super::replicas::{Group, Replicas, ReplicasState};
 use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
+use crate::frame::v2::append::Reason;
 use crate::id::Offset;
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
@@ -44,6 +46,8 @@ struct Waiters {
     waiting: Vec<FetchRequest>,
     /// Linearizable fetches that wait for a quorum, by read id.
     reading: BTreeMap<u64, FetchRequest>,
+    /// Refused appends that wait for a quorum, by read id.
+    refusing: BTreeMap<u64, (Ack, Reason)>,
     trimming: Vec<TrimWait>,
     expiry: Expiry,
     /// The last block without records that this leader wrote for a client.
@@ -104,7 +108,7 @@ impl RequestsState {
     /// Whether no long poll of a log could be answered with records.
     pub(super) fn is_idle(&self, slot: Slot, group: &Group) -> bool {
         let mut waiting = self.logs[slot].waiting.iter();
-        waiting.all(|request| request.from >= group.end_offset())
+        waiting.all(|request| request.from >= fetch::readable_end(group, request))
     }
 
     pub(super) fn on_truncated(&self, slot: Slot) {
@@ -172,6 +176,8 @@ impl Requests<'_> {
             }
             log.acks.retain(|ack| ack.connection != connection);
             log.retried.forget_connection(connection);
+            log.refusing
+                .retain(|_, (ack, _)| ack.connection != connection);
             log.trimming.retain(|wait| !wait.is_of(connection));
             log.waiting
                 .retain(|request| request.connection != connection);

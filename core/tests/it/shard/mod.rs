@@ -32,5 +32,6 @@ mod sequence_conflict;
 mod small_logs;
 mod snapshots;
 mod stuck_logs;
+mod transactions;
 mod trims;
 mod unsure;

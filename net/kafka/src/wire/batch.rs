@@ -7,12 +7,14 @@ use ringwood_core::log::block::batch::{
     APPEND_TIME, ATTRIBUTES_AT, Batch, BatchError, CODEC_MASK, CONTROL, HEADER_SIZE, MAGIC,
     MAGIC_AT, NO_TIMESTAMP, SIZE_MAX, TRANSACTIONAL, seal,
 };
+use ringwood_core::log::transactions::Marker;
 use ringwood_net::client::{Message, StoredMessage};
 
 use super::{Code, Error};
 
 /// The varint before a record.
 const LENGTH_SIZE_MAX: usize = 4;
+const PRODUCER_AT: usize = 43;
 const ZSTD: u16 = 4;
 
 /// The size up to which records are encoded.
@@ -88,6 +90,7 @@ pub(crate) fn append(
 ) -> u64 {
     let (offset, batch) = match part {
         Part::Batch { offset, batch, .. } => (*offset, batch),
+        Part::Marker(it) => return it.0.offset + encode_marker(&it.0, limit, out),
         Part::Messages(messages) => {
             let new = &messages[messages.partition_point(|it| it.offset < from)..];
             let count = encode(new, limit, format.has_append_times, out);
@@ -110,6 +113,29 @@ pub(crate) fn append(
         seal(offset, &mut out[start..]);
     }
     part.end()
+}
+
+/// Appends a control batch if it keeps `out` within the limit, and returns its number of records.
+fn encode_marker(marker: &Marker, limit: Limit, out: &mut Vec<u8>) -> u64 {
+    // Each starts with its version. The value has the coordinator's epoch, which consumers ignore.
+    let key = vec![0, 0, 0, u8::from(marker.is_commit)];
+    let (message, start) = (Message::new(vec![0_u8; 6]).with_key(key), out.len());
+    let attributes = TRANSACTIONAL | CONTROL;
+    if encode_one(
+        marker.offset,
+        [&message].into_iter(),
+        limit,
+        attributes,
+        out,
+    ) == 0
+    {
+        return 0;
+    }
+    let mut fields = &mut out[start + PRODUCER_AT..];
+    fields.put_u64(marker.transaction.producer);
+    fields.put_u16(marker.transaction.epoch as u16);
+    seal(marker.offset, &mut out[start..]);
+    1
 }
 
 /// Appends uncompressed batches of as many messages as keep `out` within the limit, and returns their

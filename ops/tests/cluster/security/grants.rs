@@ -8,7 +8,7 @@ use ringwood_core::frame::client::{Fetch, TrimRequest};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::DENIED;
-use ringwood_net::client::{AppendError, Batch, FetchError};
+use ringwood_net::client::{AppendError, Batch, FetchError, Ticket, TransactionStep};
 use ringwood_net::config::Identity;
 
 use super::{Raw, secure_fleet, serve};
@@ -200,6 +200,9 @@ fn each_role_may_do_only_what_its_grants_allow() {
         // Only a node's listener, which checks them, may store Kafka batches.
         let batch = client.append_batch("app-0", Batch::encoded(vec![0; 80].into(), 1));
         assert_eq!(batch.await, Err(AppendError::Denied));
+        let (log, ticket) = (client.log_id("app-0").unwrap(), Ticket::default());
+        let begin = client.transact(log, TransactionStep::Begin, 1, 0, ticket);
+        assert_eq!(begin.await, Err(AppendError::Denied));
         fleet.run("--tls-cert certs/admin.crt user delete appender --yes");
         assert_eq!(
             [append("app-0").await, append("other").await],

@@ -1,0 +1,44 @@
+//! A fetch's isolation. It is in the padding of `Fetch`, which older nodes ignore.
+
+use std::mem::offset_of;
+
+use crate::frame::client::ArchivedFetch;
+use crate::frame::code::codes;
+use crate::frame::header::{FrameHeader, HEADER_SIZE};
+use crate::frame::sum::crc32c;
+use crate::frame::{Frame, Kind};
+
+const ISOLATION_AT: usize = offset_of!(ArchivedFetch, mode) + 1;
+
+codes! {
+    /// How a fetch treats transactions.
+    Isolation(u8) {
+        /// It ignores them.
+        None = 0 "none",
+        /// It reads all records. If the log has had a transaction, its `Stability` precedes them.
+        Uncommitted = 1 "uncommitted",
+        /// The same, but it stops at the stable end, and waits there.
+        Committed = 2 "committed",
+    }
+}
+
+impl Isolation {
+    /// Adds it to the header and body of a `Fetch` frame.
+    pub(crate) fn write(self, head: &mut [u8]) {
+        if self == Self::None {
+            return;
+        }
+        let (bytes, body) = head
+            .split_first_chunk_mut::<HEADER_SIZE>()
+            .expect("a frame");
+        let mut header = FrameHeader::read_as(Kind::Fetch, bytes);
+        body[ISOLATION_AT] = self.code();
+        header.body_sum = crc32c(&body[..header.body_size as usize]);
+        *bytes = header.write_as(Kind::Fetch.code());
+    }
+
+    /// That of a `Fetch` frame. An unknown code gets the strongest guarantee.
+    pub(crate) fn of(frame: &Frame<'_>) -> Self {
+        Self::from_code(frame.body[ISOLATION_AT]).unwrap_or(Self::Committed)
+    }
+}

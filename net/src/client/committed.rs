@@ -1,0 +1,135 @@
+//! Reads only the records that are outside transactions or in committed ones.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ringwood_core::client::{self as protocol, AbortSearch, Hidden, Isolation, Outline};
+use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::log::transactions::Marker;
+
+use super::{Client, FetchError, PendingFetch, ReadMode, StoredMessage};
+use crate::threading::lock;
+
+/// Abort markers that a client remembers, in about 3 MiB.
+const MARKER_COUNT_MAX: usize = 16_384;
+
+/// Abort markers that were read to follow their links, by log and offset.
+pub(super) type MarkerCache = Mutex<BTreeMap<(GroupId, u64), Marker>>;
+
+/// The result of [`Client::fetch_committed`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CommittedMessages {
+    /// Records from the requested offset on, with gaps. It can be empty although `next_offset` advances.
+    pub messages: Vec<StoredMessage>,
+    /// Where the next fetch continues.
+    pub next_offset: u64,
+    /// The first offset of the oldest open transaction, or else the log's end.
+    pub stable_end: u64,
+    /// Offset after the last record, according to the responding node.
+    pub end_offset: u64,
+    /// Offset of the oldest record kept.
+    pub first_offset: u64,
+}
+
+impl PendingFetch {
+    /// A trim can pass the start of an open transaction.
+    pub(super) fn stable_end(&self, blocks: &protocol::Fetched) -> u64 {
+        let stability = self.stability.as_ref();
+        stability.map_or(blocks.end_offset.0, |it| {
+            it.stable_end.max(blocks.first_offset.0)
+        })
+    }
+}
+
+impl Client {
+    /// Like [`fetch_messages`](Self::fetch_messages), with Kafka's `read_committed` isolation: it leaves
+    /// out aborted records and transaction markers, and stops and waits at the oldest open transaction.
+    ///
+    /// # Errors
+    /// See [`FetchError`].
+    pub fn fetch_committed(
+        &self,
+        log: &str,
+        from: u64,
+        size_max: u32,
+        wait: Duration,
+        mode: ReadMode,
+    ) -> impl Future<Output = Result<CommittedMessages, FetchError>> + Send + use<> {
+        let (client, group) = (self.clone(), self.group(log));
+        let asked = self.start_isolated(group, from, size_max, wait, mode, Isolation::Committed);
+        async move {
+            let mut asked = asked?;
+            let blocks = asked.blocks().await?;
+            let hidden = client.hidden(&asked, &blocks).await?;
+            let read = asked.messages(&blocks)?;
+            let mut messages = read.messages;
+            let next_offset = messages.last().map_or(from, |it| it.offset + 1);
+            messages.retain(|it| !hidden.contains(it.offset));
+            Ok(CommittedMessages {
+                messages,
+                next_offset,
+                stable_end: asked.stable_end(&blocks),
+                end_offset: read.end_offset,
+                first_offset: read.first_offset,
+            })
+        }
+    }
+
+    /// What to leave out of a fetch's answer.
+    pub(super) async fn hidden(
+        &self,
+        asked: &PendingFetch,
+        blocks: &protocol::Fetched,
+    ) -> Result<Hidden, FetchError> {
+        let (outline, aborted) = self.aborted(asked, blocks).await?;
+        Ok(outline.hidden(&aborted))
+    }
+
+    /// A fetch's appends, and the markers of the aborted transactions that overlap them. Both are empty
+    /// unless the fetch has [`Isolation::Committed`] and the log has had a transaction.
+    pub(super) async fn aborted(
+        &self,
+        asked: &PendingFetch,
+        blocks: &protocol::Fetched,
+    ) -> Result<(Outline, Vec<Marker>), FetchError> {
+        let (Isolation::Committed, Some(stability)) = (asked.isolation, &asked.stability) else {
+            return Ok(<_>::default());
+        };
+        let outline = blocks.outline(asked.group, asked.from);
+        let outline = outline.map_err(FetchError::BadBlocks)?;
+        let mut search = AbortSearch::new(asked.from.0..outline.end().unwrap_or(0), stability);
+        while let Some(offset) = search.wanted() {
+            search.on_marker(match outline.marker(offset) {
+                Some(marker) => marker,
+                None => self.read_marker(asked.group, offset).await?,
+            });
+        }
+        Ok((outline, search.finish()))
+    }
+
+    async fn read_marker(&self, group: GroupId, offset: u64) -> Result<Marker, FetchError> {
+        let cache = &self.handle.markers;
+        if let Some(marker) = lock(cache).get(&(group, offset)) {
+            return Ok(*marker);
+        }
+        // A new leader may not know yet that the marker is committed.
+        for mode in [ReadMode::Committed, ReadMode::Linearizable] {
+            let mut asked = self.start_fetch(Some(group), offset, 1, Duration::ZERO, mode)?;
+            let outline = match asked.blocks().await {
+                Err(FetchError::BeyondEnd { .. }) => continue,
+                blocks => blocks?.outline(group, Offset(offset)),
+            };
+            if let Some(marker) = outline.map_err(FetchError::BadBlocks)?.marker(offset) {
+                let mut cache = lock(cache);
+                if cache.len() == MARKER_COUNT_MAX {
+                    cache.clear();
+                }
+                cache.insert((group, offset), marker);
+                return Ok(marker);
+            }
+        }
+        Err(FetchError::Rewound { offset })
+    }
+}
