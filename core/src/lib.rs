@@ -14,6 +14,8 @@ pub mod limits;
 #[doc(hidden)]
 pub mod catalog;
 pub mod client;
+#[doc(hidden)]
+pub mod compaction;
 pub mod frame;
 #[doc(hidden)]
 pub mod gossip;

@@ -23,6 +23,20 @@ use crate::placement::Placement;
 pub const CATALOG: GroupId = GroupId(0);
 /// The catalog's name in messages. No user's log can have it.
 pub const CATALOG_NAME: &str = "@catalog";
+/// Ends the name of a kept log. See [`compaction`](crate::compaction). No user's log can have it.
+pub const KEPT_SUFFIX: &str = "@kept";
+
+/// The name of the log that holds the records that compaction has kept of this one.
+#[must_use]
+pub fn kept_name(log: &str) -> String {
+    format!("{log}{KEPT_SUFFIX}")
+}
+
+/// The inverse of [`kept_name`].
+#[must_use]
+pub fn main_name(kept: &str) -> Option<&str> {
+    kept.strip_suffix(KEPT_SUFFIX)
+}
 
 /// The bits of a revision above these count the recoveries from a lost quorum.
 pub(crate) const ERA_SHIFT: u32 = 32;
@@ -144,6 +158,61 @@ pub struct Log {
     /// A Kafka topic's settings, on its first partition. They are stored from [`Level::V2`] on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// It is stored from [`Level::V2`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compaction: Compaction,
+    /// Its kept log, once compaction has been turned on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kept: Option<GroupId>,
+}
+
+/// Whether and when a log is compacted. `None` stands for the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Compaction {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on: Option<bool>,
+    /// How long a tombstone stays after the records that it deletes are gone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tombstone_ms: Option<u64>,
+    /// Younger records are not removed, and remove no others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_min_ms: Option<u64>,
+    /// An older record that has not been cleaned starts a run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_max_ms: Option<u64>,
+    /// The share of the log's bytes that must be new for a run, in millionths.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dirty_ppm: Option<u64>,
+}
+
+impl Compaction {
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.on == Some(true)
+    }
+
+    #[must_use]
+    pub fn tombstone_millis(&self) -> u64 {
+        self.tombstone_ms.unwrap_or(86_400_000)
+    }
+
+    #[must_use]
+    pub fn dirty_ratio(&self) -> f64 {
+        self.dirty_ppm.map_or(0.5, |it| it as f64 / 1e6)
+    }
+
+    /// Takes the fields that `change` sets. There, `u64::MAX` restores a default.
+    pub(crate) fn changed(self, change: Self) -> Self {
+        let field = |new: Option<u64>, old| new.or(old).filter(|it| *it != u64::MAX);
+        Self {
+            on: change.on.or(self.on).filter(|it| *it),
+            tombstone_ms: field(change.tombstone_ms, self.tombstone_ms),
+            lag_min_ms: field(change.lag_min_ms, self.lag_min_ms),
+            lag_max_ms: field(change.lag_max_ms, self.lag_max_ms),
+            dirty_ppm: field(change.dirty_ppm, self.dirty_ppm),
+        }
+    }
 }
 
 /// How far a log may exceed its retention limits. `None` leaves that to the shard.
@@ -251,6 +320,12 @@ impl Log {
             voters,
             ..Self::default()
         }
+    }
+
+    /// Whether it is another log's kept log.
+    #[must_use]
+    pub fn is_kept(&self) -> bool {
+        main_name(&self.name).is_some()
     }
 }
 

@@ -9,7 +9,7 @@ use super::SettingChanges;
 use super::access::{Grant, Verifier};
 use crate::id::NodeId;
 use crate::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
-use crate::topology::{Granularity, Retention, is_default};
+use crate::topology::{Compaction, Granularity, Retention, is_default};
 
 /// A change to a cluster. A node is given by its name, or by its id where two share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,8 +100,12 @@ impl Change {
     #[must_use]
     pub fn with_settings(self, settings: SettingChanges) -> Self {
         match self {
-            // Release 0.1.1 understands the plain change.
-            _ if settings.is_empty() => self,
+            // Release 0.1.1 understands the plain change, but would ignore its compaction.
+            Self::CreateLogs(_, options) | Self::AlterLogs(_, options)
+                if settings.is_empty() && is_default(&options.compaction) =>
+            {
+                self
+            }
             Self::CreateLogs(names, options) => Self::CreateTopic(names, options, settings),
             Self::AlterLogs(names, options) => Self::AlterTopic(names, options, settings),
             _ => self,
@@ -121,6 +125,9 @@ pub struct LogOptions {
     /// The argument of [`Granularity::changed`].
     #[serde(skip_serializing_if = "is_default")]
     pub(super) granularity: Granularity,
+    /// The argument of [`Compaction::changed`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) compaction: Compaction,
 }
 
 impl LogOptions {
@@ -153,6 +160,39 @@ impl LogOptions {
         }
     }
 
+    /// Removes each record that has a later one with the same key. The others keep their offsets. A
+    /// record with a key and no value is a tombstone, which deletes its key. Retention still applies.
+    pub fn compact(mut self, is_on: bool) -> Self {
+        self.compaction.on = Some(is_on);
+        self
+    }
+
+    /// Keeps a tombstone this long after its key's records were removed. A reader that takes longer
+    /// to reach the log's end may miss the deletion. `None` restores the default of one day.
+    pub fn retain_tombstones_for(mut self, time: Option<Duration>) -> Self {
+        self.compaction.tombstone_ms = millis_or_default(time);
+        self
+    }
+
+    /// Compacts no record that is younger than this. `None` restores the default of zero.
+    pub fn min_compaction_lag(mut self, age: Option<Duration>) -> Self {
+        self.compaction.lag_min_ms = millis_or_default(age);
+        self
+    }
+
+    /// Compacts records of this age, however few they are. `None`, the default, sets no limit.
+    pub fn max_compaction_lag(mut self, age: Option<Duration>) -> Self {
+        self.compaction.lag_max_ms = millis_or_default(age);
+        self
+    }
+
+    /// Compacts once this share of the log's bytes, from 0 to 1, is new. `None` restores the default of 0.5.
+    pub fn min_dirty_ratio(mut self, ratio: Option<f64>) -> Self {
+        let millionths = |it: f64| (it.clamp(0.0, 1.0) * 1e6).round() as u64;
+        self.compaction.dirty_ppm = Some(ratio.map_or(u64::MAX, millionths));
+        self
+    }
+
     /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.
     #[doc(hidden)]
     pub fn segment_size(mut self, bytes: Option<u64>) -> Self {
@@ -177,6 +217,10 @@ impl LogOptions {
             seconds: limit(self.retain_seconds, current.seconds),
         })
     }
+}
+
+fn millis_or_default(time: Option<Duration>) -> Option<u64> {
+    Some(time.map_or(u64::MAX, |it| it.as_millis().min(i64::MAX as u128) as u64))
 }
 
 /// What a change will do.

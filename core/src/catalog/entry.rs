@@ -11,7 +11,7 @@ use super::settings::Settings;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::{Granularity, Level, Retention, Settled, is_default};
+use crate::topology::{Compaction, Granularity, Level, Retention, Settled, is_default};
 
 /// One record of the catalog log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +92,9 @@ pub enum Edit {
         /// Those of the first log, from level 2 on.
         #[serde(default, skip_serializing_if = "Settings::is_empty")]
         settings: Settings,
+        /// From level 2 on. The kept logs get the groups after those of all `logs`.
+        #[serde(default, skip_serializing_if = "is_default")]
+        compaction: Compaction,
     },
     DeleteLogs {
         groups: Vec<GroupId>,
@@ -108,6 +111,9 @@ pub enum Edit {
         /// Replaces all settings of a log, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         settings: Option<(GroupId, Settings)>,
+        /// The argument of [`Compaction::changed`] for these logs, from level 2 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        compaction: Option<(Compaction, Vec<GroupId>)>,
     },
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {

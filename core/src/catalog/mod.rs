@@ -16,6 +16,7 @@ mod disk;
 mod entry;
 mod follower;
 mod health;
+mod kept;
 mod moves;
 mod names;
 mod place;
@@ -53,7 +54,7 @@ use crate::lease::Leases;
 pub use crate::limits::NODE_COUNT_MAX;
 use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
-use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Node, Topology, is_default};
+use crate::topology::{CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default};
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
@@ -356,9 +357,11 @@ impl Catalog {
                 wanted,
                 granularity,
                 mut settings,
+                compaction,
             } => {
-                self.check_settings(self.topology.next_group, &settings)?;
-                for mut log in self.check_new_logs(&nodes, &logs)? {
+                let first = self.topology.next_group;
+                self.check_settings(first, &settings)?;
+                for mut log in self.check_new_logs(&nodes, &logs, compaction)? {
                     (log.retention, log.granularity) = (retention, granularity);
                     log.settings = std::mem::take(&mut settings);
                     self.topology
@@ -369,12 +372,14 @@ impl Catalog {
                     }
                     self.topology.next_group.0 += 1;
                 }
+                for group in first.0..self.topology.next_group.0 {
+                    self.change_compaction(GroupId(group), compaction);
+                }
                 return Ok(Outcome::Done);
             }
             Edit::DeleteLogs { groups } => {
                 for group in groups.into_iter().filter(|group| *group != CATALOG) {
-                    self.topology.logs.remove(&group);
-                    self.moves.remove(&group);
+                    self.remove_log(group);
                 }
                 return Ok(Outcome::Done);
             }
@@ -384,6 +389,7 @@ impl Catalog {
                 wanted,
                 granularity,
                 settings,
+                compaction,
             } => {
                 let outcome = match moves {
                     Some(moves) => self.start(time, summary, moves)?,
@@ -402,6 +408,11 @@ impl Catalog {
                         self.alter(group, |log| {
                             log.granularity = log.granularity.changed(change)
                         });
+                    }
+                }
+                if let Some((change, groups)) = compaction {
+                    for group in groups {
+                        self.change_compaction(group, change);
                     }
                 }
                 if let Some((group, settings)) = settings {
@@ -480,9 +491,15 @@ impl Catalog {
         Ok(Outcome::Operation(self.record(time, summary).id))
     }
 
-    fn check_new_logs(&self, nodes: &Roster, logs: &[NewLog]) -> Result<Vec<Log>, Refusal> {
+    fn check_new_logs(
+        &self,
+        nodes: &Roster,
+        logs: &[NewLog],
+        compaction: Compaction,
+    ) -> Result<Vec<Log>, Refusal> {
         let names = logs.iter().map(|NewLog(name, ..)| name.as_str());
-        self.check_new_names(&Vec::from_iter(names))?;
+        let kept = Self::new_kept_names(compaction, names.clone())?;
+        self.check_new_names(&Vec::from_iter(names), &kept)?;
         let check = |NewLog(name, shard, places): &NewLog| {
             let voters = nodes.resolve(places)?;
             let is_valid = shard.0 < self.topology.shard_count
@@ -503,6 +520,10 @@ impl Catalog {
     }
 
     fn user_logs(&self) -> impl Iterator<Item = (GroupId, &Log)> {
+        self.user_and_kept_logs().filter(|(_, log)| !log.is_kept())
+    }
+
+    fn user_and_kept_logs(&self) -> impl Iterator<Item = (GroupId, &Log)> {
         self.topology
             .logs
             .range(GroupId(1)..)

@@ -8,12 +8,15 @@ use super::{Catalog, Check, Refusal};
 use crate::limits::{
     GROUP_COUNT_MAX, LOG_LIST_ENTRY_SIZE, LOG_LIST_SIZE_MAX, LOG_NAME_SIZE_MAX, NAME_SIZE_MAX,
 };
-use crate::topology::Level;
+use crate::topology::{Level, main_name};
 
 impl Catalog {
     /// It runs when a creation is planned, and again when it is applied.
-    pub(super) fn check_new_names(&self, names: &[&str]) -> Result<(), Refusal> {
-        let existing: BTreeSet<&str> = self.user_logs().map(|(_, log)| log.name.as_str()).collect();
+    pub(super) fn check_new_names(&self, names: &[&str], kept: &[String]) -> Result<(), Refusal> {
+        let existing: BTreeSet<&str> = self
+            .user_and_kept_logs()
+            .map(|(_, log)| log.name.as_str())
+            .collect();
         let mut listed = BTreeSet::new();
         for &name in names {
             check_name("log", name, LOG_NAME_SIZE_MAX)?;
@@ -31,7 +34,8 @@ impl Catalog {
             }
         }
         listed.extend(existing);
-        self.check_room(listed, names.len())
+        listed.extend(kept.iter().map(String::as_str));
+        self.check_room(listed, names.len() + kept.len())
     }
 
     /// `all` has the names of the existing logs and of the `new_count` new ones.
@@ -43,12 +47,16 @@ impl Catalog {
             true => ", counting the one reserved for Kafka's consumer groups",
             false => "",
         };
+        let twice = match all.iter().any(|it| main_name(it).is_some()) {
+            true => ", counting compacted logs twice",
+            false => "",
+        };
         let count = all.len();
         let size: usize = all.iter().map(|it| it.len() + LOG_LIST_ENTRY_SIZE).sum();
         let last_group = self.topology.next_group.0.checked_add(new_count as u32);
         if count > GROUP_COUNT_MAX || last_group.is_none() {
             let reason = format!(
-                "the cluster would have {count} logs{reserved}, and the limit is {GROUP_COUNT_MAX}"
+                "the cluster would have {count} logs{reserved}{twice}, and the limit is {GROUP_COUNT_MAX}"
             );
             let fix = "delete logs that are not needed";
             return Err(Refusal::new(Check::Limit, reason, fix));

@@ -102,7 +102,22 @@ impl<'a> Placer<'a> {
         self.candidates.len()
     }
 
-    pub(super) fn set(&mut self, group: GroupId, mut voters: Vec<NodeId>) {
+    /// A kept log follows its main log, and cannot be set by itself.
+    pub(super) fn set(&mut self, group: GroupId, voters: Vec<NodeId>) {
+        let logs = &self.catalog.topology.logs;
+        if let Some(kept) = logs[&group].kept.filter(|it| logs.contains_key(it)) {
+            self.draft(kept, voters.clone());
+        }
+        if !self.is_kept(group) {
+            self.draft(group, voters);
+        }
+    }
+
+    fn is_kept(&self, group: GroupId) -> bool {
+        self.catalog.topology.logs[&group].is_kept()
+    }
+
+    fn draft(&mut self, group: GroupId, mut voters: Vec<NodeId>) {
         voters.sort_unstable();
         let before = self
             .voters
@@ -119,7 +134,7 @@ impl<'a> Placer<'a> {
                     });
             }
         }
-        if group != CATALOG {
+        if group != CATALOG && !self.is_kept(group) {
             let shard = self.catalog.topology.logs[&group].shard;
             self.count(&before, shard, -1);
             self.count(&voters, shard, 1);
@@ -227,6 +242,7 @@ impl<'a> Placer<'a> {
             .iter()
             .filter(is_intact)
             .map(|(group, _)| *group)
+            .filter(|group| !self.is_kept(*group))
             .collect();
         // Large differences come first, so that few replicas move.
         let mut gap = self

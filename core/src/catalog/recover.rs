@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::request::Decisions;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, ERA_SHIFT, Level};
+use crate::topology::{CATALOG, ERA_SHIFT, Level, main_name};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
 const GROUP_GAP: u32 = 1 << 20;
@@ -68,8 +68,12 @@ impl Catalog {
             ..Recovery::default()
         };
         for group in self.topology.logs.keys().copied().collect::<Vec<_>>() {
-            self.recover_log(group, &kept, &mut recovery);
+            // A kept log is deleted with its main log.
+            if self.topology.logs.contains_key(&group) {
+                self.recover_log(group, &kept, &mut recovery);
+            }
         }
+        recovery.intact.retain(|name| main_name(name).is_none());
         let removed: Vec<NodeId> = self
             .members
             .keys()
@@ -117,9 +121,7 @@ impl Catalog {
             vec![*node]
         } else {
             recovery.lost.push(log.name.clone());
-            self.topology.logs.remove(&group);
-            self.moves.remove(&group);
-            return;
+            return self.remove_log(group);
         };
         self.moves.remove(&group);
         let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));

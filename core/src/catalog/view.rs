@@ -10,7 +10,7 @@ use super::{Catalog, Disk, Wait};
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
-use crate::topology::{CATALOG, Topology, is_default};
+use crate::topology::{CATALOG, Compaction, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +104,17 @@ pub struct LogView {
     /// The number of replicas that it should have. `None` from a node of release 0.1.1.
     #[serde(default)]
     pub wanted_replicas: Option<usize>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compaction: Compaction,
+}
+
+impl LogView {
+    /// See [`LogOptions::compact`](super::LogOptions::compact).
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.compaction.is_on()
+    }
 }
 
 /// A change to the members, the settings or the replicas.
@@ -230,6 +241,7 @@ impl Catalog {
             learners: self.learners_of(group).collect(),
             retention: log.retention,
             wanted_replicas: Some(wanted),
+            compaction: log.compaction,
         });
         Overview {
             revision: self.topology.revision,

@@ -18,7 +18,7 @@ use crate::frame::v2::{self, DENIED, Received};
 use crate::frame::writer::FrameWriter;
 use crate::id::{GroupId, NodeId};
 use crate::placement::Placement;
-use crate::topology::{CATALOG, Topology};
+use crate::topology::{CATALOG, Topology, main_name};
 
 /// What the transport knows about the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,7 +174,13 @@ impl Guard {
         let need = match rule {
             Rule::Always(need) => need,
             Rule::OnLog(right, group) => match self.topology.logs.get(&group) {
-                Some(log) => Need::On(right, Resource::Log, &log.name),
+                Some(log) => match main_name(&log.name) {
+                    // A user appends to a kept log only to trim its main log.
+                    Some(main) if right == Right::Append => {
+                        Need::On(Right::Admin, Resource::Log, main)
+                    }
+                    main => Need::On(right, Resource::Log, main.unwrap_or(&log.name)),
+                },
                 None => {
                     let may_exist = group >= self.topology.next_group
                         && self.topology.logs.contains_key(&CATALOG);

@@ -125,9 +125,12 @@ impl Shard {
             if group.id() == CATALOG {
                 continue;
             }
-            *counts.by_state.entry(replica_state(group)).or_default() += 1;
             counts.stored_bytes +=
                 group.segments().size() + group.tail().size_between(group.segmented(), raft.last());
+            if group.log().is_kept() {
+                continue;
+            }
+            *counts.by_state.entry(replica_state(group)).or_default() += 1;
             if raft.is_leader() {
                 let mut is_complete = true;
                 for node in raft.membership().others() {

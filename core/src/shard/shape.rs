@@ -14,6 +14,15 @@ use crate::topology::Log;
 /// A log's granularity is no finer than this part of its retention limit. That bounds its files and samples.
 pub(super) const GRANULE_COUNT_MAX: u64 = 1024;
 
+/// Compaction frees whole segments, so those of a compacted log start at this size.
+const COMPACTED_SEGMENT_SIZE: u64 = 4 << 20;
+/// They grow to this part of the log, which bounds the number of files.
+const COMPACTED_SEGMENT_PART: u64 = 32;
+
+fn is_compacted(log: &Log) -> bool {
+    log.compaction.is_on() || log.is_kept()
+}
+
 /// Sizes in bytes, and concurrency limits. Nodes use [`Shape::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
@@ -63,12 +72,25 @@ impl Shape {
         }
     }
 
-    /// The size of a log's segments, if its size limit and granularity ask for less than the usual one.
+    /// The size of a log's segments, if compaction, or its size limit and granularity, ask for less than the usual one.
     pub(super) fn small_segment_size(&self, log: &Log) -> Option<u64> {
+        if is_compacted(log) {
+            return Some(COMPACTED_SEGMENT_SIZE.min(self.segment_size_max));
+        }
         let size = (log.granularity.bytes?)
             .max(log.retention?.bytes? / GRANULE_COUNT_MAX)
             .max(self.segment_write_size as u64 / 2);
         (size < self.segment_size_max).then_some(size)
+    }
+
+    /// The size at which a log's segment is closed. Its segments hold `stored` bytes.
+    pub(super) fn segment_size(&self, log: &Log, stored: u64) -> u64 {
+        match self.small_segment_size(log) {
+            Some(least) if is_compacted(log) => {
+                (stored / COMPACTED_SEGMENT_PART).clamp(least, self.segment_size_max)
+            }
+            size => size.unwrap_or(self.segment_size_max),
+        }
     }
 
     /// The bytes that one segment write of a log collects.

@@ -50,7 +50,7 @@ impl Broker {
     pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
         match self.partition(topic, 0).await {
             Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
-            first => Ok(Rules::of(&first?.settings)),
+            first => Ok(Rules::of(&*first?)),
         }
     }
 

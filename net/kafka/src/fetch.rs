@@ -8,7 +8,7 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{
     AbortedTransaction, FetchableTopicResponse, PartitionData,
 };
-use ringwood_core::client::Isolation;
+use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_net::client::{Client, FetchError, Parts, ReadMode};
@@ -369,6 +369,11 @@ impl Response<'_> {
             needs_one: self.size == 0 && self.memory.available() > 0,
         };
         for part in read.parts.iter().filter(|part| part.end() > from) {
+            // After kept records, the main log may start inside a batch. Its offsets would go back.
+            if before > 0 && matches!(part, Part::Batch { offset, .. } if *offset < it.next) {
+                is_cut = true;
+                break;
+            }
             it.next = batch::append(part, it.next, limit, it.format, &mut it.records);
             (is_cut, limit.needs_one) = (it.next < part.end(), false);
             if is_cut {

@@ -23,6 +23,7 @@ use crate::Broker;
 use crate::access::User;
 use crate::fetch::{code_of, read};
 use crate::names::log_name;
+use crate::settings;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, text};
 
@@ -118,10 +119,7 @@ impl Broker {
             0.. => return self.find_time(log, time).await,
             HIGHEST_TIMESTAMP => return self.find_highest_time(log).await,
             LATEST => Some(self.client.end_offset(log).await?),
-            EARLIEST | EARLIEST_LOCAL => Some(
-                self.read_start(log, self.client.end_offset(log).await?)
-                    .await?,
-            ),
+            EARLIEST | EARLIEST_LOCAL => Some(self.client.start_offset(log).await?),
             // No record is in tiered storage.
             _ => self.client.end_offset(log).await.map(|_| None)?,
         };
@@ -229,7 +227,13 @@ impl Broker {
         };
         let mut response = DeleteRecordsResponse::default();
         for (name, partitions) in topics {
-            let allowed = user.check_topic(Right::Admin, &name);
+            let mut allowed = user.check_topic(Right::Admin, &name);
+            if allowed.is_ok()
+                && let Ok(first) = self.partition(&name, 0).await
+                && settings::only_compacts(&settings::of(&first))
+            {
+                allowed = Err(Code::PolicyViolation);
+            }
             let results = self.on_partitions(allowed, &name, partitions, trim).await;
             let partitions = results.into_iter().map(|(index, start)| {
                 DeleteRecordsPartitionResult::default()

@@ -1,13 +1,13 @@
 //! Kafka's topic settings: their defaults, their valid values, and what Ringwood does for them.
 //!
-//! The catalog stores them as text with the topic's first partition. Retention is also a property of
-//! each log, which `log alter` can change, so it is read back from there.
+//! The catalog stores them as text with the topic's first partition. Retention and compaction are
+//! also properties of each log, which `log alter` can change, so they are read back from there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringwood_core::log::block::batch::Record;
-use ringwood_core::topology::Log;
+use ringwood_core::topology::{Log, Retention};
 use ringwood_net::client::admin::LogOptions;
 
 use self::Kind::{Boolean, Choice, Int, Long, Policy, Ratio, Replicas, Text};
@@ -17,6 +17,11 @@ use crate::wire::{Code, Error};
 /// The settings that differ from their defaults, or that were set to them.
 pub(crate) type Settings = BTreeMap<String, String>;
 
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+const LAG_MAX_MS: &str = "max.compaction.lag.ms";
+const LAG_MIN_MS: &str = "min.compaction.lag.ms";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -44,7 +49,7 @@ pub(crate) enum Kind {
 /// The name, the default and the values of each setting. Those without a default were removed in
 /// Kafka 4, and are described only if they are set.
 pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
-    ("cleanup.policy", Some("delete"), Policy),
+    (CLEANUP_POLICY, Some("delete"), Policy),
     ("compression.gzip.level", Some("-1"), Int(-1, 9)),
     ("compression.lz4.level", Some("9"), Int(1, 17)),
     (
@@ -53,7 +58,7 @@ pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
         Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
     ),
     ("compression.zstd.level", Some("3"), Int(-131_072, 22)),
-    ("delete.retention.ms", Some("86400000"), Long(0)),
+    (DELETE_RETENTION_MS, Some("86400000"), Long(0)),
     (
         "errors.deadletterqueue.group.enable",
         Some("false"),
@@ -71,7 +76,7 @@ pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
     ("leader.replication.throttled.replicas", Some(""), Replicas),
     ("local.retention.bytes", Some("-2"), Long(-2)),
     ("local.retention.ms", Some("-2"), Long(-2)),
-    ("max.compaction.lag.ms", Some(NEVER), Long(1)),
+    (LAG_MAX_MS, Some(NEVER), Long(1)),
     (
         "max.decompressed.message.bytes",
         Some("2147483639"),
@@ -88,8 +93,8 @@ pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
         Some("CreateTime"),
         Choice(&["CreateTime", "LogAppendTime"]),
     ),
-    ("min.cleanable.dirty.ratio", Some("0.5"), Ratio),
-    ("min.compaction.lag.ms", Some("0"), Long(0)),
+    (DIRTY_RATIO, Some("0.5"), Ratio),
+    (LAG_MIN_MS, Some("0"), Long(0)),
     (MIN_INSYNC_REPLICAS, Some("1"), Int(1, i32::MAX)),
     ("preallocate", Some("false"), Boolean),
     ("remote.copy.lag.bytes", Some("-1"), Long(-1)),
@@ -148,8 +153,11 @@ impl Kind {
                 Err(format!("must be one of {}", choices.join(", ")))
             }
             Choice(_) | Text => Ok(value.into()),
-            Policy if items(value).eq(["delete"]) => Ok("delete".into()),
-            Policy => Err("must be delete: Ringwood does not support compaction".into()),
+            Policy if items(value).all(|it| it == "compact" || it == "delete") => {
+                let mut seen = BTreeSet::new();
+                Ok(Vec::from_iter(items(value).filter(|it| seen.insert(*it))).join(","))
+            }
+            Policy => Err("must be a list of compact and delete".into()),
             Replicas if value == "*" || items(value).all(is_replica) => {
                 Ok(Vec::from_iter(items(value)).join(","))
             }
@@ -167,16 +175,61 @@ fn number(settings: &Settings, name: &str) -> Option<u64> {
     settings.get(name)?.parse().ok()
 }
 
+fn ratio(settings: &Settings) -> Option<f64> {
+    settings.get(DIRTY_RATIO)?.parse().ok()
+}
+
+/// Whether `cleanup.policy` has `compact`, and whether it has `delete`.
+fn policy(settings: &Settings) -> (bool, bool) {
+    let list = settings
+        .get(CLEANUP_POLICY)
+        .map_or("delete", String::as_str);
+    let has = |word| items(list).any(|it| it == word);
+    (has("compact"), has("delete"))
+}
+
+pub(crate) fn only_compacts(settings: &Settings) -> bool {
+    policy(settings) == (true, false)
+}
+
 /// The settings of the topic whose first partition this is.
 pub(crate) fn of(log: &Log) -> Settings {
     let (mut settings, limits) = (
         Settings::clone(&log.settings),
         log.retention.unwrap_or_default(),
     );
-    for (name, limit, unit) in [
+    let (compaction, stored) = (log.compaction, policy(&settings));
+    let compacts = compaction.is_on();
+    let deletes = limits != Retention::default()
+        || if compacts == stored.0 {
+            stored.1
+        } else {
+            !compacts
+        };
+    match (compacts, deletes) {
+        policy if policy == stored => None,
+        (true, true) => settings.insert(CLEANUP_POLICY.into(), "compact,delete".into()),
+        (true, false) => settings.insert(CLEANUP_POLICY.into(), "compact".into()),
+        (false, _) => settings.remove(CLEANUP_POLICY),
+    };
+    if ratio(&settings).map(|it| (it * 1e6).round() as u64) != compaction.dirty_ppm {
+        settings.insert(
+            DIRTY_RATIO.into(),
+            format!("{:?}", compaction.dirty_ratio()),
+        );
+    }
+    let numbers = [
+        (DELETE_RETENTION_MS, compaction.tombstone_ms, 1),
+        (LAG_MIN_MS, compaction.lag_min_ms, 1),
+        (LAG_MAX_MS, compaction.lag_max_ms, 1),
         (RETENTION_MS, limits.seconds, 1000),
         (RETENTION_BYTES, limits.bytes, 1),
-    ] {
+    ];
+    // Without `delete`, the retention settings are only stored.
+    for (name, limit, unit) in numbers
+        .into_iter()
+        .filter(|it| deletes || !is_retention(it.0))
+    {
         if number(&settings, name).map(|it| it.div_ceil(unit)) != limit {
             match limit.map(|it| it.saturating_mul(unit).min(i64::MAX as u64)) {
                 Some(limit) => settings.insert(name.into(), limit.to_string()),
@@ -224,9 +277,7 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
             _ => settings.insert(name.clone(), value),
         };
     }
-    if number(&settings, "max.compaction.lag.ms")
-        .is_some_and(|max| number(&settings, "min.compaction.lag.ms") > Some(max))
-    {
+    if number(&settings, LAG_MAX_MS).is_some_and(|max| number(&settings, LAG_MIN_MS) > Some(max)) {
         return Err(Error::new(
             Code::InvalidConfig,
             "min.compaction.lag.ms exceeds max.compaction.lag.ms",
@@ -238,8 +289,30 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
 /// What a change of settings does to each of the topic's logs. A limit that does not change is left
 /// alone, so that a log without one keeps following its nodes' `--retain` flags.
 pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
-    let changed = |name| (old.get(name) != new.get(name)).then(|| number(new, name));
+    let ((compacted, deleted), (compacts, deletes)) = (policy(old), policy(new));
+    let changed = |name: &str| {
+        let applies = |deletes: bool| deletes || !is_retention(name);
+        let value = new.get(name).filter(|_| applies(deletes));
+        let differs = old.get(name).filter(|_| applies(deleted)) != value;
+        // A policy without `delete` also overrides the nodes' flags.
+        (differs || applies(deleted) && !applies(deletes)).then(|| value.and(number(new, name)))
+    };
     let mut options = LogOptions::default();
+    if compacts != compacted {
+        options = options.compact(compacts);
+    }
+    if let Some(millis) = changed(DELETE_RETENTION_MS) {
+        options = options.retain_tombstones_for(millis.map(Duration::from_millis));
+    }
+    if let Some(millis) = changed(LAG_MIN_MS) {
+        options = options.min_compaction_lag(millis.map(Duration::from_millis));
+    }
+    if let Some(millis) = changed(LAG_MAX_MS) {
+        options = options.max_compaction_lag(millis.map(Duration::from_millis));
+    }
+    if changed(DIRTY_RATIO).is_some() {
+        options = options.min_dirty_ratio(ratio(new));
+    }
     if let Some(millis) = changed(RETENTION_MS) {
         options = options.retain_for(millis.map(Duration::from_millis));
     }
@@ -280,13 +353,15 @@ pub(crate) struct Rules {
     size_max: Option<u64>,
     pub(crate) has_append_times: bool,
     pub(crate) is_uncompressed: bool,
+    needs_keys: bool,
     /// How far a timestamp may be before and after the present, in milliseconds.
     before_max: Option<u64>,
     after_max: Option<u64>,
 }
 
 impl Rules {
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(first: &Log) -> Self {
+        let settings = &first.settings;
         let difference = number(settings, "message.timestamp.difference.max.ms");
         Self {
             size_max: number(settings, "max.message.bytes"),
@@ -296,6 +371,7 @@ impl Rules {
             is_uncompressed: settings
                 .get("compression.type")
                 .is_some_and(|it| it == "uncompressed"),
+            needs_keys: first.compaction.is_on(),
             before_max: number(settings, "message.timestamp.before.max.ms").or(difference),
             after_max: number(settings, "message.timestamp.after.max.ms").or(difference),
         }
@@ -315,6 +391,10 @@ impl Rules {
     /// Checks a record as its producer sent it.
     #[inline]
     pub(crate) fn check_record(&self, record: &Record<'_>, now: i64) -> Result<(), Error> {
+        if self.needs_keys && record.key.is_none() {
+            let cause = "a compacted topic takes only records with a key";
+            return Err(Error::new(Code::InvalidRecord, cause));
+        }
         let time = record.timestamp.filter(|_| !self.has_append_times);
         let time = time.unwrap_or(now);
         let limit = if time < now {

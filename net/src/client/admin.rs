@@ -122,7 +122,10 @@ impl Client {
 
     /// Checks a change and describes it, without making it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
-        self.query(Request::Plan(Some(change.clone()))).await
+        self.query(Request::Plan(Some(
+            change.clone().with_settings(<_>::default()),
+        )))
+        .await
     }
 
     /// A plan with only the failures that the cluster tolerates now.
@@ -153,7 +156,7 @@ impl Client {
         let request = Request::Apply {
             id: 0,
             guard: None,
-            change: change.clone(),
+            change: change.clone().with_settings(<_>::default()),
             if_version,
             on_behalf_of: self.on_behalf_of.as_deref().map(String::from),
         };

@@ -44,7 +44,7 @@ pub struct LogStatus {
     pub leader: Option<NodeId>,
     /// The highest term.
     pub term: u64,
-    /// The offset of the oldest record kept.
+    /// The offset of the oldest record kept; 0 for a compacted log. See [`Client::start_offset`].
     pub first_offset: u64,
     /// The offset after the last committed record.
     pub end_offset: u64,
@@ -112,11 +112,13 @@ impl Client {
                 address: report.address,
             })
         });
-        let named = self
-            .cluster()
-            .logs
-            .into_iter()
-            .map(|log| (log.name, logs.remove(&log.group.0).unwrap_or_default()));
+        let named = self.cluster().logs.into_iter().map(|log| {
+            let mut status = logs.remove(&log.group.0).unwrap_or_default();
+            if self.has_kept_log(&log.name) {
+                status.first_offset = 0;
+            }
+            (log.name, status)
+        });
         ClusterStatus {
             nodes: nodes.collect(),
             logs: named.collect(),

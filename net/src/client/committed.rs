@@ -57,7 +57,21 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<CommittedMessages, FetchError>> + Send + use<> {
-        let (client, group) = (self.clone(), self.group(log));
+        self.joined(log, from, size_max, move |client, group, from| {
+            client.committed_of(group, from, size_max, wait, mode)
+        })
+    }
+
+    /// Like [`fetch_committed`](Self::fetch_committed), without a kept log.
+    pub(super) fn committed_of(
+        &self,
+        group: Option<GroupId>,
+        from: u64,
+        size_max: u32,
+        wait: Duration,
+        mode: ReadMode,
+    ) -> impl Future<Output = Result<CommittedMessages, FetchError>> + Send + use<> {
+        let client = self.clone();
         let asked = self.start_isolated(group, from, size_max, wait, mode, Isolation::Committed);
         async move {
             let mut asked = asked?;

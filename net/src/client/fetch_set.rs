@@ -4,14 +4,18 @@
 //! idle log therefore costs the same however often a busy one ends the wait.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::future::poll_fn;
-use std::pin::pin;
+
+use std::pin::{Pin, pin};
+use std::sync::Mutex;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ringwood_core::id::GroupId;
 
 use super::{Client, FetchError, Messages, PendingFetch, ReadMode};
+use crate::threading::lock;
 
 /// How long a poll stays open after its log has left the set.
 const WAIT: Duration = Duration::from_secs(1);
@@ -30,6 +34,17 @@ struct Position {
     from: u64,
     mode: ReadMode,
     request: Option<PendingFetch>,
+    /// In place of `request`, after the main log of a compacted log has reported a trim.
+    joined: Option<Joined>,
+}
+
+/// The lock only makes it `Sync`.
+struct Joined(Mutex<Pin<Box<dyn Future<Output = Result<Messages, FetchError>> + Send>>>);
+
+impl fmt::Debug for Joined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Joined")
+    }
 }
 
 impl Client {
@@ -55,6 +70,7 @@ impl FetchSet {
                     from,
                     mode: ReadMode::Committed,
                     request: None,
+                    joined: None,
                 },
             );
         }
@@ -79,7 +95,8 @@ impl FetchSet {
         let any = poll_fn(|cx| {
             let mut results = Vec::new();
             self.logs.retain(|log, position| {
-                let Poll::Ready(result) = position.poll(&self.client, self.size_max, cx) else {
+                let Poll::Ready(result) = position.poll(&self.client, log, self.size_max, cx)
+                else {
                     return true;
                 };
                 let stays = result.as_ref().err().is_none_or(FetchError::is_retryable);
@@ -103,10 +120,16 @@ impl Position {
     fn poll(
         &mut self,
         client: &Client,
+        log: &str,
         size_max: u32,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Messages, FetchError>> {
         loop {
+            if let Some(Joined(fetch)) = &self.joined {
+                let result = ready!(lock(fetch).as_mut().poll(cx));
+                self.joined = None;
+                return Poll::Ready(result.inspect(|read| self.advance(read)));
+            }
             let request = match &mut self.request {
                 Some(request) => request,
                 None => self
@@ -125,12 +148,25 @@ impl Position {
                     self.mode = ReadMode::Linearizable
                 }
                 (_, Ok(read)) if read.messages.is_empty() => {}
-                (_, result) => {
-                    return Poll::Ready(
-                        result.inspect(|read| self.from += read.messages.len() as u64),
-                    );
+                (_, Err(FetchError::Trimmed { .. }))
+                    if client.compacted(log).is_some_and(|it| it.is_of(self.group)) =>
+                {
+                    let fetch = client.fetch_messages(log, self.from, size_max, WAIT, self.mode);
+                    self.joined = Some(Joined(Mutex::new(Box::pin(fetch))));
                 }
+                (_, Ok(mut read)) => {
+                    if client.has_kept_log(log) {
+                        read.first_offset = 0;
+                    }
+                    self.advance(&read);
+                    return Poll::Ready(Ok(read));
+                }
+                (_, error) => return Poll::Ready(error),
             }
         }
+    }
+
+    fn advance(&mut self, read: &Messages) {
+        self.from = read.messages.last().map_or(self.from, |it| it.offset + 1);
     }
 }

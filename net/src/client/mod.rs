@@ -25,6 +25,7 @@ mod calls;
 pub(crate) mod channel;
 mod cluster_status;
 mod committed;
+pub(crate) mod compacted;
 mod dial;
 mod driver;
 mod error;
@@ -49,7 +50,7 @@ use ringwood_core::client::{self as protocol, FetchRequest, Isolation, Wish};
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::log::transactions::Stability;
-use ringwood_core::topology::{CATALOG, CATALOG_NAME};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME, kept_name, main_name};
 use tokio::sync::oneshot;
 
 pub use batch::{Batch, Committed, PendingBatch};
@@ -87,7 +88,7 @@ const STATUS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 /// A record that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The record's offset. Offsets are consecutive from 0.
+    /// The record's offset. Offsets are consecutive from 0, except that compaction leaves gaps.
     pub offset: u64,
     /// The record's contents. This slice keeps the whole fetch response in memory.
     pub bytes: Bytes,
@@ -100,7 +101,7 @@ pub struct Fetched {
     pub records: Vec<Record>,
     /// Offset after the last committed record, according to the responding node.
     pub end_offset: u64,
-    /// Offset of the oldest record kept.
+    /// Offset of the oldest record kept. In a compacted log, a lower bound: see [`Client::start_offset`].
     pub first_offset: u64,
 }
 
@@ -160,7 +161,9 @@ impl Client {
     /// The cluster's nodes and logs, as last reported by a node.
     #[must_use]
     pub fn cluster(&self) -> ClusterInfo {
-        ClusterInfo::clone(&self.shared().cluster())
+        let mut cluster = ClusterInfo::clone(&self.shared().cluster());
+        cluster.logs.retain(|it| main_name(&it.name).is_none());
+        cluster
     }
 
     /// The credentials with which it connects.
@@ -203,8 +206,10 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<Fetched, FetchError>> + Send + use<> {
-        let pending = self.start_fetch(self.group(log), from, size_max, wait, mode);
-        async move { pending?.answer().await }
+        self.joined(log, from, size_max, move |client, group, from| {
+            let pending = client.start_fetch(group, from, size_max, wait, mode);
+            async move { pending?.answer().await }
+        })
     }
 
     /// Starts a fetch.
@@ -283,7 +288,12 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn settings(&self) -> BTreeMap<NodeId, Settings> {
-        self.shared().settings().clone()
+        let (mut all, cluster) = (self.shared().settings().clone(), self.shared().cluster());
+        for settings in all.values_mut() {
+            let mut is_listed = cluster.logs.iter().map(|it| main_name(&it.name).is_none());
+            (settings.log_shards).retain(|_| is_listed.next().unwrap_or(true));
+        }
+        all
     }
 
     /// Starts a scrub on every node and returns their statuses. Each node verifies its stored data
@@ -303,6 +313,9 @@ impl Client {
     pub async fn accept_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
         let catalog = (log == CATALOG_NAME).then_some(CATALOG);
         let group = catalog.or(self.group(log)).ok_or(FetchError::UnknownLog)?;
+        if let Some(kept) = self.group(&kept_name(log)) {
+            self.survey(Wish::AcceptLoss(kept)).await;
+        }
         Ok(self.survey(Wish::AcceptLoss(group)).await)
     }
 
@@ -334,7 +347,14 @@ impl Client {
     /// [`FetchError::BeyondEnd`] if `before` is past the committed end. Retries until the request
     /// timeout; after a timeout or connection error, the trim may still have been applied.
     pub async fn trim(&self, log: &str, before: u64) -> Result<u64, FetchError> {
+        if let Some(compacted) = self.compacted(log) {
+            return Box::pin(compacted.trim_both(before)).await;
+        }
         let group = self.group(log).ok_or(FetchError::UnknownLog)?;
+        self.trim_group(group, before).await
+    }
+
+    async fn trim_group(&self, group: GroupId, before: u64) -> Result<u64, FetchError> {
         let (answer, result) = oneshot::channel();
         let before = Offset(before);
         self.shared().command(Command::Trim {

@@ -21,7 +21,7 @@ pub struct Messages {
     pub messages: Vec<StoredMessage>,
     /// Offset after the last committed record, according to the responding node.
     pub end_offset: u64,
-    /// Offset of the oldest record kept.
+    /// Offset of the oldest record kept. In a compacted log, a lower bound: see [`Client::start_offset`].
     pub first_offset: u64,
 }
 
@@ -79,12 +79,14 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> impl Future<Output = Result<Messages, FetchError>> + Send + use<> {
-        let asked = self.start_fetch(self.group(log), from, size_max, wait, mode);
-        async move {
-            let mut asked = asked?;
-            let blocks = asked.blocks().await?;
-            asked.messages(&blocks)
-        }
+        self.joined(log, from, size_max, move |client, group, from| {
+            let asked = client.start_fetch(group, from, size_max, wait, mode);
+            async move {
+                let mut asked = asked?;
+                let blocks = asked.blocks().await?;
+                asked.messages(&blocks)
+            }
+        })
     }
 
     /// Like [`fetch_messages`](Self::fetch_messages), without decoding Kafka batches.
@@ -98,21 +100,23 @@ impl Client {
         mode: ReadMode,
         isolation: Isolation,
     ) -> impl Future<Output = Result<Parts, FetchError>> + Send + use<> {
-        let asked = self.start_isolated(self.group(log), from, size_max, wait, mode, isolation);
-        let client = self.clone();
-        async move {
-            let mut asked = asked?;
-            let blocks = asked.blocks().await?;
-            let (_, aborted) = client.aborted(&asked, &blocks).await?;
-            let parts = blocks.parts(asked.group, asked.from);
-            Ok(Parts {
-                parts: parts.map_err(FetchError::BadBlocks)?,
-                aborted,
-                stable_end: asked.stable_end(&blocks),
-                end_offset: blocks.end_offset.0,
-                first_offset: blocks.first_offset.0,
-            })
-        }
+        self.joined(log, from, size_max, move |client, group, from| {
+            let asked = client.start_isolated(group, from, size_max, wait, mode, isolation);
+            let client = client.clone();
+            async move {
+                let mut asked = asked?;
+                let blocks = asked.blocks().await?;
+                let (_, aborted) = client.aborted(&asked, &blocks).await?;
+                let parts = blocks.parts(asked.group, asked.from);
+                Ok(Parts {
+                    parts: parts.map_err(FetchError::BadBlocks)?,
+                    aborted,
+                    stable_end: asked.stable_end(&blocks),
+                    end_offset: blocks.end_offset.0,
+                    first_offset: blocks.first_offset.0,
+                })
+            }
+        })
     }
 
     /// The offset of the first record whose timestamp is at least `timestamp`, in milliseconds since
@@ -138,7 +142,13 @@ impl Client {
             };
             let blocks = match self.read_committed(group, from, size_max).await {
                 Err(FetchError::Trimmed { first_offset }) if first_offset > from => {
-                    low = first_offset;
+                    low = match self.compacted(log) {
+                        Some(it) => match Box::pin(it.find_time(first_offset, timestamp)).await? {
+                            Ok(found) => return Ok(Some(found)),
+                            Err(next) => next,
+                        },
+                        None => first_offset,
+                    };
                     continue;
                 }
                 blocks => blocks?,

@@ -14,6 +14,7 @@ use ringwood_core::id::Offset;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 
 use super::StoredMessage;
+use super::compacted::{Below, Compacted, record_of};
 use super::{Client, FetchError, Fetched, PendingFetch, Record};
 
 /// How long one fetch waits at the log's end. Bounds how late a leader that has frozen while
@@ -38,6 +39,10 @@ pub struct Tail {
     fetched: VecDeque<Record>,
     /// The blocks that those records came from.
     blocks: Option<ringwood_core::client::Fetched>,
+    /// In place of `blocks`: those records, if they came from a kept log.
+    kept: Vec<StoredMessage>,
+    /// See [`cleaned_end`](Self::cleaned_end).
+    cleaned_end: u64,
     /// The block that holds the record before `from`, if it could be read.
     last_block: Option<BlockMark>,
     step: Step,
@@ -58,6 +63,8 @@ enum Step {
     Verify(Batch),
     /// The log's end, confirmed by a majority. A new leader may not know the commit index yet.
     ConfirmEnd,
+    /// The records of a compacted log below this first offset of its main log.
+    Kept(u64),
 }
 
 #[derive(Debug)]
@@ -80,6 +87,8 @@ impl Tail {
             end_offset: 0,
             fetched: VecDeque::new(),
             blocks: None,
+            kept: Vec::new(),
+            cleaned_end: 0,
             last_block: None,
             step: Step::Start,
             request: None,
@@ -98,6 +107,14 @@ impl Tail {
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.fetched.front().map_or(self.from, |next| next.offset)
+    }
+
+    /// The offset up to which records may have replaced those that compaction had removed from what was
+    /// read. A reader that stops earlier may miss keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cleaned_end(&self) -> u64 {
+        self.cleaned_end
     }
 
     /// Waits for the next committed record, retrying transient errors. Cancel safe.
@@ -138,6 +155,11 @@ impl Tail {
     #[doc(hidden)]
     #[must_use]
     pub fn messages_of(&self, records: &[Record]) -> Vec<StoredMessage> {
+        if self.blocks.is_none() {
+            let from = records.first().map_or(0, |it| it.offset);
+            let kept = self.kept.iter().skip_while(|it| it.offset < from);
+            return kept.take(records.len()).cloned().collect();
+        }
         let (Some(blocks), Some(group), Some(first)) = (&self.blocks, self.group, records.first())
         else {
             return Vec::new();
@@ -179,7 +201,35 @@ impl Tail {
         faults.is_some_and(|all| all.iter().any(|it| it.is_denied()))
     }
 
+    fn compacted(&self) -> Option<Compacted> {
+        (self.client.compacted(&self.log)).filter(|it| it.is_of(self.group))
+    }
+
+    /// Kept records are outside the checksum chain, so the main log's is picked up again afterwards.
+    async fn read_kept(&mut self, first_offset: u64) -> Result<(), FetchError> {
+        let compacted = self.compacted().ok_or(FetchError::UnknownLog)?;
+        match compacted
+            .below(first_offset, self.from, FETCH_SIZE_MAX)
+            .await?
+        {
+            Below::Records(read) => {
+                (self.from, self.cleaned_end) = (read.next_offset, read.stable_end);
+                self.fetched = read.messages.iter().map(record_of).collect();
+                (self.blocks, self.kept) = (None, read.messages);
+            }
+            Below::Resume(at) => {
+                self.cleaned_end = compacted.latest_offsets().await?.stable_end;
+                self.from = at;
+            }
+        }
+        (self.step, self.last_block) = (Step::Start, None);
+        Ok(())
+    }
+
     async fn advance(&mut self) -> Result<(), FetchError> {
+        if let Step::Kept(first_offset) = self.step {
+            return Box::pin(self.read_kept(first_offset)).await;
+        }
         if self.request.is_none() {
             self.request = Some(self.ask()?);
         }
@@ -221,8 +271,13 @@ impl Tail {
                 Some(false) | None => self.step = Step::Verify(batch),
             },
             (Step::Start | Step::Follow, Err(BeyondEnd { .. })) => self.step = Step::ConfirmEnd,
+            (Step::Start | Step::Follow, Err(Trimmed { first_offset }))
+                if self.compacted().is_some() =>
+            {
+                self.step = Step::Kept(first_offset);
+            }
             (Step::Anchor, Ok(batch)) => self.last_block = batch.first_block,
-            (Step::Anchor, Err(_)) | (Step::ConfirmEnd, Ok(_)) => {}
+            (Step::Anchor, Err(_)) | (Step::ConfirmEnd | Step::Kept(_), Ok(_)) => {}
             (Step::Verify(batch), Ok(again)) if again.first_block == self.last_block => {
                 self.deliver(batch)?;
             }
@@ -264,7 +319,7 @@ impl Tail {
         assert!(self.fetched.is_empty(), "the last batch was handed out");
         self.fetched = batch.fetched.records.into();
         self.fetched.retain(|it| !batch.hidden.contains(it.offset));
-        self.blocks = Some(batch.blocks);
+        (self.blocks, self.kept) = (Some(batch.blocks), Vec::new());
         // Read ahead while the caller handles this batch.
         if self.from < self.end_offset {
             self.request = Some(self.ask()?);
@@ -275,7 +330,7 @@ impl Tail {
     fn ask(&mut self) -> Result<PendingFetch, FetchError> {
         use ReadMode::{Committed, Linearizable};
         let (from, size_max, wait, mode) = match self.step {
-            Step::Start => (self.from, FETCH_SIZE_MAX, Duration::ZERO, Committed),
+            Step::Start | Step::Kept(_) => (self.from, FETCH_SIZE_MAX, Duration::ZERO, Committed),
             Step::Follow => (self.from, FETCH_SIZE_MAX, WAIT, Committed),
             Step::Anchor | Step::Verify(_) => (self.from - 1, 1, Duration::ZERO, Linearizable),
             Step::ConfirmEnd => (u64::MAX, 0, Duration::ZERO, Linearizable),

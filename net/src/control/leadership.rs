@@ -1,6 +1,6 @@
 //! Tells embedders which logs their node leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use ringwood_core::id::{GroupId, Term};
@@ -69,6 +69,11 @@ impl Leaderships {
     pub(crate) fn includes(&self, log: &str) -> bool {
         let sender = lock(&self.0);
         (sender.as_ref()).is_some_and(|led| led.borrow().values().any(|(name, _)| name == log))
+    }
+
+    pub(super) fn groups(&self) -> BTreeSet<GroupId> {
+        let sender = lock(&self.0);
+        (sender.as_ref()).map_or_else(BTreeSet::new, |led| led.borrow().keys().copied().collect())
     }
 
     pub(crate) fn watch(&self) -> LeadershipWatch {

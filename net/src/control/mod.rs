@@ -10,8 +10,10 @@
 //! | `propose` | commits an entry and waits for its result |
 //! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
+//! | `clean` | starts the thread that compacts logs |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
+mod clean;
 mod disks;
 mod follow;
 mod lead;
@@ -233,6 +235,7 @@ impl Control {
                         .topology()
                         .logs
                         .get(&group)
+                        .filter(|log| !log.is_kept())
                         .map(|log| log.name.clone());
                     self.shared
                         .leaderships
@@ -260,7 +263,8 @@ impl Control {
                 self.compare(),
                 self.report(),
                 self.announce(),
-                self.lead()
+                self.lead(),
+                self.clean()
             );
         };
         tokio::join!(self.publish(), use_log);

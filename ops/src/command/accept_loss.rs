@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringwood_core::topology::CATALOG_NAME;
-use ringwood_net::client::Client;
+use ringwood_core::topology::{CATALOG_NAME, KEPT_SUFFIX, kept_name};
+use ringwood_net::client::{Client, FetchError};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
@@ -93,6 +93,11 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         tokio::time::sleep(POLL_INTERVAL).await;
         survey = connect::survey(&client).await;
     }
+    for log in &survey.logs {
+        if args.all || args.logs.contains(&log.name) {
+            accept_for_kept(&client, &survey, &log.name, deadline).await?;
+        }
+    }
     let mut report = Report {
         schema: "ringwood.accept-loss/v1",
         logs: Vec::new(),
@@ -127,6 +132,29 @@ async fn accept_for_catalog(client: &Client, survey: &Survey, deadline: Instant)
             .is_ok_and(|it| it.problem.is_some_and(|problem| problem.contains("quorum")))
         {
             return;
+        }
+    }
+}
+
+/// The kept log of a compacted log can be stuck by itself. Only the alarms name it.
+async fn accept_for_kept(
+    client: &Client,
+    survey: &Survey,
+    log: &str,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let mut alarms = survey.nodes.iter().flat_map(|node| &node.alarms);
+    if !client.has_kept_log(log) || !alarms.any(|it| it.contains(KEPT_SUFFIX)) {
+        return Ok(());
+    }
+    let kept = kept_name(log);
+    let fault = |error| connect::fetch_failure(&kept, 0, error);
+    loop {
+        connect::require_authorised(&client.accept_loss(&kept).await.map_err(fault)?)?;
+        match tokio::time::timeout(10 * POLL_INTERVAL, client.end_offset(&kept)).await {
+            Ok(Ok(_)) => return Ok(()),
+            _ if Instant::now() >= deadline => return Err(fault(FetchError::NoLeader)),
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -20,7 +20,8 @@ use crate::remote::connect;
 ///
 /// Prints one record per line. Stops after --count records, or at the end offset that the log had
 /// when the command started. Of Kafka transactions it prints only committed ones, and it stops
-/// before the first that is still open.
+/// before the first that is still open. If a log is compacted meanwhile, it reads on to the records
+/// that replace the removed ones.
 ///
 /// With -o json, each line is an object with the record's "offset", and its bytes as "text" if they
 /// are UTF-8, otherwise as "base64". 'append --input json' reads that format. On a terminal,
@@ -109,7 +110,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         };
         from = offset;
     }
-    let (end, log_end) = ends(&client, &args.log, args.uncommitted)
+    let (mut end, log_end) = ends(&client, &args.log, args.uncommitted)
         .await
         .map_err(fault)?;
     if from > log_end {
@@ -155,6 +156,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
         };
         may_retry = true;
+        end = end.max(tail.cleaned_end());
         if records.is_empty() && client.end_offset(&args.log).await.map_err(fault)? < until {
             return Err(fault(FetchError::Rewound { offset: until }));
         }

@@ -10,6 +10,7 @@ use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
+use crate::cli::output::Wide;
 use crate::cli::refusal;
 use crate::remote::survey::{Answer, Cluster, Survey};
 
@@ -213,7 +214,12 @@ pub(crate) fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey
         id: format!("{:032x}", cluster.id.0),
         name: cluster.name,
     };
-    Survey::new(cluster, &logs, &answers)
+    let mut survey = Survey::new(cluster, &logs, &answers);
+    // The replicas report where the main log starts, and compaction keeps records below that.
+    for log in (survey.logs.iter_mut()).filter(|it| client.has_kept_log(&it.name)) {
+        log.first_offset = log.first_offset.and(Some(Wide(0)));
+    }
+    survey
 }
 
 pub(crate) async fn is_any_reachable(client: &Client) -> bool {

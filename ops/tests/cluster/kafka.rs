@@ -2,6 +2,7 @@
 
 mod batches;
 mod clients;
+mod compaction;
 mod fetch;
 mod groups;
 mod isolation;

@@ -7,6 +7,7 @@ mod appends;
 mod bench;
 mod catalog_limits;
 mod clients;
+mod compaction;
 mod compat;
 mod corruption;
 #[path = "../../../net/tests/it/cycles.rs"]

@@ -108,7 +108,7 @@ def administration():
     refused(KafkaError.TOPIC_EXCEPTION, lambda: create("x" * 250))
     refused(KafkaError.INVALID_REPLICATION_FACTOR, lambda: create("u", replicas=5))
     refused(KafkaError.INVALID_PARTITIONS, lambda: create("u", partitions=100_000))
-    refused(KafkaError.INVALID_CONFIG, lambda: create("u", **{"cleanup.policy": "compact"}))
+    refused(KafkaError.INVALID_CONFIG, lambda: create("u", **{"cleanup.policy": "shred"}))
     assert tool.list_topics("u", TIMEOUT).topics["u"].error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART
     result(tool.create_partitions([admin.NewPartitions("t", 3)]))
     refused(KafkaError.INVALID_PARTITIONS, lambda: result(tool.create_partitions([admin.NewPartitions("t", 2)])))

@@ -9,10 +9,10 @@ use crate::catalog::entry::NewLog;
 use crate::catalog::place::Placer;
 use crate::catalog::request::SUBJECT_SIZE;
 use crate::catalog::settings::{self, Settings};
-use crate::catalog::{Check, Edit, LogOptions, Refusal, SettingChanges};
+use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::GroupId;
 use crate::limits::{RECORD_SIZE_MAX, VOTER_COUNT_MAX};
-use crate::topology::{Granularity, Level, Retention};
+use crate::topology::{Compaction, Granularity, Level, Retention};
 
 /// Room in an entry for its id, summary and author.
 const ENTRY_OVERHEAD: usize = 4 << 10;
@@ -24,8 +24,11 @@ impl Planner<'_> {
         options: &LogOptions,
         changes: &SettingChanges,
     ) -> Result<Edit, Refusal> {
-        self.catalog
-            .check_new_names(&Vec::from_iter(names.iter().map(String::as_str)))?;
+        let compaction = Compaction::default().changed(options.compaction);
+        self.catalog.check_compaction_settings(compaction)?;
+        let main = Vec::from_iter(names.iter().map(String::as_str));
+        let kept = Catalog::new_kept_names(compaction, main.iter().copied())?;
+        self.catalog.check_new_names(&main, &kept)?;
         let settings = settings::changed(Settings::new(), changes);
         self.catalog
             .check_settings(self.catalog.topology.next_group, &settings)?;
@@ -80,6 +83,7 @@ impl Planner<'_> {
             retention: options.retention(Retention::default()),
             granularity: Granularity::default().changed(granularity),
             settings,
+            compaction,
         };
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -115,6 +119,34 @@ impl Planner<'_> {
         Ok((change != unset && self.catalog.topology.level >= Level::V2).then_some(change))
     }
 
+    /// `None` if the options leave compaction as it is.
+    fn compaction_change(
+        &mut self,
+        options: &LogOptions,
+        groups: &BTreeSet<GroupId>,
+    ) -> Result<Option<(Compaction, Vec<GroupId>)>, Refusal> {
+        let (change, logs) = (options.compaction, &self.catalog.topology.logs);
+        let differs = |it: &GroupId| logs[it].compaction.changed(change) != logs[it].compaction;
+        let groups = Vec::from_iter(groups.iter().copied().filter(differs));
+        if groups.is_empty() {
+            return Ok(None);
+        }
+        // A new kept log would be left out of the moves that are planned already.
+        if !self.catalog.check_compaction(change, &groups)?.is_empty() {
+            self.require_idle()?;
+            if options.replicas.is_some() {
+                let reason = "one change cannot both turn compaction on and set the replicas";
+                return Err(Refusal::new(Check::Invalid, reason, "make two changes"));
+            }
+        }
+        self.step(match change.on {
+            Some(true) => "keep only the latest record of each key",
+            Some(false) => "stop compacting; removed records do not return",
+            None => "change when records are compacted",
+        });
+        Ok(Some((change, groups)))
+    }
+
     /// The first log's group and new settings, if they differ from its present ones.
     fn settings_change(
         &self,
@@ -144,6 +176,7 @@ impl Planner<'_> {
         let settings = self.settings_change(names, changes)?;
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
+        let compaction = self.compaction_change(options, &groups)?;
         let mut retention: Vec<(Retention, Vec<GroupId>)> = Vec::new();
         for group in &groups {
             let current = self.catalog.topology.logs[group]
@@ -167,6 +200,7 @@ impl Planner<'_> {
                 wanted: Vec::new(),
                 granularity,
                 settings,
+                compaction,
             });
         };
         self.require_idle()?;
@@ -184,6 +218,7 @@ impl Planner<'_> {
             wanted,
             granularity,
             settings,
+            compaction,
         })
     }
 

@@ -376,7 +376,7 @@ impl Planner<'_> {
 
     fn logs_on(&self, nodes: &[NodeId]) -> Vec<GroupId> {
         let logs = self.catalog.topology.logs.iter();
-        logs.filter(|(_, log)| log.holders.iter().any(|it| nodes.contains(it)))
+        logs.filter(|(_, log)| !log.is_kept() && log.holders.iter().any(|it| nodes.contains(it)))
             .map(|(group, _)| *group)
             .collect()
     }

@@ -74,6 +74,8 @@ pub(super) struct LogView<'a> {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
     pub(super) is_transferring: bool,
+    /// Kept logs take no appends from clients, and are not balanced.
+    pub(super) is_kept: bool,
 }
 
 /// The leader balancer of one shard.
@@ -239,7 +241,7 @@ impl Balancer {
         for (at, log) in logs
             .iter()
             .enumerate()
-            .filter(|(_, log)| log.group != CATALOG)
+            .filter(|(_, log)| log.group != CATALOG && !log.is_kept)
         {
             sets.entry(log.voters).or_default().push(at);
         }
@@ -355,7 +357,7 @@ fn quotas(topology: &Topology, shard: ShardId) -> Quotas {
         for (_, log) in topology
             .logs
             .iter()
-            .filter(|(group, log)| **group != CATALOG && log.shard == shard)
+            .filter(|(group, log)| **group != CATALOG && !log.is_kept() && log.shard == shard)
         {
             let willing = log.voters.iter().filter(|node| may_lead(topology, **node));
             let set = quotas

@@ -212,9 +212,7 @@ impl Storage<'_> {
             panic!("no batch is open")
         };
         let last = group.segments().last();
-        let size_max = shape
-            .small_segment_size(group.log())
-            .unwrap_or(shape.segment_size_max);
+        let size_max = shape.segment_size(group.log(), group.segments().size());
         let is_full = |file: &SegmentFile| file.size + batch.size as u64 > size_max;
         if last.is_some_and(|last| is_full(last) || self.storage.writers[slot].is_roll_due) {
             self.seal_segment(slot, Content::Batch(batch));

@@ -151,9 +151,9 @@ fn encode(
         !has_append_times || a.message.timestamp == b.message.timestamp
     };
     for batch in messages.chunk_by(shares_batch) {
-        let added = encode_one(
+        let added = encode_sparse(
             batch[0].offset,
-            batch.iter().map(|it| &it.message),
+            (batch.iter()).map(|it| (it.offset - batch[0].offset, &it.message)),
             limit,
             attributes,
             out,
@@ -173,18 +173,30 @@ pub(super) fn encode_one<'a>(
     attributes: u16,
     out: &mut Vec<u8>,
 ) -> usize {
-    let start = out.len();
+    encode_sparse(offset, (0..).zip(messages), limit, attributes, out)
+}
+
+/// Each message comes with its distance from `offset`. Compaction leaves gaps.
+fn encode_sparse<'a>(
+    offset: u64,
+    messages: impl Iterator<Item = (u64, &'a Message)>,
+    limit: Limit,
+    attributes: u16,
+    out: &mut Vec<u8>,
+) -> usize {
+    let (start, mut last_delta) = (out.len(), 0);
     out.resize(start + HEADER_SIZE, 0);
     let (mut count, mut base_time, mut max_time, mut record) = (0, None, NO_TIMESTAMP, Vec::new());
-    for message in messages {
+    for (delta, message) in messages {
         let time = message.timestamp.unwrap_or(NO_TIMESTAMP);
-        let Some(time_delta) = time.checked_sub(*base_time.get_or_insert(time)) else {
+        let time_delta = time.checked_sub(*base_time.get_or_insert(time));
+        let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(delta)) else {
             break;
         };
         record.clear();
         record.put_i8(0);
         put_varint(&mut record, time_delta);
-        put_varint(&mut record, i64::from(count));
+        put_varint(&mut record, i64::from(delta));
         put_field(&mut record, message.key.as_deref());
         put_field(&mut record, message.value.as_deref());
         put_varint(&mut record, message.headers.len() as i64);
@@ -198,7 +210,7 @@ pub(super) fn encode_one<'a>(
             break;
         }
         put_field(out, Some(&record));
-        (count, max_time) = (count + 1, max_time.max(time));
+        (count, max_time, last_delta) = (count + 1, max_time.max(time), delta);
     }
     if count == 0 {
         out.truncate(start);
@@ -206,7 +218,7 @@ pub(super) fn encode_one<'a>(
     }
     let mut header = &mut out[start + ATTRIBUTES_AT..];
     header.put_u16(attributes);
-    header.put_i32(count - 1);
+    header.put_i32(last_delta);
     header.put_i64(base_time.unwrap_or(NO_TIMESTAMP));
     header.put_i64(max_time);
     // No producer id, epoch or sequence.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringwood_core::id::NodeId;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
@@ -14,7 +14,7 @@ use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_size, show_size};
 use crate::remote::connect;
-use crate::remote::survey::Retention;
+use crate::remote::survey::{Log, Retention};
 
 /// One value to clap, which gives nested options another meaning.
 type Limit<T> = Option<T>;
@@ -25,6 +25,7 @@ pub(crate) enum Subcommand {
     #[command(after_help = "\
 Examples:
   ringwood log create orders --retain-for 7d
+  ringwood log create prices --compact
   ringwood log create events-{0..99} --replicas 5")]
     Create(Settings),
     /// List the logs and their nodes
@@ -35,7 +36,7 @@ Examples:
         #[arg(value_parser = parse_log_name)]
         name: String,
     },
-    /// Change the retention or the number of replicas of logs
+    /// Change the retention, the compaction or the number of replicas of logs
     Alter(Settings),
     /// Delete logs and all their records
     Delete {
@@ -61,11 +62,52 @@ pub(crate) struct Settings {
     /// Delete the oldest segments beyond this size (10GB, 512MiB), or 'off'
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_optional(text, parse_size))]
     retain_size: Option<Limit<u64>>,
+    /// Keep only the latest record of each key; --compact=off stops that
+    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on",
+        hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
+    compact: Option<bool>,
+    /// Keep the record that deletes a key for this long after compaction [default: 1d]
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    retain_tombstones_for: Option<Duration>,
+    /// Compact no record below this age, or 'off'
+    #[arg(long, value_name = "AGE", value_parser = |text: &str| parse_optional(text, parse_age))]
+    min_compaction_lag: Option<Limit<Duration>>,
+    /// Compact records of this age, however few they are, or 'off'
+    #[arg(long, value_name = "AGE", value_parser = |text: &str| parse_optional(text, parse_age))]
+    max_compaction_lag: Option<Limit<Duration>>,
+    /// Compact once this share of the log is new, 0 to 1 [default: 0.5]
+    #[arg(long, value_name = "RATIO", value_parser = parse_ratio)]
+    min_dirty_ratio: Option<f64>,
     #[command(flatten)]
     flags: Flags,
 }
 
+fn parse_ratio(text: &str) -> Result<f64, &'static str> {
+    let ratio = text.parse::<f64>().ok().filter(|it| (0.0..=1.0).contains(it));
+    ratio.ok_or("expected a number from 0 to 1, such as 0.5")
+}
+
 impl Settings {
+    fn compaction(&self) -> LogOptions {
+        let mut options = LogOptions::default();
+        if let Some(is_on) = self.compact {
+            options = options.compact(is_on);
+        }
+        if self.retain_tombstones_for.is_some() {
+            options = options.retain_tombstones_for(self.retain_tombstones_for);
+        }
+        if let Some(age) = self.min_compaction_lag {
+            options = options.min_compaction_lag(age);
+        }
+        if let Some(age) = self.max_compaction_lag {
+            options = options.max_compaction_lag(age);
+        }
+        if self.min_dirty_ratio.is_some() {
+            options = options.min_dirty_ratio(self.min_dirty_ratio);
+        }
+        options
+    }
+
     fn options(&self) -> Result<LogOptions, Failure> {
         // Other systems read 0 as "no limit". Here it would delete everything.
         if self.retain_for == Some(Some(Duration::ZERO)) || self.retain_size == Some(Some(0)) {
@@ -77,7 +119,7 @@ impl Settings {
         let options = self
             .replicas
             .into_iter()
-            .fold(LogOptions::default(), LogOptions::replicas);
+            .fold(self.compaction(), LogOptions::replicas);
         let options = self
             .retain_for
             .into_iter()
@@ -93,6 +135,10 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
     let client = connect::open(global).await?;
     match subcommand {
         Subcommand::Create(it) => {
+            if it.compact.is_none() && it.compaction() != LogOptions::default() {
+                let why = "the compaction settings would have no effect";
+                return Err(Failure::new(Exit::Usage, why).fix("add --compact"));
+            }
             let names: HashSet<&String> = it.names.iter().collect();
             let elected = wait_until(global, async || {
                 let logs = client.cluster_status().await.logs;
@@ -117,7 +163,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             let options = it.options()?;
             if options == LogOptions::default() {
                 return Err(Failure::new(Exit::Usage, "no setting was given")
-                    .fix("add --replicas, --retain-for or --retain-size"));
+                    .fix("add --replicas, --retain-for, --retain-size or --compact"));
             }
             let ask = if it.replicas.is_some() {
                 Ask::Always
@@ -146,6 +192,30 @@ fn replica_count(log: &LogView) -> String {
     }
 }
 
+/// Null unless the log is compacted.
+fn compaction_json(log: &LogView) -> Value {
+    let it = log.compaction;
+    json!(log.is_compacted().then(|| json!({
+        "retain_tombstones_ms": Wide(it.tombstone_millis()),
+        "min_lag_ms": Wide(it.lag_min_ms.unwrap_or(0)),
+        "max_lag_ms": it.lag_max_ms.map(Wide),
+        "min_dirty_ratio": it.dirty_ratio(),
+    })))
+}
+
+/// A line for `describe`, if the log is compacted.
+fn compaction_line(log: &LogView) -> Option<String> {
+    let it = log.is_compacted().then_some(log.compaction)?;
+    let time = |millis| humantime::format_duration(Duration::from_millis(millis)).to_string();
+    Some(format!(
+        "compaction: tombstones for {}, minimum lag {}, maximum lag {}, dirty ratio {}\n",
+        time(it.tombstone_millis()),
+        it.lag_min_ms.map_or("off".into(), time),
+        it.lag_max_ms.map_or("off".into(), time),
+        it.dirty_ratio()
+    ))
+}
+
 fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
     let members: BTreeMap<NodeId, &str> = overview
         .members
@@ -172,11 +242,15 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
         table.add_row([
             log.name.clone(),
             log.shard.to_string(),
-            retention.map_or("-".into(), Retention::text),
+            match retention.map_or("-".into(), Retention::text) {
+                text if !log.is_compacted() => text,
+                _ if retention == Some(Retention::default()) => "compacted".into(),
+                text => format!("compacted, {text}"),
+            },
             replica_count(log),
             nodes,
         ]);
-        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "compaction": compaction_json(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
     }
     print(
         global,
@@ -187,7 +261,13 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 
 async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
     let overview = overview(client).await?;
-    let survey = connect::survey_with(client, Some(&overview)).await;
+    let mut survey = connect::survey_with(client, Some(&overview)).await;
+    let is_sparse = |log: &&mut Log| log.name == name && client.has_kept_log(name);
+    if let Some(log) = survey.logs.iter_mut().find(is_sparse)
+        && log.leader.is_some()
+    {
+        log.first_offset = client.start_offset(name).await.ok().map(Wide);
+    }
     let placed = overview.logs.iter().find(|log| log.name == name);
     let Some(log) = survey.logs.iter().find(|log| log.name == name) else {
         return Err(Failure::new(
@@ -207,9 +287,10 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         ]);
     }
     let text = format!(
-        "log: {name}\nshard: {}\nretention: {}\nreplicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        "log: {name}\nshard: {}\nretention: {}\n{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
+        placed.and_then(compaction_line).unwrap_or_default(),
         placed.map_or("-".into(), replica_count),
         log.leader.as_deref().unwrap_or("none"),
         number(log.term),
@@ -220,5 +301,6 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     let mut document = json!(log);
     document["schema"] = "ringwood.log/v1".into();
     document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
+    document["compaction"] = placed.map_or(Value::Null, compaction_json);
     print(global, &document, &text)
 }

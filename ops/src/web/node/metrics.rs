@@ -121,7 +121,7 @@ impl Scrape {
         use ReplicaState::{Candidate, Diverged, Follower, Leader, Unsure};
 
         let topology = &self.node.shards[0].state.topology;
-        let log_count = topology.logs.len() - usize::from(topology.logs.contains_key(&CATALOG));
+        let log_count = topology.logs.iter().filter(|(group, log)| **group != CATALOG && !log.is_kept()).count();
         out.gauge("cluster_logs", "Logs in the cluster.", log_count)?;
         out.gauge("cluster_nodes", "Nodes in the cluster.", topology.nodes.len())?;
         out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;

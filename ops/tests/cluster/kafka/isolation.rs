@@ -14,6 +14,7 @@ use ringwood_net::client::{Batch, Client, ReadMode, Ticket};
 use tokio::runtime::Runtime;
 
 use super::Brokers;
+use super::compaction::consume;
 use super::raw::{Raw, encode, fetch, record, records, text};
 use crate::compat::release;
 use crate::nodes::{command, eventually, succeed};
@@ -62,6 +63,7 @@ impl Writer {
             producer_epoch: 3,
             sequence: sequence as i32,
             timestamp: 2000,
+            key: Some(value[..1].to_owned().into()),
             ..record(value.to_owned())
         }]));
         let batch = batch.unwrap();
@@ -226,4 +228,31 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     let dump = brokers.fleet.run("dump n1/journal-0 --records");
     let line = "marker offset 4 outcome abort producer 1 epoch 3 first-offset 1";
     assert!(dump.contains(line), "{dump}");
+}
+
+#[test]
+fn compaction_drops_aborted_records_and_waits_for_open_transactions() {
+    let brokers = Brokers::start(1, "");
+    let (mut writer, mut raw) = (Writer::new(&brokers, 1), brokers.connect("n1"));
+    let steps = [("a1 b1", Commit), ("a2 c2", Abort), ("b3", Commit)];
+    for (values, outcome) in steps {
+        writer.step(Begin, 1);
+        values.split(' ').for_each(|it| writer.write(1, it));
+        writer.step(outcome, 1);
+    }
+    writer.step(Begin, 2);
+    writer.write(2, "a4");
+    let fleet = &brokers.fleet;
+    fleet.run("log alter t-0 --compact --max-compaction-lag 1ms --yes");
+    // The last marker and the open transaction are still in the main log.
+    eventually("it is cleaned", || consume(&mut raw, 0, 1) == [0, 6, 7, 8]);
+    assert_eq!(fleet.run("read t-0"), "a1\nb3\n");
+    let data = &raw.call(11, &committed(0, 1 << 20)).responses[0].partitions[0];
+    assert_eq!((data.last_stable_offset, data.high_watermark), (8, 9));
+
+    writer.step(Abort, 2);
+    eventually("it is cleaned", || consume(&mut raw, 0, 1) == [0, 6, 9]);
+    assert_eq!(fleet.run("read t-0"), "a1\nb3\n");
+    let data = &raw.call(11, &committed(7, 1 << 20)).responses[0].partitions[0];
+    assert_eq!(records(data)[0].offset, 9);
 }

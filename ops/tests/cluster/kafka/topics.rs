@@ -27,7 +27,7 @@ fn describe(topic: &str) -> DescribeConfigsRequest {
 }
 
 /// The settings that were set on the topic.
-fn settings(raw: &mut Raw, topic: &str) -> BTreeMap<String, String> {
+pub(super) fn settings(raw: &mut Raw, topic: &str) -> BTreeMap<String, String> {
     let all = raw.call(4, &describe(topic)).results.remove(0).configs;
     let set = all.into_iter().filter(|it| it.config_source == 1);
     set.map(|it| (it.name.to_string(), it.value.unwrap().to_string()))
@@ -35,7 +35,7 @@ fn settings(raw: &mut Raw, topic: &str) -> BTreeMap<String, String> {
 }
 
 /// Sets a value, or resets it if it is empty. Returns the error code.
-fn alter(raw: &mut Raw, topic: &str, name: &str, value: &str) -> i16 {
+pub(super) fn alter(raw: &mut Raw, topic: &str, name: &str, value: &str) -> i16 {
     let edit = AlterableConfig::default()
         .with_name(text(name))
         .with_config_operation(value.is_empty().into())
@@ -79,7 +79,7 @@ fn a_topic_of_the_longest_name_keeps_its_settings_and_records_over_a_restart() {
     for (setting, value) in [
         ("flush.messages", "0"),
         ("no.such", "1"),
-        ("cleanup.policy", "compact"),
+        ("cleanup.policy", "shred"),
     ] {
         assert_eq!(
             alter(&mut raw, &name, setting, value),

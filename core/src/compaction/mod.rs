@@ -1,0 +1,103 @@
+//! Compaction: keeps the latest record of each key, at its original offset.
+//!
+//! Segments are never rewritten, because repair and catch-up need their checksum chain. The surviving
+//! records are copied to a second ordinary log, the *kept log*, and the main log is then trimmed. All
+//! replicas therefore hold the same bytes, and none can miss a tombstone.
+//!
+//! One *run* of the [`Cleaner`] appends the survivors as *chunks*, and then a *manifest* that makes
+//! them current. Every append names the kept log's end, so a crash or a second cleaner only wastes a run.
+//!
+//! ```text
+//! kept log   | chunk | chunk | manifest | chunk of an unfinished run |
+//! offsets    start .. end                 main log: end ..
+//! ```
+//!
+//! If the main log is trimmed beyond the manifest's end, by retention or by an older client, all
+//! chunks count as trimmed too: the tombstones of their keys may be gone.
+//!
+//! The procedures are futures that wait only for [`Logs`] and [`Host`], so tests run them step by step.
+
+mod cleaner;
+mod entry;
+mod keys;
+mod manifest;
+mod marks;
+mod reader;
+mod run;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+pub use self::cleaner::{Cleaner, Policy};
+pub use self::reader::{Kept, find_time, read, start, trim};
+use crate::client::StoredMessage;
+
+/// Why a procedure stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error<E> {
+    /// Another writer appended to the kept log, or trimmed what was to be read.
+    Overtaken,
+    /// The kept log holds something other than chunks and manifests.
+    Malformed,
+    /// A run needs about this many free bytes. One that stopped halfway would leave them occupied.
+    NoRoom(u64),
+    /// A request failed.
+    Request(E),
+}
+
+/// Committed records of the main log, without aborted records and transaction markers.
+#[derive(Clone, Debug)]
+pub struct Page {
+    pub messages: Vec<StoredMessage>,
+    /// The offset at which the next read continues.
+    pub next: u64,
+}
+
+/// A compacted log and its kept log. Reading trimmed records fails with [`Error::Overtaken`].
+#[expect(async_fn_in_trait, reason = "callers know the implementation")]
+pub trait Logs {
+    type Cause;
+
+    /// The main log's first offset and its end. Only a linearizable result is up to date.
+    async fn offsets(&self, is_linearizable: bool) -> Result<Offsets, Error<Self::Cause>>;
+
+    /// Reads about `size` bytes of the main log.
+    async fn read(&self, from: u64, size: u32) -> Result<Page, Error<Self::Cause>>;
+
+    async fn trim(&self, before: u64) -> Result<(), Error<Self::Cause>>;
+
+    /// The kept log's end, read linearizably.
+    async fn kept_end(&self) -> Result<u64, Error<Self::Cause>>;
+
+    /// Reads about `size` bytes of whole appends linearizably, and at least one.
+    async fn read_kept(&self, from: u64, size: u32) -> Result<Vec<Bytes>, Error<Self::Cause>>;
+
+    /// Appends both records atomically, if the first gets the offset `at`.
+    async fn append_kept(&self, at: u64, records: [Bytes; 2]) -> Result<(), Error<Self::Cause>>;
+
+    async fn trim_kept(&self, before: u64) -> Result<(), Error<Self::Cause>>;
+}
+
+/// The node on which a cleaner runs.
+#[expect(async_fn_in_trait, reason = "callers know the implementation")]
+pub trait Host {
+    /// Wall-clock milliseconds since 1970.
+    fn now(&self) -> u64;
+
+    /// The free bytes on its disk.
+    fn room(&self) -> u64;
+
+    /// Called between the steps of a run, to limit its share of the node.
+    async fn pause(&self);
+}
+
+/// The extent of the main log.
+#[derive(Clone, Debug)]
+pub struct Offsets {
+    pub stored: Range<u64>,
+    /// No transaction is open below this offset.
+    pub stable_end: u64,
+}
