@@ -6,7 +6,8 @@ use crate::id::Nanos;
 use crate::raft::{Raft, Timeouts};
 
 impl Shard {
-    pub(crate) fn rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
+    #[doc(hidden)]
+    pub fn rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
         self.replicas.groups.iter().map(|group| group.raft())
     }
 

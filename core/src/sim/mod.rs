@@ -72,7 +72,8 @@ const FAR_ACK_SPAN: Nanos = Nanos::from_millis(144_000);
 /// Absolute limit on the waits for acknowledgements and convergence together. The first counts for at most
 /// [`ACK_SPAN`].
 const HEAL_SPAN: Nanos = Nanos::from_millis(60_000);
-/// Every operation ends within this time after the faults, under load, on a fast network.
+/// Every operation ends within this time after the faults, under load, on a fast network and without a rate
+/// limit.
 const CHANGES_SPAN: Nanos = Nanos::from_millis(30_000);
 
 /// Time limit for a burst's quota of a few hundred appends.
@@ -221,7 +222,8 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
         // One block per chunk cannot overtake the producers.
         stop_clients(world);
     }
-    let is_quick = quota == 0;
+    let mut topology = world.operator.iter().map(|it| it.topology());
+    let is_quick = quota == 0 && topology.all(|it| it.move_rate_limit.is_none());
     wait_for(
         world,
         if is_quick {

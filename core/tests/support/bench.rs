@@ -199,6 +199,12 @@ impl Bench {
         self.peers.blocks[&(group, index)].clone()
     }
 
+    /// Messages that Raft has rejected as violations of its protocol.
+    pub(crate) fn malformed_count(&self) -> u64 {
+        let rafts = self.shard.iter().flat_map(|shard| shard.rafts());
+        rafts.map(|raft| raft.faults().malformed_count).sum()
+    }
+
     pub(crate) fn sent_header(&self, group: u32, index: u64) -> BlockHeader {
         header_of(&self.sent(group, index))
     }

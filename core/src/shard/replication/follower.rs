@@ -38,7 +38,8 @@ impl Replication<'_> {
         };
         let replica = &self.replicas.groups[slot];
         let is_extension = replica.gaps().is_none() && replica.raft().last() == prev_index;
-        if is_extension && let Some(blocks) = sent.scattered_blocks(group, prev_index) {
+        let terms = (claim.prev_term, claim.term);
+        if is_extension && let Some(blocks) = sent.scattered_blocks(group, prev_index, terms) {
             self.note_sent(slot, &blocks);
             return self.append_blocks(slot, &claim, &blocks);
         }

@@ -11,7 +11,7 @@ use crate::InlineVec;
 use crate::frame::payload::Payload;
 use crate::frame::peer::{AppendEntries, ArchivedFragment, Fragment};
 use crate::frame::{Frame, Lane};
-use crate::id::{GroupId, Index, NodeId};
+use crate::id::{GroupId, Index, NodeId, Term};
 use crate::limits::FRAGMENT_COUNT_MAX;
 use crate::log::block::scattered::ScatteredBlock;
 use crate::log::block::{BlockHeader, blocks};
@@ -57,16 +57,25 @@ impl<'a> Incoming<'a> {
         }
     }
 
-    /// The blocks of a complete frame that spans receive buffers, if their headers are well-formed.
+    /// The blocks of a complete frame that spans receive buffers, if their headers are well-formed
+    /// and their terms ascend within `terms`. Otherwise Raft would take corruption for a protocol violation.
     pub(crate) fn scattered_blocks(
         &self,
         group: GroupId,
         previous: Index,
+        terms: (Term, Term),
     ) -> Option<InlineVec<ScatteredBlock<'a>>> {
         if self.is_cut || self.skip > 0 || self.payload.is_contiguous() {
             return None;
         }
-        ScatteredBlock::split(self.payload, group, previous, self.count)
+        let blocks = ScatteredBlock::split(self.payload, group, previous, self.count)?;
+        let own = blocks.iter().map(|block| block.header.term);
+        let is_plausible = [terms.0]
+            .into_iter()
+            .chain(own)
+            .chain([terms.1])
+            .is_sorted();
+        is_plausible.then_some(blocks)
     }
 
     pub(crate) fn cut(count: u32, skip: u32, frame: &Frame<'a>) -> Self {

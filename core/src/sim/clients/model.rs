@@ -214,7 +214,10 @@ impl Client {
             target,
             ..
         } = self;
-        let is_damaged = context.nodes[*target].is_damaged;
+        // The reply may have left before the node healed.
+        let node = &context.nodes[*target];
+        let is_recent = |at| context.now.since(at) <= context.swarm.client_patience;
+        let is_damaged = node.is_damaged || node.healed_at.is_some_and(is_recent);
         assembler.push(chunk.bytes);
         loop {
             let frame = match assembler.next() {

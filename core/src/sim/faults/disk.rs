@@ -291,6 +291,7 @@ impl World<'_> {
             || shard.flat_map(Shard::wounded_segments).next().is_some();
         if !has_corrupt_segment && self.oracle.ledgers[node].take_rebuilt() {
             machine.is_damaged = false;
+            machine.healed_at = Some(self.now);
             machine.has_latent_damage = false;
             machine.is_misread = false;
             self.marks.damages_healed += 1;

@@ -236,6 +236,8 @@ pub(crate) struct Node {
     pub(crate) sent_count: u64,
     /// Durable data on its disk was corrupted.
     pub(crate) is_damaged: bool,
+    /// When `is_damaged` was last cleared.
+    pub(crate) healed_at: Option<Nanos>,
     /// The corruption happened under the running process, which has not detected it.
     pub(crate) has_latent_damage: bool,
     /// The data is intact, but some was temporarily unreadable.
@@ -265,6 +267,7 @@ impl Node {
             next_crash_countdown: None,
             sent_count: 0,
             is_damaged: false,
+            healed_at: None,
             has_latent_damage: false,
             is_misread: false,
             lost: None,

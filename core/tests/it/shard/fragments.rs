@@ -121,7 +121,7 @@ fn no_corrupt_header_of_a_block_that_spans_receive_buffers_is_stored() {
         send_scattered(&mut bench, &body, &block, 4_096);
     }
     turns(&mut bench, 1);
-    assert_eq!(bench.acked(LOG), 1);
+    assert_eq!((bench.acked(LOG), bench.malformed_count()), (1, 0));
     let block = bench.sent(LOG, 2);
     send_scattered(&mut bench, &body, &block, 4_096);
     turns(&mut bench, 1);
