@@ -15,9 +15,9 @@ use crate::limits::LOG_NAME_SIZE_MAX;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Right {
-    /// Read a log, consume as a group, observe a lease, or see the cluster's status.
+    /// Read a log, consume as a group, observe a lease or a transaction, or see the cluster's status.
     Read,
-    /// Append to and fence a log, or hold a lease. On groups and leases it includes `Read`.
+    /// Append to and fence a log, hold a lease, or run transactions. Except on logs, it includes `Read`.
     Append,
     /// Also create, alter, trim and delete. On the cluster it allows everything.
     Admin,
@@ -36,6 +36,8 @@ pub enum Resource {
     Group,
     /// Leases and elections.
     Lease,
+    /// Kafka's transactional ids. Such a grant needs feature level 2.
+    Transaction,
 }
 
 /// A right on all names of one kind that start with a prefix.
@@ -99,7 +101,7 @@ impl Grant {
             }
             Resource::Cluster => false,
             Resource::Log => is_plain_name(prefix, LOG_NAME_SIZE_MAX),
-            Resource::Group | Resource::Lease => {
+            Resource::Group | Resource::Lease | Resource::Transaction => {
                 prefix.len() <= TEXT_SIZE_MAX
                     && !prefix.contains(|c: char| c == '*' || c.is_control())
             }

@@ -143,7 +143,7 @@ fn is_internal(resource: Resource, name: &str) -> bool {
     match resource {
         Resource::Log => name == CATALOG_NAME || name == KAFKA_GROUPS_LOG,
         Resource::Lease => name.starts_with(KAFKA_LEASE_PREFIX),
-        Resource::Group | Resource::Cluster => false,
+        Resource::Group | Resource::Transaction | Resource::Cluster => false,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Planner;
 use crate::catalog::access::{
-    GRANT_COUNT_MAX, Grant, Need, USER_COUNT_MAX, USER_NAME_SIZE_MAX, User, Verifier,
+    GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, USER_NAME_SIZE_MAX, User, Verifier,
     is_valid_user_name,
 };
 use crate::catalog::change::listed;
@@ -26,6 +26,9 @@ impl Planner<'_> {
             ));
         }
         grants.iter().try_for_each(Grant::validate)?;
+        if grants.iter().any(|it| it.resource == Resource::Transaction) {
+            self.catalog.require_level_2("grants on transactions")?;
+        }
         let mut user = self.existing_or_new(name)?;
         user.grants.extend(grants.iter().cloned());
         if user.grants.len() > GRANT_COUNT_MAX {

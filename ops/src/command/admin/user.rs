@@ -86,6 +86,9 @@ struct Grants {
     /// Kafka consumer groups with these prefixes; '*' for all
     #[arg(long, alias = "group", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
     groups: Vec<String>,
+    /// Kafka transactional ids with these prefixes; '*' for all
+    #[arg(long, visible_alias = "transactional-ids", aliases = ["transaction", "transactional-id"], group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    transactions: Vec<String>,
     /// Leases and elections with these prefixes; '*' for all
     #[arg(long, alias = "lease", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
     leases: Vec<String>,
@@ -103,6 +106,7 @@ impl Grants {
             (Resource::Cluster, &cluster),
             (Resource::Log, &self.logs),
             (Resource::Group, &self.groups),
+            (Resource::Transaction, &self.transactions),
             (Resource::Lease, &self.leases),
         ];
         let mut grants = Vec::new();
