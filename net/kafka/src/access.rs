@@ -1,6 +1,7 @@
 //! A user's rights. The listener's own client may do everything, so each handler checks them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
 use ringwood_net::security::Security;
@@ -25,12 +26,16 @@ const IDEMPOTENT_WRITE: i32 = 1 << 12;
 pub(crate) struct User {
     pub(crate) principal: Arc<Principal>,
     pub(crate) owner: Owner,
+    /// Numbers the connections in the order of their logins.
+    pub(crate) connection: u64,
     security: Security,
 }
 
 impl User {
     pub(crate) fn new(principal: Principal, security: &Security) -> Self {
+        static LOGIN_COUNT: AtomicU64 = AtomicU64::new(0);
         Self {
+            connection: LOGIN_COUNT.fetch_add(1, Ordering::Relaxed),
             owner: match &principal {
                 Principal::User(name) => Owner::User(name.as_str().into()),
                 _ => Owner::Anonymous,
@@ -76,6 +81,13 @@ impl User {
 
     pub(crate) fn on_group(&self, right: Right, group: &str) -> bool {
         self.meets(Need::On(right, Resource::Group, group))
+    }
+
+    pub(crate) fn check_transactional_id(&self, right: Right, id: &str) -> Result<(), Code> {
+        let is_allowed = self.meets(Need::On(right, Resource::Transaction, id));
+        is_allowed
+            .then_some(())
+            .ok_or(Code::TransactionalIdAuthorizationFailed)
     }
 
     /// The authorized operations on a visible topic.

@@ -8,12 +8,12 @@ use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, CreateAclsResponse, DeleteAclsResponse, DescribeAclsResponse,
-    DescribeClientQuotasResponse, ListTransactionsResponse,
+    DescribeClientQuotasResponse, InitProducerIdResponse,
 };
 
 use crate::access::User;
 use crate::wire::request::{Header, Query, versions};
-use crate::wire::{Code, Error, Frame, encode, legacy, text};
+use crate::wire::{Code, Frame, encode, legacy, text};
 use crate::{Broker, produce};
 
 /// Whether a request is abandoned once its client has disconnected. Clients do that when a request
@@ -29,6 +29,12 @@ pub(crate) fn is_change(key: ApiKey) -> bool {
             | ApiKey::DeleteRecords
             | ApiKey::DeleteGroups
             | ApiKey::OffsetDelete
+            | ApiKey::InitProducerId
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::EndTxn
+            | ApiKey::WriteTxnMarkers
     )
 }
 
@@ -56,27 +62,18 @@ impl Broker {
         user: &User,
     ) -> Option<Frame> {
         let version = header.version;
-        if let Query::InitProducerId {
-            is_transactional: true,
-        }
-        | Query::FindCoordinator {
-            is_for_group: false,
-            ..
-        } = query
-        {
-            self.report(
-                peer,
-                &format!("refused a request: {}", Error::no_transactions().1),
-            );
-        }
         match query {
             Query::Metadata(request) => encode(header, self.metadata(user, version, request).await),
-            Query::FindCoordinator { is_for_group, keys } => encode(
+            Query::FindCoordinator { kind, keys } => encode(
                 header,
-                self.find_coordinator(version, is_for_group, keys).await,
+                self.find_coordinator(peer, version, kind, keys).await,
             ),
-            Query::InitProducerId { is_transactional } => {
-                encode(header, produce::init_producer(is_transactional))
+            Query::InitProducerId => {
+                let id = produce::new_producer_id().into();
+                encode(
+                    header,
+                    InitProducerIdResponse::default().with_producer_id(id),
+                )
             }
             Query::ListOffsets {
                 topics,
@@ -149,8 +146,10 @@ impl Broker {
             Query::DescribePasswords(names) => {
                 encode(header, self.describe_passwords(user, names).await)
             }
-            Query::ListTransactions => encode(header, ListTransactionsResponse::default()),
             Query::Group(request) => self.answer_group(header, peer, request, user).await,
+            Query::Transaction(request) => {
+                self.answer_transaction(header, peer, request, user).await
+            }
             Query::Fetch(_) => unreachable!("the connection answers it"),
         }
     }

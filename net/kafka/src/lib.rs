@@ -22,7 +22,7 @@
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
 //! | `topics`, `settings`, `configs`, `replicas` | administration |
-//! | `group` | consumer groups and their offsets |
+//! | `group` | consumer groups, their offsets, and transactions |
 
 mod access;
 mod configs;

@@ -2,6 +2,7 @@
 //! with outdated metadata only pays an extra hop.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
@@ -165,18 +166,22 @@ impl Broker {
 
     pub(crate) async fn find_coordinator(
         &self,
+        peer: IpAddr,
         version: i16,
-        is_for_group: bool,
+        kind: i8,
         keys: Vec<String>,
     ) -> FindCoordinatorResponse {
         let view = self.view().await;
-        let found = match view
-            .coordinator
-            .and_then(|node| view.brokers.get_key_value(&node))
-        {
-            _ if !is_for_group => Err(Error::no_transactions()),
-            found => found.ok_or(Code::CoordinatorNotAvailable.into()),
+        let is_served = match kind {
+            0 => Ok(()),
+            1 => self.check_transactions_enabled(peer),
+            _ => Err(Error::new(
+                Code::InvalidRequest,
+                "only groups and transactions have a coordinator",
+            )),
         };
+        let found = (view.coordinator).and_then(|node| view.brokers.get_key_value(&node));
+        let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
         let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
         (it.error_code, it.error_message) = status(&found);
         if let Ok((node, (host, port))) = found {

@@ -1,4 +1,4 @@
-//! Produce and InitProducerId. A producer's id, epoch and sequence go to the log unchanged, so a retry
+//! Produce. A producer's id, epoch and sequence go to the log unchanged, so a retry
 //! is recognised by any listener and under any leader.
 
 use std::cell::Cell;
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use kafka_protocol::messages::{InitProducerIdResponse, ProduceResponse};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::PRODUCER_WINDOW;
 use ringwood_core::log::block::batch::{
@@ -46,6 +46,8 @@ pub(crate) struct Producer {
     memory: Arc<Pool>,
     /// The user of the latest request.
     owner: Owner,
+    /// That request names a transactional id that the user may use.
+    may_transact: bool,
     /// By log, producer id and epoch.
     streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
@@ -87,14 +89,8 @@ pub(crate) struct Submitted {
     topics: ByPartition<Result<InFlight, Error>, TopicRef>,
 }
 
-pub(crate) fn init_producer(is_transactional: bool) -> InitProducerIdResponse {
-    let response = InitProducerIdResponse::default();
-    match is_transactional {
-        true => response
-            .with_error_code(Error::no_transactions().0.code())
-            .with_producer_epoch(-1),
-        false => response.with_producer_id((clock::random_u64() >> 1).max(1).cast_signed().into()),
-    }
+pub(crate) fn new_producer_id() -> i64 {
+    (clock::random_u64() >> 1).max(1).cast_signed()
 }
 
 /// The full sequence that is nearest to a known one.
@@ -148,6 +144,7 @@ impl Producer {
         Self {
             memory: Arc::clone(memory),
             owner: Owner::Anonymous,
+            may_transact: false,
             streams: BTreeMap::new(),
         }
     }
@@ -159,6 +156,8 @@ impl Producer {
         request: Produce,
     ) -> Submitted {
         self.owner.clone_from(&user.owner);
+        self.may_transact = (request.transactional_id)
+            .is_some_and(|id| user.check_transactional_id(Right::Append, &id).is_ok());
         let mut submitted = Submitted {
             wants_reply: request.acks != 0,
             window: Vec::new(),
@@ -207,6 +206,10 @@ impl Producer {
             .log_id(log)
             .ok_or(Code::UnknownTopicOrPartition)?;
         let (size, batch) = (records.len(), batch::check(records)?);
+        let is_transactional = batch.attributes() & TRANSACTIONAL != 0;
+        if is_transactional && !self.may_transact {
+            return Err(Code::TransactionalIdAuthorizationFailed.into());
+        }
         let stream = batch
             .producer()
             .map(|it| (self.stream(group, it.id, it.epoch), it));
@@ -250,6 +253,9 @@ impl Producer {
             // its oldest batch may, or a later one could overtake it.
             if position.is_oldest && position.sequence > 0 {
                 append = append.start_anywhere();
+            }
+            if is_transactional {
+                append = append.transactional();
             }
         }
         let pending = broker.client.enqueue_batch(log, append).await;
@@ -422,7 +428,9 @@ fn error_of(error: AppendError) -> Error {
                 "until `ringwood cluster upgrade`, a batch holds at most 1 MiB after decompression";
             return Error::new(Code::MessageTooLarge, cause);
         }
-        AppendError::StaleEpoch { .. } => Code::InvalidProducerEpoch,
+        // The log cannot tell a fenced producer from one that has not added the partition.
+        AppendError::StaleEpoch { .. } | AppendError::NoTransaction => Code::InvalidProducerEpoch,
+        AppendError::InTransaction => Code::InvalidTxnState,
         AppendError::UnknownProducer => Code::UnknownProducerId,
         AppendError::StaleToken { .. } | AppendError::NotUpgraded => Code::PolicyViolation,
         AppendError::NotCommitted(NotCommittedReason::UnknownLog) => Code::UnknownTopicOrPartition,

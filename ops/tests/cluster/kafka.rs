@@ -12,6 +12,7 @@ mod produce;
 pub(crate) mod python;
 pub(crate) mod raw;
 mod topics;
+mod transactions;
 
 use std::collections::BTreeMap;
 

@@ -93,8 +93,19 @@ def records():
     reader.assign([TopicPartition("records", 0, 2)])
     assert take(reader, 1)[0].offset() == 10
     reader.close()
-    transactional = Producer({**BASE, "transactional.id": "t", "log_level": 0})
-    refused(KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, lambda: transactional.init_transactions(TIMEOUT))
+
+    writer, reader = Producer({**BASE, "transactional.id": "t"}), consumer("copier")
+    writer.init_transactions(TIMEOUT)
+    for value, end in [(b"aborted", writer.abort_transaction), (b"committed", writer.commit_transaction)]:
+        writer.begin_transaction()
+        writer.produce("records", value)
+        assert writer.flush(TIMEOUT) == 0
+        position = [TopicPartition("records", 0, 10_015)]
+        writer.send_offsets_to_transaction(position, reader.consumer_group_metadata(), TIMEOUT)
+        end(TIMEOUT)
+    reader.assign([TopicPartition("records", 0)])
+    assert take(reader, 1)[0].value() == b"committed"
+    reader.close()
 
 
 def administration():

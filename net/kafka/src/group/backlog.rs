@@ -1,7 +1,8 @@
 //! The changes that are not in the log yet.
 //!
 //! It lists which parts of which groups have changed, and not their values. Repeated changes
-//! therefore take no more memory, and each record has the latest value.
+//! therefore take no more memory, and each record has the latest value. The records of transactions
+//! are queued whole, because they must not overtake the changes before them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,13 +21,20 @@ const PARTITION_OVERHEAD: usize = 96;
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     waiting: BTreeMap<String, Changes>,
-    /// The keys of `waiting`, oldest first.
-    order: VecDeque<String>,
+    /// Oldest first.
+    order: VecDeque<Entry>,
     /// The entry that the last batch has cut short. It takes no further changes, so it will end.
     started: Option<(String, Changes)>,
     /// The entries that have been taken completely.
     taken_count: u64,
     size: usize,
+}
+
+#[derive(Debug)]
+enum Entry {
+    /// A key of `waiting`.
+    Group(String),
+    Record(Vec<u8>),
 }
 
 /// They are written in the order of the fields.
@@ -66,10 +74,23 @@ impl Backlog {
 
     fn entry(&mut self, name: &str) -> &mut Changes {
         self.waiting.entry(name.into()).or_insert_with(|| {
-            self.order.push_back(name.into());
+            self.order.push_back(Entry::Group(name.into()));
             self.size += entry_size(name);
             Changes::default()
         })
+    }
+
+    pub(super) fn add_record(&mut self, record: Vec<u8>) {
+        self.size += record.len();
+        self.order.push_back(Entry::Record(record));
+    }
+
+    /// Makes sure that a record is appended after this call. Its commit proves that no other
+    /// coordinator had taken over.
+    pub(super) fn add_probe(&mut self) {
+        if self.is_empty() {
+            self.add_record(record::PROBE.into());
+        }
     }
 
     pub(super) fn add_deletion(&mut self, name: &str) {
@@ -98,12 +119,20 @@ impl Backlog {
     /// The records for the oldest changes.
     pub(super) fn take_batch(&mut self, groups: &BTreeMap<String, Group>) -> Vec<Vec<u8>> {
         let (mut batch, mut size) = (Vec::new(), 0);
-        while size < BATCH_SIZE
-            && let Some((name, mut changes)) = self.started.take().or_else(|| {
-                let name = self.order.pop_front()?;
-                self.waiting.remove_entry(&name)
-            })
-        {
+        while size < BATCH_SIZE {
+            let (name, mut changes) = match self.started.take() {
+                Some(started) => started,
+                None => match self.order.pop_front() {
+                    Some(Entry::Group(name)) => self.waiting.remove_entry(&name).expect("it waits"),
+                    Some(Entry::Record(record)) => {
+                        (size, self.size) = (size + record.len(), self.size - record.len());
+                        self.taken_count += 1;
+                        batch.push(record);
+                        continue;
+                    }
+                    None => break,
+                },
+            };
             let records = self.take_records(&name, &mut changes, groups.get(&name));
             size += records.iter().map(Vec::len).sum::<usize>();
             batch.extend(records);

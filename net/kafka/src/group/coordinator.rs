@@ -6,22 +6,25 @@ use std::time::{Duration, Instant};
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::election::COORDINATOR_TTL;
 use super::quota::GROUP_STATE_MAX;
 use super::store::{self, LOG, Writer};
 use super::table::{Groups, Sweep};
+use super::transaction;
 use crate::Broker;
 use crate::wire::Code;
 
-/// How often the timeouts of members are checked.
+/// How often the timeouts of members and transactions are checked.
 const TICK: Duration = Duration::from_millis(100);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// A lack of memory is logged at most this often.
+/// A lack of memory, and the timeouts of transactions, are logged at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of offsets that have been read, and wait until they are durable.
 const READ_SIZE_MAX: usize = 8 << 20;
+/// How long a request waits for its transaction. Then the client has to send it again.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Role {
@@ -37,9 +40,11 @@ enum Role {
 
 pub(crate) struct Coordinator {
     role: watch::Sender<Role>,
-    groups: RefCell<Groups>,
+    pub(super) groups: RefCell<Groups>,
     /// Signalled when a request waits for the loop.
     work: Notify,
+    /// Signalled when transactions may have steps to send.
+    pub(super) stepping: Notify,
     read_memory: Semaphore,
 }
 
@@ -66,16 +71,34 @@ impl Periodic {
 impl Broker {
     /// Ends at the first failure, after which the state in memory may differ from the log.
     pub(super) async fn run_coordinator(&self, token: u64) -> Option<()> {
+        self.coordinator.role.send_replace(Role::Loading);
+        tokio::select! {
+            biased;
+            result = self.write_groups(token) => result,
+            () = self.send_steps(token) => None,
+            () = self.serve_aborts() => None,
+        }
+    }
+
+    async fn write_groups(&self, token: u64) -> Option<()> {
         let Coordinator {
-            role, groups, work, ..
+            role,
+            groups,
+            work,
+            stepping,
+            ..
         } = &self.coordinator;
-        role.send_replace(Role::Loading);
         let mut writer = self.load_groups(token).await?;
         let client = self.client.with_token(token);
-        let [mut tick, mut sweep, mut warning] =
-            [TICK, SWEEP_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
+        let [mut tick, mut sweep, mut warning, mut notice] =
+            [TICK, SWEEP_INTERVAL, WARNING_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
         let mut durable_count = 0;
+        groups.borrow_mut().resume_transactions(Instant::now());
         loop {
+            groups
+                .borrow_mut()
+                .on_durable(durable_count, Instant::now());
+            stepping.notify_one();
             role.send_replace(Role::Active {
                 token,
                 durable_count,
@@ -86,6 +109,13 @@ impl Broker {
             let now = Instant::now();
             if tick.is_due(now) {
                 groups.borrow_mut().expire_members(now);
+                let expired = groups.borrow_mut().expire_transactions(transaction::now());
+                if let Some(id) = expired.first().filter(|_| notice.is_due(now)) {
+                    self.log(format_args!(
+                        "transactional id {id:?} exceeded its transaction.timeout.ms; \
+                         its transaction is aborted"
+                    ));
+                }
             }
             if sweep.is_due(now) {
                 self.sweep_groups(now);
@@ -121,7 +151,9 @@ impl Broker {
 
     fn sweep_groups(&self, now: Instant) {
         let topology = self.topology();
-        self.coordinator.groups.borrow_mut().sweep(&Sweep {
+        let mut groups = self.coordinator.groups.borrow_mut();
+        groups.sweep_transactions(transaction::now());
+        groups.sweep(&Sweep {
             now,
             date: clock::date(),
             retention: self.settings.offset_retention,
@@ -136,9 +168,9 @@ impl Broker {
         };
         let user = refusal.owner.map(|name| format!(" for user {name}"));
         self.log(format_args!(
-            "consumer group {:?} cannot grow{}: groups use {} of {} MiB of memory; \
+            "{} cannot grow{}: groups and transactions use {} of {} MiB of memory; \
              delete unused groups, or set --kafka-offset-retention",
-            refusal.group,
+            refusal.subject,
             user.unwrap_or_default(),
             groups.size() >> 20,
             GROUP_STATE_MAX >> 20,
@@ -152,6 +184,7 @@ impl Default for Coordinator {
             role: watch::Sender::default(),
             groups: RefCell::default(),
             work: Notify::new(),
+            stepping: Notify::new(),
             read_memory: Semaphore::new(READ_SIZE_MAX),
         }
     }
@@ -215,5 +248,57 @@ impl Coordinator {
             self.work.notify_one();
             let _ = roles.changed().await;
         }
+    }
+
+    /// Repeats a request for a transactional id while it has to wait. The result may depend on
+    /// changes that are not durable.
+    pub(super) async fn repeat<T>(
+        &self,
+        id: &str,
+        mut request: impl FnMut(&mut Groups) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let deadline = tokio::time::Instant::now() + TRANSACTION_WAIT;
+        loop {
+            self.await_groups().await?;
+            let result = request(&mut self.groups.borrow_mut());
+            let (changes, is_storing) = {
+                let transactions = &self.groups.borrow().transactions;
+                (transactions.watch(id), transactions.is_storing(id))
+            };
+            let (Err(Code::ConcurrentTransactions), Some(mut changes)) = (&result, changes) else {
+                return result;
+            };
+            if is_storing {
+                self.work.notify_one();
+            }
+            if timeout_at(deadline, changes.changed()).await.is_err() {
+                return result;
+            }
+        }
+    }
+
+    /// Holds back a result that has just been derived from the groups, until they are durable and
+    /// known to have been up to date.
+    pub(super) async fn confirm<T>(&self, result: Result<T, Code>) -> Result<T, Code> {
+        if let Err(code) = result
+            && (code.is_retriable() || code == Code::ConcurrentTransactions)
+        {
+            return result;
+        }
+        self.with(|groups| {
+            groups.backlog.add_probe();
+            result
+        })
+        .await
+    }
+
+    /// Runs a request for a transactional id to its end.
+    pub(super) async fn transact<T>(
+        &self,
+        id: &str,
+        request: impl FnMut(&mut Groups) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let result = self.repeat(id, request).await;
+        self.confirm(result).await
     }
 }

@@ -172,6 +172,17 @@ impl Membership {
         }
     }
 
+    /// A producer need not name a member, and may commit in any state.
+    pub(super) fn check_transactional_commit(&self, caller: &Caller) -> Result<(), Code> {
+        let is_anonymous = caller.member.is_empty() && caller.instance.is_none();
+        if caller.generation < 0 && (is_anonymous || self.state == State::Empty) {
+            return Ok(());
+        }
+        self.identify(&caller.member, caller.instance.as_deref())?;
+        let is_current = caller.generation == self.generation;
+        is_current.then_some(()).ok_or(Code::IllegalGeneration)
+    }
+
     pub(super) fn join(
         &mut self,
         join: Join,

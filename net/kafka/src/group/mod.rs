@@ -11,6 +11,7 @@
 //! | `table`, `quota` | all groups, and their memory |
 //! | `membership`, `rebalance`, `member`, `offsets` | the state of one group; no I/O and no clock |
 //! | `backlog`, `record`, `store` | the log |
+//! | `transaction` | transactions, which share the coordinator, its log and its memory |
 //! | `report` | offsets and lag for the command line and metrics |
 
 mod backlog;
@@ -28,6 +29,7 @@ mod store;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transaction;
 pub(crate) mod wire;
 
 pub(crate) use self::coordinator::Coordinator;

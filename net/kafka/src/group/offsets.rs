@@ -51,7 +51,7 @@ impl From<Partition> for (String, i32) {
     }
 }
 
-fn size(partition: &Partition, committed: &Committed) -> usize {
+pub(super) fn size(partition: &Partition, committed: &Committed) -> usize {
     OFFSET_OVERHEAD + partition.topic.len() + committed.metadata.len()
 }
 

@@ -20,9 +20,12 @@ use super::membership::{Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
 use super::quota::Owner;
 use super::table::{Group, Groups};
+use super::transaction::Transaction;
 
 /// Starts each piece of a membership that does not fit in one record.
 const PART_PREFIX: &[u8] = b"part:";
+/// A record without an effect.
+pub(super) const PROBE: &[u8] = b"{}";
 /// Stands for a deleted offset. No partition has this log, so release 0.1.1 ignores the offset too.
 const TOMBSTONE: Committed = Committed {
     log: CATALOG,
@@ -37,6 +40,8 @@ enum Record {
     Offsets(String, Vec<(Partition, Committed)>),
     Members(String, StoredGroup<Vec<u8>>),
     Deleted(String),
+    /// `None` deletes the transactional id.
+    Transaction(String, Option<Transaction>),
 }
 
 /// `B` holds subscriptions and assignments.
@@ -90,6 +95,10 @@ fn encode(record: &Record) -> Vec<u8> {
 
 pub(super) fn deletion(name: &str) -> Vec<u8> {
     encode(&Record::Deleted(name.into()))
+}
+
+pub(super) fn transaction(id: &str, transaction: Option<&Transaction>) -> Vec<u8> {
+    encode(&Record::Transaction(id.into(), transaction.cloned()))
 }
 
 pub(super) fn offsets(name: &str, partitions: Vec<Partition>, offsets: &Offsets) -> Vec<u8> {
@@ -240,6 +249,7 @@ impl Replay {
                 }
             },
             Ok(Record::Deleted(name)) => self.groups.forget(&name),
+            Ok(Record::Transaction(id, stored)) => self.groups.restore_transaction(&id, stored),
             Err(_) => {}
         }
     }

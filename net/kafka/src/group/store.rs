@@ -1,8 +1,8 @@
 //! Reads the log of groups, and appends to it.
 //!
-//! Every record overwrites a part of the state. A snapshot is therefore every group written again,
-//! a few at a time between other changes, after which the log is trimmed. An interrupted one does
-//! no harm.
+//! Every record overwrites a part of the state. A snapshot is therefore every group and every
+//! transactional id written again, a few at a time between other changes, after which the log is
+//! trimmed. An interrupted one does no harm.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_net::client::{Client, FetchError, ReadMode};
 
 use super::backlog::BATCH_SIZE;
-use super::record::Replay;
+use super::record::{self, Replay};
 use super::table::Groups;
 
 pub(super) const LOG: &str = ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
@@ -33,6 +33,9 @@ struct Snapshot {
     /// The groups up to this one have been added to the backlog.
     last_group: Option<String>,
     has_all_groups: bool,
+    /// Likewise for the transactional ids, which follow the groups.
+    last_id: Option<String>,
+    has_all_ids: bool,
     /// The backlog's count when the last of them was added.
     added_count: u64,
 }
@@ -112,7 +115,7 @@ impl Writer {
     pub(super) fn take_trim_offset(&mut self, groups: &Groups) -> Option<u64> {
         let taken_count = groups.backlog.taken_count();
         let snapshot =
-            (self.snapshot).take_if(|it| it.has_all_groups && it.added_count <= taken_count)?;
+            (self.snapshot).take_if(|it| it.has_all_ids && it.added_count <= taken_count)?;
         self.snapshot_size = self.log_size;
         Some(snapshot.start_offset)
     }
@@ -122,7 +125,7 @@ impl Snapshot {
     /// Adds about one batch to the backlog once the previous one has left it, so that other changes
     /// wait for no more than that.
     fn advance(&mut self, groups: &mut Groups) {
-        if groups.backlog.taken_count() < self.added_count {
+        if self.has_all_ids || groups.backlog.taken_count() < self.added_count {
             return;
         }
         let mut size = 0;
@@ -136,7 +139,17 @@ impl Snapshot {
                 groups.backlog.add_members(name);
                 size += group.size();
             }
-            self.added_count = groups.backlog.added_count();
         }
+        while size < BATCH_SIZE && !self.has_all_ids {
+            let next = groups.transactions.after(self.last_id.as_deref()).next();
+            self.last_id = next.map(|(id, _)| id.clone());
+            self.has_all_ids = next.is_none();
+            if let Some((id, transaction)) = next {
+                let record = record::transaction(id, Some(transaction));
+                size += record.len();
+                groups.backlog.add_record(record);
+            }
+        }
+        self.added_count = groups.backlog.added_count();
     }
 }

@@ -11,18 +11,19 @@ use super::member::{Joined, Reply, Synced};
 use super::membership::{Join, Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
 use super::quota::{Owner, Usage};
+use super::transaction::Transactions;
 use super::wire::{Caller, Identity, SyncRequest};
 use crate::wire::Code;
 
-const NAME_SIZE_MAX: usize = 1024;
+pub(super) const NAME_SIZE_MAX: usize = 1024;
 /// The memory of a group without its name, members and offsets. Most is the first node of each map.
-const GROUP_OVERHEAD: usize = 2048;
+pub(super) const GROUP_OVERHEAD: usize = 2048;
 /// How long a group stays listed when it has neither members nor offsets. Kafka takes up to as long.
 const UNUSED_LIFETIME: Duration = Duration::from_secs(600);
 /// A group that was used within this time gets no `idle_since`, which would cost a record.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(60);
 /// The groups that one sweep visits.
-const SWEEP_COUNT: usize = 256;
+pub(super) const SWEEP_COUNT: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -43,8 +44,9 @@ pub(super) struct Group {
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub(super) by_name: BTreeMap<String, Group>,
+    pub(super) transactions: Transactions,
     pub(super) backlog: Backlog,
-    usage: Usage,
+    pub(super) usage: Usage,
     /// The last group that the sweep has visited.
     swept: Option<String>,
     /// The last request that was refused for lack of memory.
@@ -53,7 +55,7 @@ pub(super) struct Groups {
 
 #[derive(Debug)]
 pub(super) struct Refusal {
-    pub(super) group: String,
+    pub(super) subject: String,
     pub(super) owner: Owner,
 }
 
@@ -190,8 +192,8 @@ impl Groups {
             }
         };
         if !has_room {
-            let (group, owner) = (name.to_owned(), user.clone());
-            self.refusal = Some(Refusal { group, owner });
+            let (subject, owner) = (format!("consumer group {name:?}"), user.clone());
+            self.refusal = Some(Refusal { subject, owner });
         }
         has_room
     }
@@ -299,7 +301,19 @@ impl Groups {
         if !self.has_room(name, user, growth) {
             return Err(Code::InvalidCommitOffsetSize);
         }
-        self.backlog.add_offsets(name, commits.keys());
+        self.set_offsets(name, user, Vec::from_iter(commits), now);
+        Ok(())
+    }
+
+    /// The caller has checked that there is room.
+    pub(super) fn set_offsets(
+        &mut self,
+        name: &str,
+        user: &Owner,
+        commits: Vec<(Partition, Committed)>,
+        now: Instant,
+    ) {
+        (self.backlog).add_offsets(name, commits.iter().map(|(partition, _)| partition));
         self.edit_as(name, user, |groups| {
             groups.create(name, now);
             groups.edit(name, |group| {
@@ -309,7 +323,6 @@ impl Groups {
                 }
             })
         });
-        Ok(())
     }
 
     /// Returns a result for each partition.

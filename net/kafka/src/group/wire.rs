@@ -27,7 +27,7 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
 ];
 
 /// The generation of a client that is not a member.
-const NO_GENERATION: i32 = -1;
+pub(super) const NO_GENERATION: i32 = -1;
 
 #[derive(Debug)]
 pub(crate) enum Request {
@@ -39,8 +39,12 @@ pub(crate) enum Request {
         members: Vec<Identity>,
     },
     OffsetCommit(Caller, ByPartition<Commit>),
-    /// The partitions for each group. Repeated names are merged, so they cannot multiply the response.
-    OffsetFetch(BTreeMap<String, Selection>),
+    OffsetFetch {
+        /// The partitions for each group. Repeated names are merged, so they cannot multiply the response.
+        groups: BTreeMap<String, Selection>,
+        /// An offset that an unfinished transaction may replace is refused.
+        needs_stable: bool,
+    },
     OffsetDelete {
         group: String,
         topics: ByPartition<()>,
@@ -116,7 +120,10 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             members: leaving(r)?,
         },
         ApiKey::OffsetCommit => offset_commit(r)?,
-        ApiKey::OffsetFetch => Request::OffsetFetch(offset_fetch(r)?),
+        ApiKey::OffsetFetch => Request::OffsetFetch {
+            groups: offset_fetch(r)?,
+            needs_stable: r.since(7, Reader::bool)?,
+        },
         ApiKey::OffsetDelete => Request::OffsetDelete {
             group: r.string()?,
             topics: by_partition(r, |_| Some(()))?,
@@ -231,7 +238,7 @@ fn offset_fetch(r: &mut Reader) -> Option<BTreeMap<String, Selection>> {
     Some(merged)
 }
 
-fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {
+pub(super) fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {
     r.string().zip(r.array(Reader::i32))
 }
 

@@ -66,8 +66,11 @@ pub(crate) fn check(bytes: Bytes) -> Result<Batch, Error> {
         )
     } else if batch.attributes() & CONTROL != 0 {
         (Code::InvalidRecord, "only brokers write control batches")
-    } else if batch.attributes() & TRANSACTIONAL != 0 {
-        return Err(Error::no_transactions());
+    } else if batch.attributes() & TRANSACTIONAL != 0 && batch.producer().is_none() {
+        (
+            Code::InvalidRecord,
+            "a transactional batch needs a producer id",
+        )
     } else if batch.count() as usize > APPEND_RECORD_COUNT_MAX {
         (
             Code::MessageTooLarge,

@@ -24,14 +24,6 @@ impl Error {
     pub(crate) fn new(code: Code, message: impl ToString) -> Self {
         Self(code, message.to_string())
     }
-
-    /// Clients treat this code as final, and retry most others forever.
-    pub(crate) fn no_transactions() -> Self {
-        Self::new(
-            Code::TransactionalIdAuthorizationFailed,
-            "Ringwood does not support transactions",
-        )
-    }
 }
 
 impl From<Code> for Error {

@@ -1,4 +1,4 @@
-//! Decodes requests, except those about groups. Trailing fields that do not affect the answer are
+//! Decodes requests, except those about groups and transactions. Trailing fields that do not affect the answer are
 //! not read.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::ApiKey;
 use uuid::Uuid;
 
 use super::reader::Reader;
-use crate::group;
+use crate::group::{self, transaction};
 
 /// Each API with its lowest and highest version.
 const VERSIONS: &[(ApiKey, i16, i16)] = &[
@@ -36,14 +36,14 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::DeleteAcls, 0, 3),
     (ApiKey::DescribeClientQuotas, 0, 1),
     (ApiKey::DescribeUserScramCredentials, 0, 0),
-    (ApiKey::ListTransactions, 0, 2),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
     (ApiKey::SaslHandshake, 0, 1),
     (ApiKey::SaslAuthenticate, 0, 2),
 ];
 
 pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
-    VERSIONS.iter().chain(group::wire::VERSIONS).copied()
+    let all = [VERSIONS, group::wire::VERSIONS, transaction::wire::VERSIONS];
+    all.into_iter().flatten().copied()
 }
 
 /// A value for each partition of each topic.
@@ -85,6 +85,7 @@ pub(crate) enum Request {
 
 #[derive(Debug)]
 pub(crate) struct Produce {
+    pub(crate) transactional_id: Option<String>,
     pub(crate) acks: i16,
     pub(crate) topics: ByPartition<Bytes, TopicRef>,
 }
@@ -101,12 +102,12 @@ pub(crate) enum Sasl {
 pub(crate) enum Query {
     Metadata(Metadata),
     FindCoordinator {
-        is_for_group: bool,
+        /// 0 for groups, and 1 for transactional ids.
+        kind: i8,
         keys: Vec<String>,
     },
-    InitProducerId {
-        is_transactional: bool,
-    },
+    /// Without a transactional id.
+    InitProducerId,
     Fetch(Fetch),
     ListOffsets {
         topics: ByPartition<i64>,
@@ -145,8 +146,8 @@ pub(crate) enum Query {
     DescribeQuotas,
     /// No names stand for all users.
     DescribePasswords(Vec<String>),
-    ListTransactions,
     Group(group::wire::Request),
+    Transaction(transaction::wire::Request),
 }
 
 #[derive(Debug)]
@@ -232,9 +233,13 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         ApiKey::Produce => {
             // A real partition has a batch, which is far larger than its decoded element.
             r.limit_elements(64 + r.bytes.len() / 32);
-            let (_transaction, acks, _timeout) = (r.string()?, r.i16()?, r.i32()?);
+            let (transactional_id, acks, _timeout) = (r.nullable_string()?, r.i16()?, r.i32()?);
             let topics = by_topic(r, |r| topic(r, 13), Reader::bytes)?;
-            Request::Produce(Produce { acks, topics })
+            Request::Produce(Produce {
+                transactional_id,
+                acks,
+                topics,
+            })
         }
         ApiKey::SaslHandshake => Request::Sasl(Sasl::Handshake(r.string()?)),
         ApiKey::SaslAuthenticate => Request::Sasl(Sasl::Authenticate(r.bytes()?)),
@@ -247,14 +252,15 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::Metadata => Query::Metadata(metadata(r)?),
         ApiKey::FindCoordinator if r.version < 4 => Query::FindCoordinator {
             keys: vec![r.string()?],
-            is_for_group: r.since(1, Reader::i8)? == 0,
+            kind: r.since(1, Reader::i8)?,
         },
         ApiKey::FindCoordinator => Query::FindCoordinator {
-            is_for_group: r.i8()? == 0,
+            kind: r.i8()?,
             keys: r.array(Reader::string)?,
         },
-        ApiKey::InitProducerId => Query::InitProducerId {
-            is_transactional: !r.string()?.is_empty(),
+        ApiKey::InitProducerId => match r.nullable_string()? {
+            None => Query::InitProducerId,
+            Some(id) => Query::Transaction(transaction::wire::decode_init(id, r)?),
         },
         ApiKey::Fetch => Query::Fetch(fetch(r)?),
         ApiKey::ListOffsets => Query::ListOffsets {
@@ -315,7 +321,9 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::DescribeUserScramCredentials => {
             Query::DescribePasswords(r.structs(Reader::string)?)
         }
-        ApiKey::ListTransactions => Query::ListTransactions,
+        _ if transaction::wire::VERSIONS.iter().any(|it| it.0 == key) => {
+            Query::Transaction(transaction::wire::decode(key, r)?)
+        }
         _ => Query::Group(group::wire::decode(key, r)?),
     })
 }

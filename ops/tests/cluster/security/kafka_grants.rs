@@ -11,6 +11,7 @@ use crate::nodes::{eventually, unused_address};
 const EVERYONE: &str = "other reader appender owner admin";
 const MEMBERS: &str = "reader appender owner admin";
 const READERS: &str = "reader owner admin";
+const APPENDERS: &str = "appender owner admin";
 const OWNERS: &str = "owner admin";
 
 /// A message with these fields, and defaults for the others.
@@ -58,6 +59,7 @@ impl Roles {
             Code::TopicAuthorizationFailed,
             Code::GroupAuthorizationFailed,
             Code::ClusterAuthorizationFailed,
+            Code::TransactionalIdAuthorizationFailed,
         ];
         let denials = denials.map(|it| format!("error_code: {},", it.code()));
         self.check_with(expected, version, request, |reply| {
@@ -89,7 +91,7 @@ fn check_topic_requests(roles: &mut Roles) {
     );
     roles.check_list(MEMBERS, 12, new!(MetadataRequest, topics: None));
     roles.check_list(MEMBERS, 4, new!(DescribeLogDirsRequest, topics: None));
-    roles.check("appender owner admin", 9, produce("app", 0, record("x")));
+    roles.check(APPENDERS, 9, produce("app", 0, record("x")));
     roles.check(READERS, 12, fetch("app", &[0], 100));
     let offsets = new!(list_offsets_request::ListOffsetsTopic, name: topic(), partitions: vec![<_>::default()]);
     roles.check(READERS, 7, new!(ListOffsetsRequest, topics: vec![offsets]));
@@ -171,6 +173,53 @@ fn check_group_requests(roles: &mut Roles) {
     );
 }
 
+/// Each request with two names is sent with one that the roles have no grant on, too.
+fn check_transaction_requests(roles: &mut Roles) {
+    let init = new!(InitProducerIdRequest, transactional_id: Some(text("app")), transaction_timeout_ms: 1000);
+    roles.check(APPENDERS, 4, init);
+    let end = new!(EndTxnRequest, transactional_id: text("app"));
+    roles.check(APPENDERS, 3, end);
+    for (id, name, expected, readers) in [
+        ("app", "app", APPENDERS, OWNERS),
+        ("app", "foreign", "admin", "admin"),
+        ("foreign", "app", "admin", "admin"),
+    ] {
+        let topic = new!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: text(name), partitions: vec![0]);
+        let add = new!(AddPartitionsToTxnRequest, v3_and_below_transactional_id: text(id), v3_and_below_topics: vec![topic]);
+        roles.check(expected, 3, add);
+        let add = new!(AddOffsetsToTxnRequest, transactional_id: text(id), group_id: text(name));
+        roles.check(expected, 3, add);
+        for (group, topic) in [(name, "app"), ("app", name)] {
+            let topic = new!(txn_offset_commit_request::TxnOffsetCommitRequestTopic, name: text(topic), partitions: vec![<_>::default()]);
+            let commit = new!(TxnOffsetCommitRequest, transactional_id: text(id), group_id: text(group), topics: vec![topic]);
+            roles.check(readers, 3, commit);
+        }
+        let mut record = record("x");
+        (record.transactional, record.producer_id) = (true, 1);
+        (record.producer_epoch, record.sequence) = (0, 0);
+        // A transactional batch needs an id.
+        roles.check("", 9, produce("app", 0, record.clone()));
+        let request = produce(name, 0, record).with_transactional_id(Some(text(id)));
+        roles.check(expected, 9, request);
+    }
+    roles.check_list(MEMBERS, 1, new!(ListTransactionsRequest));
+    let describe = new!(DescribeTransactionsRequest, transactional_ids: vec![text("app")]);
+    roles.check(MEMBERS, 0, describe);
+    let topic = new!(describe_producers_request::TopicRequest, name: text("app"), partition_indexes: vec![0]);
+    roles.check(
+        READERS,
+        0,
+        new!(DescribeProducersRequest, topics: vec![topic]),
+    );
+    let topic = new!(write_txn_markers_request::WritableTxnMarkerTopic, name: text("app"), partition_indexes: vec![0]);
+    let marker = new!(write_txn_markers_request::WritableTxnMarker, topics: vec![topic]);
+    roles.check(
+        "admin",
+        1,
+        new!(WriteTxnMarkersRequest, markers: vec![marker]),
+    );
+}
+
 #[test]
 fn every_request_checks_the_grants_of_the_moment() {
     let address = unused_address();
@@ -183,7 +232,7 @@ fn every_request_checks_the_grants_of_the_moment() {
     ] {
         fleet.run(&format!("cert issue --user {user}"));
         fleet.run(&format!(
-            "user grant {user} {right} --topics {prefix} --groups {prefix}"
+            "user grant {user} {right} --topics {prefix} --groups {prefix} --transactions {prefix}"
         ));
     }
     let connect = |user| Raw::connect_as(&address, &fleet.dir("certs"), user);
@@ -196,20 +245,19 @@ fn every_request_checks_the_grants_of_the_moment() {
     };
     check_topic_requests(&mut roles);
     check_group_requests(&mut roles);
+    check_transaction_requests(&mut roles);
     // These reveal nothing about a topic or group that the user cannot see.
     let open = [
         ApiKey::ApiVersions,
         ApiKey::SaslHandshake,
         ApiKey::SaslAuthenticate,
         ApiKey::FindCoordinator,
-        ApiKey::InitProducerId,
         ApiKey::DescribeCluster,
         ApiKey::ListPartitionReassignments,
         ApiKey::DescribeAcls,
         ApiKey::CreateAcls,
         ApiKey::DeleteAcls,
         ApiKey::DescribeClientQuotas,
-        ApiKey::ListTransactions,
     ];
     roles.checked.extend(open.map(|key| key as i16));
     let mut admin = connect("admin");

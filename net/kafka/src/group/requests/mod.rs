@@ -39,11 +39,13 @@ impl Broker {
                 let response = self.commit_offsets(user, version, &caller, topics).await;
                 encode_as(header, version.max(2), response)
             }
-            Request::OffsetFetch(groups) => encode_as(
-                header,
-                version.max(1),
-                self.fetch_offsets(user, version, groups).await,
-            ),
+            Request::OffsetFetch {
+                groups,
+                needs_stable,
+            } => {
+                let response = self.fetch_offsets(user, version, groups, needs_stable);
+                encode_as(header, version.max(1), response.await)
+            }
             Request::OffsetDelete { group, topics } => {
                 encode(header, self.delete_offsets(user, &group, topics).await)
             }
@@ -62,14 +64,14 @@ impl Broker {
     }
 }
 
-fn authorize(user: &User, right: Right, group: &str) -> Result<(), Code> {
+pub(super) fn authorize(user: &User, right: Right, group: &str) -> Result<(), Code> {
     let is_allowed = user.on_group(right, group);
     is_allowed
         .then_some(())
         .ok_or(Code::GroupAuthorizationFailed)
 }
 
-fn owner(user: &User) -> Owner {
+pub(super) fn owner(user: &User) -> Owner {
     match &*user.principal {
         Principal::User(name) => Some(name.clone()),
         _ => None,

@@ -57,6 +57,37 @@ impl Broker {
         })
     }
 
+    /// Passes the valid offsets to `commit`, and returns a result for each partition.
+    pub(in crate::group) async fn commit_with(
+        &self,
+        user: &User,
+        authorized: Result<(), Code>,
+        topics: ByPartition<Commit>,
+        commit: impl AsyncFnOnce(BTreeMap<Partition, Committed>) -> Result<(), Code>,
+    ) -> ByPartition<Result<(), Code>> {
+        if authorized.is_ok() {
+            self.expect_logs(&topics).await;
+        }
+        let (mut results, mut commits) = (Vec::new(), BTreeMap::new());
+        for (name, partitions) in topics {
+            let checked = partitions.into_iter().map(|(index, commit)| {
+                let checked =
+                    authorized.and_then(|()| self.check_commit(user, &name, index, commit));
+                let insert = |it| drop(commits.insert(Partition::new(&name, index), it));
+                (index, checked.map(insert))
+            });
+            let checked = Vec::from_iter(checked);
+            results.push((name, checked));
+        }
+        if !commits.is_empty() {
+            let committed = commit(commits).await;
+            for (_, result) in results.iter_mut().flat_map(|(_, all)| all) {
+                *result = result.and(committed);
+            }
+        }
+        results
+    }
+
     pub(super) async fn commit_offsets(
         &self,
         user: &User,
@@ -64,37 +95,26 @@ impl Broker {
         caller: &Caller,
         topics: ByPartition<Commit>,
     ) -> OffsetCommitResponse {
-        if user.on_group(Right::Read, &caller.group) {
-            self.expect_logs(&topics).await;
-        }
-        let authorized = authorize(user, Right::Read, &caller.group);
-        let (mut response, mut commits) = (OffsetCommitResponse::default(), BTreeMap::new());
-        for (name, partitions) in topics {
-            let mut topic = OffsetCommitResponseTopic::default().with_name(text(&name));
-            for (index, commit) in partitions {
-                let checked =
-                    authorized.and_then(|()| self.check_commit(user, &name, index, commit));
-                let result = OffsetCommitResponsePartition::default().with_partition_index(index);
-                topic
-                    .partitions
-                    .push(result.with_error_code(code(&checked)));
-                commits.extend(checked.map(|it| (Partition::new(&name, index), it)));
+        let commit = async |commits| {
+            let commit = |it: &mut Groups| it.commit(&owner(user), caller, commits, Instant::now());
+            match self.coordinator.with(commit).await {
+                Err(Code::GroupIdNotFound) if version < 9 => Err(Code::IllegalGeneration),
+                result => result,
             }
-            response.topics.push(topic);
-        }
-        if commits.is_empty() {
-            return response;
-        }
-        let commit = |it: &mut Groups| it.commit(&owner(user), caller, commits, Instant::now());
-        let error_code = match self.coordinator.with(commit).await {
-            Err(Code::GroupIdNotFound) if version < 9 => Code::IllegalGeneration.code(),
-            result => code(&result),
         };
-        let results = response.topics.iter_mut().flat_map(|it| &mut it.partitions);
-        for partition in results.filter(|it| it.error_code == 0) {
-            partition.error_code = error_code;
-        }
-        response
+        let authorized = authorize(user, Right::Read, &caller.group);
+        let results = self.commit_with(user, authorized, topics, commit).await;
+        let topics = results.into_iter().map(|(name, results)| {
+            let partitions = results.into_iter().map(|(index, result)| {
+                OffsetCommitResponsePartition::default()
+                    .with_partition_index(index)
+                    .with_error_code(code(&result))
+            });
+            OffsetCommitResponseTopic::default()
+                .with_name(text(&name))
+                .with_partitions(partitions.collect())
+        });
+        OffsetCommitResponse::default().with_topics(topics.collect())
     }
 
     pub(super) async fn fetch_offsets(
@@ -102,8 +122,9 @@ impl Broker {
         user: &User,
         version: i16,
         selections: BTreeMap<String, Selection>,
+        needs_stable: bool,
     ) -> OffsetFetchResponse {
-        let fetched = self.read_selections(user, &selections).await;
+        let fetched = self.read_selections(user, &selections, needs_stable).await;
         let mut groups = fetched.unwrap_or_else(|code| {
             let failed = |name: &String| {
                 failed_group(
@@ -133,6 +154,7 @@ impl Broker {
         &self,
         user: &User,
         selections: &BTreeMap<String, Selection>,
+        needs_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseGroup>, Code> {
         let measure = |groups: &Groups| {
             let readable = (selections.iter()).filter(|(name, _)| user.on_group(Right::Read, name));
@@ -145,15 +167,22 @@ impl Broker {
         let size = self.coordinator.peek(measure).await?;
         let _memory = self.coordinator.reserve(size).await;
         let read = |groups: &mut Groups| {
+            let mut unstable = BTreeSet::new();
+            if needs_stable && !groups.transactions.is_empty() {
+                groups.backlog.add_probe();
+                let pending = groups.transactions.pending_offsets();
+                unstable.extend(pending.filter(|(name, _)| selections.contains_key(*name)));
+            }
             let all = selections.iter().map(|(name, selection)| {
                 if let Err(code) = authorize(user, Right::Read, name) {
                     return failed_group(name, code);
                 }
                 let none = Offsets::default();
                 let offsets = groups.offsets(name).unwrap_or(&none);
+                let is_unstable = |it: &Partition| unstable.contains(&(name.as_str(), it));
                 OffsetFetchResponseGroup::default()
                     .with_group_id(text(name))
-                    .with_topics(self.read_offsets(user, offsets, selection))
+                    .with_topics(self.read_offsets(user, offsets, selection, is_unstable))
             });
             Ok(all.collect())
         };
@@ -165,10 +194,15 @@ impl Broker {
         user: &User,
         offsets: &Offsets,
         selection: &Selection,
+        is_unstable: impl Fn(&Partition) -> bool,
     ) -> Vec<OffsetFetchResponseTopics> {
         let read = |topic: &str, index| {
-            let stored = offsets.all().get(&Partition::new(topic, index));
+            let partition = Partition::new(topic, index);
+            let stored = offsets.all().get(&partition);
             match (self.readable_log(user, topic, index), stored) {
+                (Ok(_), _) if is_unstable(&partition) => {
+                    no_offset(index).with_error_code(Code::UnstableOffsetCommit.code())
+                }
                 (Ok(log), Some(it)) if it.log == log => no_offset(index)
                     .with_committed_offset(it.offset)
                     .with_committed_leader_epoch(it.leader_epoch.unwrap_or(-1))

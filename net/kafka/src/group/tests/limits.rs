@@ -91,7 +91,8 @@ fn existing_groups_keep_working_when_memory_is_full() {
     assert!((3000..3500).contains(&count), "{count}");
     let refused = rig.commit("a-1", "t", 100, &committed(2, 0));
     assert_eq!(refused, Err(Code::InvalidCommitOffsetSize));
-    assert_eq!(rig.groups.refusal.take().unwrap().group, "g");
+    let refusal = rig.groups.refusal.take().unwrap();
+    assert_eq!(refusal.subject, "consumer group \"g\"");
 
     assert_eq!(rig.heartbeat("a-1"), Ok(()));
     answer(rig.join(first("a-2")));

@@ -1,12 +1,11 @@
 import java.util.*;
 import org.apache.kafka.clients.admin.*;
-import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.acl.*;
 import org.apache.kafka.common.quota.*;
 import org.apache.kafka.common.resource.*;
 
-/** The rest of the admin client, and transactions. */
+/** The rest of the admin client. */
 final class Cluster extends Suite {
     private final TopicPartition partition = new TopicPartition("administered", 0);
     private final TopicPartition absent = new TopicPartition("absent", 0);
@@ -21,7 +20,6 @@ final class Cluster extends Suite {
         fill(partition, 1);
         brokers();
         security();
-        transactions();
     }
 
     private void brokers() throws Exception {
@@ -76,18 +74,5 @@ final class Cluster extends Suite {
         check("create a SCRAM user", () -> admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(
                 "u", new ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), "password"))).all());
         check("list delegation tokens", () -> admin.describeDelegationToken().delegationTokens());
-    }
-
-    private void transactions() {
-        check("list transactions", () -> admin.listTransactions().all());
-        check("transaction", () -> {
-            try (var producer = producer("transactional.id=t")) {
-                producer.initTransactions();
-                producer.beginTransaction();
-                producer.send(new ProducerRecord<>(partition.topic(), "v"));
-                producer.commitTransaction();
-                return null;
-            }
-        });
     }
 }

@@ -2,6 +2,7 @@ import java.io.*;
 import java.util.*;
 import java.util.function.Consumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.utils.internals.Exit;
 import org.apache.kafka.tools.*;
@@ -11,7 +12,8 @@ import org.apache.kafka.tools.consumer.group.ConsumerGroupCommand;
 final class Tools extends Suite {
     private static final Map<String, Consumer<String[]>> MAINS = Map.of(
             "topics", TopicCommand::main, "configs", ConfigCommand::main, "get-offsets", GetOffsetShell::main,
-            "consumer-groups", ConsumerGroupCommand::main, "log-dirs", LogDirsCommand::main);
+            "consumer-groups", ConsumerGroupCommand::main, "log-dirs", LogDirsCommand::main,
+            "transactions", Tools::transactionsMain);
     /** Patterns for what varies between runs or is a broker's own wording, and their replacements. */
     private static final String[][] VARYING = {
         {"TopicId: (?!A{22})\\S+", "TopicId: ID"},
@@ -43,6 +45,7 @@ final class Tools extends Suite {
         configs();
         offsetsAndSizes();
         groups();
+        transactions();
     }
 
     private void topics() throws Exception {
@@ -135,6 +138,46 @@ final class Tools extends Suite {
         tool("consumer-groups --delete --group team");
         tool("consumer-groups --describe --group team");
         tool("consumer-groups --delete --group team");
+    }
+
+    private void transactions() throws Exception {
+        create("open", 2);
+        try (var producer = producer("transactional.id=stuck")) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            for (int partition = 0; partition < 2; partition++) {
+                producer.send(new ProducerRecord<>("open", partition, null, "v")).get();
+            }
+            columns("transactions list", "TransactionalId", "Coordinator", "TransactionState");
+            columns("transactions describe --transactional-id stuck", "ProducerEpoch", "TransactionState");
+            String producers = "transactions describe-producers --topic open --partition 0";
+            columns(producers, "ProducerEpoch", "CurrentTransactionStartOffset");
+            tool("transactions find-hanging --topic open --max-transaction-timeout 0");
+            tool("transactions abort --topic open --partition 0 --start-offset 0");
+            check("commit after the tool's abort", () -> {
+                producer.commitTransaction();
+                return null;
+            });
+        }
+    }
+
+    /** This tool wants the broker's address before its subcommand. */
+    private static void transactionsMain(String[] args) {
+        Collections.rotate(Arrays.asList(args), 2);
+        try {
+            TransactionsCommand.main(args);
+        } catch (Exception error) {
+            throw new IllegalStateException(error);
+        }
+    }
+
+    /** Records some columns of a table that has one row. */
+    private void columns(String command, String... names) {
+        check(command + " " + List.of(names), () -> {
+            List<String> lines = output(command);
+            List<String> header = List.of(lines.get(1).split(" "));
+            return Arrays.stream(names).map(name -> lines.get(2).split(" ")[header.indexOf(name)]).toList();
+        });
     }
 
     private void change(String command) throws Exception {

@@ -1,0 +1,127 @@
+//! WriteTxnMarkers, with which an operator aborts a transaction.
+//!
+//! The request names one partition, and goes to that partition's leader. If only that partition
+//! aborted, the producer could still commit the others. So the listener passes the request to the
+//! coordinator, as the holder of a lease, and the coordinator aborts the whole transaction.
+
+use std::time::Duration;
+
+use kafka_protocol::messages::WriteTxnMarkersResponse;
+use kafka_protocol::messages::write_txn_markers_response::{
+    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+};
+use ringwood_core::id::GroupId;
+use ringwood_net::client::OpenTransaction;
+use tokio::time::{sleep, timeout};
+
+use super::now;
+use super::state::Producer;
+use super::wire::Marker;
+use crate::access::User;
+use crate::group::table::Groups;
+use crate::wire::{Code, code, text};
+use crate::{Broker, RETRY_PAUSE};
+
+const ABORT_LEASE: &str = "kafka/abort";
+/// Long enough for a new coordinator to take over.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The log, the producer, and the transaction's first offset. The lease's holder is its JSON.
+type Abort = (GroupId, Producer, u64);
+
+impl Broker {
+    pub(super) async fn write_markers(
+        &self,
+        user: &User,
+        markers: &[Marker],
+    ) -> WriteTxnMarkersResponse {
+        let mut response = WriteTxnMarkersResponse::default();
+        for marker in markers {
+            let mut topics = Vec::new();
+            for (name, indexes) in &marker.partitions {
+                let mut topic = WritableTxnMarkerTopicResult::default().with_name(text(name));
+                for index in indexes {
+                    let result = self.write_marker(user, marker, name, *index).await;
+                    let partition = WritableTxnMarkerPartitionResult::default()
+                        .with_partition_index(*index)
+                        .with_error_code(code(&result));
+                    topic.partitions.push(partition);
+                }
+                topics.push(topic);
+            }
+            let result = WritableTxnMarkerResult::default().with_topics(topics);
+            (response.markers).push(result.with_producer_id(marker.producer.id.into()));
+        }
+        response
+    }
+
+    async fn write_marker(
+        &self,
+        user: &User,
+        marker: &Marker,
+        topic: &str,
+        index: i32,
+    ) -> Result<(), Code> {
+        user.check_admin()?;
+        if marker.commits {
+            return Err(Code::InvalidRequest);
+        }
+        let (id, epoch) = marker.producer.in_log();
+        let (log, all) = self.open_transactions(topic, index).await?;
+        let Some(open) = all.into_iter().find(|it| it.producer == id) else {
+            return Ok(());
+        };
+        if open.epoch != epoch {
+            return Err(Code::InvalidProducerEpoch);
+        }
+        let abort: Abort = (log, marker.producer, open.first_offset);
+        let holder = serde_json::to_string(&abort).expect("plain data");
+        let ended = timeout(ABORT_TIMEOUT, async {
+            let lease = self.client.campaign(ABORT_LEASE, &holder, ABORT_TIMEOUT);
+            let _lease = lease.await.map_err(|_| Code::BrokerNotAvailable)?;
+            while (self.open_transactions(topic, index).await?.1).contains(&open) {
+                sleep(RETRY_PAUSE).await;
+            }
+            Ok(())
+        });
+        // Clients retry after this code.
+        ended.await.unwrap_or(Err(Code::BrokerNotAvailable))
+    }
+
+    /// Runs for as long as this listener coordinates. A request that fails is repeated by its client.
+    pub(in crate::group) async fn serve_aborts(&self) {
+        let mut requests = self.client.observe(ABORT_LEASE);
+        loop {
+            match requests.next().await {
+                Ok(None) => {}
+                Ok(Some(lease)) => drop(self.abort(&lease.holder).await),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    async fn abort(&self, request: &str) -> Option<()> {
+        let (log, producer, first_offset): Abort = serde_json::from_str(request).ok()?;
+        let find = |it: &Groups| it.transactions.find(log, producer);
+        let found = self.coordinator.peek(find).await;
+        let subject = if let Some(id) = self.coordinator.confirm(found).await.ok()? {
+            let fence = |it: &mut Groups| it.fence_producer(&id, producer, now());
+            self.coordinator.transact(&id, fence).await.ok()?;
+            format!("transactional id {id:?}")
+        } else {
+            // The coordinator's log has been lost, or the transaction has ended and nothing happens.
+            let (producer, epoch) = producer.in_log();
+            let open = OpenTransaction {
+                producer,
+                epoch,
+                first_offset,
+            };
+            self.client.abort_transaction(log, open).await.ok()?;
+            format!("producer {producer}")
+        };
+        self.log(format_args!(
+            "an administrator aborts the transaction of {subject}"
+        ));
+        Some(())
+    }
+}

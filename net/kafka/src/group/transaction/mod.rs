@@ -1,0 +1,36 @@
+//! Transactions. The coordinator of the groups coordinates them too, and keeps them in the same log.
+//!
+//! A partition accepts a transactional batch only while it has an open transaction of that producer.
+//! The coordinator opens and ends those with *steps*, and stores its intent before each step. So the
+//! next coordinator can always finish what an earlier one has begun.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `state` | one transactional id, and what each request does to it |
+//! | `table` | all ids: their records, memory, steps and timeouts; no I/O and no clock |
+//! | `steps` | sends the steps to the partitions |
+//! | `wire`, `requests`, `admin` | decoding, grants and responses |
+//! | `abort` | an operator's abort |
+
+mod abort;
+mod admin;
+mod requests;
+mod state;
+mod steps;
+mod table;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wire;
+
+use std::time::SystemTime;
+
+pub(super) use self::state::Transaction;
+pub(super) use self::table::Transactions;
+
+/// Milliseconds since 1970. The next coordinator has to continue a timeout, so this is the wall clock.
+type Millis = i64;
+
+pub(super) fn now() -> Millis {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed();
+    elapsed.map_or(0, |it| it.as_millis() as Millis)
+}

@@ -1,0 +1,246 @@
+//! Answers the requests of transactional producers, within the user's grants.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use kafka_protocol::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+};
+use kafka_protocol::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnResponse, AddPartitionsToTxnResponse, EndTxnResponse, InitProducerIdResponse,
+    TxnOffsetCommitResponse,
+};
+use ringwood_core::catalog::access::Right;
+use ringwood_core::id::GroupId;
+
+use super::now;
+use super::state::{Init, Producer};
+use super::table::LATE;
+use super::wire::{Partitions, Request, Sender};
+use crate::Broker;
+use crate::access::User;
+use crate::group::requests::{authorize, owner};
+use crate::group::table::Groups;
+use crate::group::wire::{Caller, Commit};
+use crate::names::log_name;
+use crate::produce::new_producer_id;
+use crate::wire::request::{ByPartition, Header};
+use crate::wire::{Code, Error, Frame, code, encode, text};
+
+impl Broker {
+    pub(crate) async fn answer_transaction(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        request: Request,
+        user: &User,
+    ) -> Option<Frame> {
+        let version = header.version;
+        match request {
+            Request::Init(sender, timeout) => {
+                let result = self.init_transactional(user, peer, &sender, timeout).await;
+                let producer = result.unwrap_or(Producer::NONE);
+                let response = InitProducerIdResponse::default()
+                    .with_error_code(error_code(result.map(drop), version >= 4)?)
+                    .with_producer_id(producer.id.into())
+                    .with_producer_epoch(producer.epoch);
+                encode(header, response)
+            }
+            Request::AddPartitions(sender, partitions) => {
+                let response = self.add_partitions(user, version, &sender, &partitions);
+                encode(header, response.await?)
+            }
+            Request::AddOffsets(sender, group) => {
+                let add = async {
+                    user.check_transactional_id(Right::Append, &sender.id)?;
+                    authorize(user, Right::Read, &group)?;
+                    self.add_logs(user, &sender, &BTreeSet::new()).await
+                };
+                let code = error_code(add.await, version >= 2)?;
+                encode(
+                    header,
+                    AddOffsetsToTxnResponse::default().with_error_code(code),
+                )
+            }
+            Request::CommitOffsets(sender, caller, topics) => {
+                let response = self.add_offsets(user, version, &sender, &caller, topics);
+                encode(header, response.await)
+            }
+            Request::End { sender, commits } => {
+                let result = self.end_transaction(user, &sender, commits).await;
+                let code = error_code(result, version >= 2)?;
+                encode(header, EndTxnResponse::default().with_error_code(code))
+            }
+            Request::List(filter) => encode(header, self.list_transactions(user, &filter).await),
+            Request::Describe(ids) => encode(header, self.describe_transactions(user, &ids).await),
+            Request::DescribeProducers(partitions) => {
+                encode(header, self.describe_producers(user, &partitions).await)
+            }
+            Request::WriteMarkers(markers) => {
+                encode(header, self.write_markers(user, &markers).await)
+            }
+        }
+    }
+
+    /// Clients treat this error as final, and retry most others forever.
+    pub(crate) fn check_transactions_enabled(&self, peer: IpAddr) -> Result<(), Error> {
+        const CAUSE: &str = "transactions need feature level 2; run `ringwood cluster upgrade`";
+        if !self.is_at_level_1() {
+            return Ok(());
+        }
+        self.report(peer, &format!("refused a request: {CAUSE}"));
+        Err(Error::new(Code::TransactionalIdAuthorizationFailed, CAUSE))
+    }
+
+    async fn init_transactional(
+        &self,
+        user: &User,
+        peer: IpAddr,
+        sender: &Sender,
+        timeout: i32,
+    ) -> Result<Producer, Code> {
+        let Sender { id, producer } = sender;
+        user.check_transactional_id(Right::Append, id)?;
+        self.check_transactions_enabled(peer).map_err(|it| it.0)?;
+        if (producer.id == Producer::NONE.id) != (producer.epoch == Producer::NONE.epoch) {
+            return Err(Code::InvalidRequest);
+        }
+        let init = Init {
+            timeout,
+            expected: Some(*producer).filter(|it| *it != Producer::NONE),
+            new_id: new_producer_id(),
+            owner: owner(user),
+        };
+        let request = |it: &mut Groups| it.init_producer(id, &init, now());
+        self.coordinator.transact(id, request).await
+    }
+
+    async fn add_logs(
+        &self,
+        user: &User,
+        sender: &Sender,
+        logs: &BTreeSet<GroupId>,
+    ) -> Result<(), Code> {
+        let add = |it: &mut Groups| it.add_to_transaction(sender, user.connection, logs, now());
+        match self.coordinator.repeat(&sender.id, add).await {
+            Err(code) => self.coordinator.confirm(Err(code)).await,
+            // The topic may exist again, with other logs.
+            Ok(()) if logs.iter().any(|log| self.topology().is_deleted(*log)) => {
+                self.refresh().await;
+                Err(Code::UnknownTopicOrPartition)
+            }
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// Adds all partitions or none, as Kafka does.
+    async fn add_partitions(
+        &self,
+        user: &User,
+        version: i16,
+        sender: &Sender,
+        partitions: &Partitions,
+    ) -> Option<AddPartitionsToTxnResponse> {
+        let authorized = user.check_transactional_id(Right::Append, &sender.id);
+        if authorized.is_ok() {
+            self.expect_partitions(partitions).await;
+        }
+        let find = |topic: &str, index: i32| {
+            authorized.and_then(|()| user.check_topic(Right::Append, topic))?;
+            let log = self.client.log_id(&log_name(topic, index));
+            log.ok_or(Code::UnknownTopicOrPartition)
+        };
+        let found = Vec::from_iter(partitions.iter().map(|(topic, indexes)| {
+            Vec::from_iter(indexes.iter().map(|index| (*index, find(topic, *index))))
+        }));
+        let logs = found.iter().flatten().map(|(_, log)| *log).collect();
+        let added = match authorized.and(logs) {
+            Ok(logs) => self.add_logs(user, sender, &logs).await,
+            Err(_) => Err(Code::OperationNotAttempted),
+        };
+        let added = error_code(added, version >= 2)?;
+        let topics = partitions.keys().zip(found).map(|(topic, found)| {
+            let results = found.into_iter().map(|(index, log)| {
+                AddPartitionsToTxnPartitionResult::default()
+                    .with_partition_index(index)
+                    .with_partition_error_code(log.err().map_or(added, |it| it.code()))
+            });
+            AddPartitionsToTxnTopicResult::default()
+                .with_name(text(topic))
+                .with_results_by_partition(results.collect())
+        });
+        let response = AddPartitionsToTxnResponse::default();
+        Some(response.with_results_by_topic_v3_and_below(topics.collect()))
+    }
+
+    pub(super) async fn expect_partitions(&self, partitions: &Partitions) {
+        let all = partitions.iter();
+        let logs = all.flat_map(|(topic, all)| all.iter().map(|index| log_name(topic, *index)));
+        self.expect_named(logs).await;
+    }
+
+    async fn add_offsets(
+        &self,
+        user: &User,
+        version: i16,
+        sender: &Sender,
+        caller: &Caller,
+        topics: ByPartition<Commit>,
+    ) -> TxnOffsetCommitResponse {
+        let authorized = (user.check_transactional_id(Right::Append, &sender.id))
+            .and_then(|()| authorize(user, Right::Read, &caller.group));
+        let commit = async |commits| {
+            let add = |it: &mut Groups| it.add_transaction_offsets(sender, caller, &commits, now());
+            match self.coordinator.transact(&sender.id, add).await {
+                // Old clients treat these as fatal.
+                Err(Code::CoordinatorLoadInProgress | Code::ConcurrentTransactions)
+                    if version < 4 =>
+                {
+                    Err(Code::CoordinatorNotAvailable)
+                }
+                result => result,
+            }
+        };
+        let results = self.commit_with(user, authorized, topics, commit).await;
+        let topics = results.into_iter().map(|(name, results)| {
+            let partitions = results.into_iter().map(|(index, result)| {
+                TxnOffsetCommitResponsePartition::default()
+                    .with_partition_index(index)
+                    .with_error_code(code(&result))
+            });
+            TxnOffsetCommitResponseTopic::default()
+                .with_name(text(&name))
+                .with_partitions(partitions.collect())
+        });
+        TxnOffsetCommitResponse::default().with_topics(topics.collect())
+    }
+
+    async fn end_transaction(
+        &self,
+        user: &User,
+        sender: &Sender,
+        commits: bool,
+    ) -> Result<(), Code> {
+        user.check_transactional_id(Right::Append, &sender.id)?;
+        let end = |it: &mut Groups| it.end_transaction(sender, user.connection, commits, now());
+        self.coordinator.transact(&sender.id, end).await?;
+        // The outcome is final. Waiting lets the producer read what it has committed, and its next
+        // transaction would have to wait as long.
+        let ended = |it: &mut Groups| it.transactions.check_ended(&sender.id);
+        let _ = self.coordinator.repeat(&sender.id, ended).await;
+        Ok(())
+    }
+}
+
+/// `None` closes the connection of a late request. If its client still waits, it sends it again on
+/// a new one.
+fn error_code(result: Result<(), Code>, knows_fenced: bool) -> Option<i16> {
+    match result {
+        Err(LATE) => None,
+        Err(Code::ProducerFenced) if !knows_fenced => Some(Code::InvalidProducerEpoch.code()),
+        result => Some(code(&result)),
+    }
+}

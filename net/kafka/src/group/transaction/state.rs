@@ -1,0 +1,239 @@
+//! One transactional id, and what each request does to it.
+//!
+//! [`Code::ConcurrentTransactions`] means that the request has to be repeated once the partitions
+//! have caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringwood_core::id::GroupId;
+use ringwood_net::client::TransactionStep;
+use serde::{Deserialize, Serialize};
+
+use super::Millis;
+use crate::group::offsets::{self, Committed, Partition};
+use crate::group::quota::Owner;
+use crate::group::table::GROUP_OVERHEAD;
+use crate::wire::Code;
+
+/// A producer gets a new id in place of a higher epoch, as in Kafka.
+pub(super) const EPOCH_MAX: i16 = i16::MAX - 1;
+/// The memory of an idle id, without its name.
+const ID_OVERHEAD: usize = 512;
+/// The memory of a transaction's progress, and of each partition with its step.
+const PROGRESS_OVERHEAD: usize = 1024;
+const LOG_OVERHEAD: usize = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Producer {
+    pub(super) id: i64,
+    pub(super) epoch: i16,
+}
+
+/// The names are Kafka's. They appear in responses and in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum State {
+    Empty,
+    Ongoing,
+    PrepareCommit,
+    PrepareAbort,
+    CompleteCommit,
+    CompleteAbort,
+}
+
+/// What is stored for a transactional id: its producer, and its latest transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::group) struct Transaction {
+    pub(super) producer: Producer,
+    pub(super) state: State,
+    pub(super) timeout: i32,
+    pub(super) started_at: Option<Millis>,
+    pub(super) changed_at: Millis,
+    /// The logs in which it may be open.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) logs: BTreeSet<GroupId>,
+    /// What each group gets if it commits.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) offsets: BTreeMap<String, Vec<(Partition, Committed)>>,
+    /// The coordinator has aborted it, and the producer needs a new epoch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_fenced: bool,
+    /// The producer that asked for this epoch, and may have missed the reply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous: Option<Producer>,
+    /// The latest replaced producer whose last transaction committed. It may have missed the reply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    committed: Option<Producer>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) owner: Owner,
+    /// The newest connection to this coordinator on which the producer has begun or ended a transaction.
+    #[serde(skip)]
+    pub(super) connection: u64,
+}
+
+/// An InitProducerId request.
+#[derive(Clone, Debug)]
+pub(super) struct Init {
+    pub(super) timeout: i32,
+    /// The sender, if it continues after an error (KIP-360) and does not replace another producer.
+    pub(super) expected: Option<Producer>,
+    /// An unused producer id.
+    pub(super) new_id: i64,
+    pub(super) owner: Owner,
+}
+
+impl Producer {
+    pub(super) const NONE: Self = Self { id: -1, epoch: -1 };
+
+    /// Its id and epoch as a log has them.
+    pub(super) fn in_log(self) -> (u64, u32) {
+        (self.id.cast_unsigned(), self.epoch.cast_unsigned().into())
+    }
+}
+
+impl Transaction {
+    pub(super) fn new(init: &Init) -> Self {
+        Self {
+            producer: Producer {
+                id: init.new_id,
+                epoch: 0,
+            },
+            state: State::Empty,
+            timeout: init.timeout,
+            started_at: None,
+            changed_at: 0,
+            logs: BTreeSet::new(),
+            offsets: BTreeMap::new(),
+            is_fenced: false,
+            previous: init.expected,
+            committed: None,
+            owner: init.owner.clone(),
+            connection: 0,
+        }
+    }
+
+    /// Its memory. That includes what its offsets can add to their groups.
+    pub(super) fn size(&self, id: &str) -> usize {
+        let progress = self.step().map_or(0, |_| PROGRESS_OVERHEAD + id.len());
+        let groups = self.offsets.iter().map(|(name, commits)| {
+            let sizes = commits.iter().map(|(key, it)| offsets::size(key, it));
+            GROUP_OVERHEAD + name.len() + sizes.sum::<usize>()
+        });
+        ID_OVERHEAD + id.len() + progress + self.logs.len() * LOG_OVERHEAD + groups.sum::<usize>()
+    }
+
+    /// What its logs have to be told. `None` if no transaction is unfinished.
+    pub(super) fn step(&self) -> Option<TransactionStep> {
+        match self.state {
+            State::Ongoing => Some(TransactionStep::Begin),
+            State::PrepareCommit => Some(TransactionStep::Commit),
+            State::PrepareAbort => Some(TransactionStep::Abort),
+            State::Empty | State::CompleteCommit | State::CompleteAbort => None,
+        }
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        matches!(self.state, State::PrepareCommit | State::PrepareAbort)
+    }
+
+    fn check(&self, producer: Producer) -> Result<(), Code> {
+        if producer.id != self.producer.id {
+            Err(Code::InvalidProducerIdMapping)
+        } else if producer.epoch != self.producer.epoch || self.is_fenced {
+            Err(Code::ProducerFenced)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Starts the next epoch, after the transaction of this one has ended.
+    pub(super) fn init(&mut self, init: &Init) -> Result<Producer, Code> {
+        match init.expected {
+            Some(it) if Some(it) == self.previous => return Ok(self.producer),
+            Some(it) if it != self.producer => return Err(Code::ProducerFenced),
+            _ => self.fence(),
+        }
+        if self.is_ending() {
+            return Err(Code::ConcurrentTransactions);
+        }
+        let old = std::mem::replace(self, Self::new(init));
+        if old.producer.epoch < EPOCH_MAX {
+            self.producer = old.producer;
+            self.producer.epoch += 1;
+        }
+        self.committed = match old.state {
+            State::CompleteCommit => Some(old.producer),
+            _ => old.committed,
+        };
+        Ok(self.producer)
+    }
+
+    /// Starts a transaction unless one is open, and adds logs to it.
+    pub(super) fn add(
+        &mut self,
+        producer: Producer,
+        logs: &BTreeSet<GroupId>,
+        now: Millis,
+    ) -> Result<(), Code> {
+        self.check(producer)?;
+        if self.is_ending() {
+            return Err(Code::ConcurrentTransactions);
+        }
+        if self.state != State::Ongoing {
+            (self.state, self.started_at) = (State::Ongoing, Some(now));
+        }
+        self.logs.extend(logs);
+        Ok(())
+    }
+
+    pub(super) fn check_ongoing(&self, producer: Producer) -> Result<(), Code> {
+        self.check(producer)?;
+        let is_ongoing = self.state == State::Ongoing;
+        is_ongoing.then_some(()).ok_or(Code::InvalidTxnState)
+    }
+
+    pub(super) fn add_offsets(&mut self, group: &str, commits: &BTreeMap<Partition, Committed>) {
+        let pending = self.offsets.entry(group.into()).or_default();
+        pending.retain(|(partition, _)| !commits.contains_key(partition));
+        pending.extend(commits.clone());
+    }
+
+    /// Decides the outcome.
+    pub(super) fn end(&mut self, producer: Producer, commits: bool) -> Result<(), Code> {
+        if commits && self.committed == Some(producer) {
+            return Ok(());
+        }
+        self.check(producer)?;
+        match (self.state, commits) {
+            (State::Ongoing, true) => self.state = State::PrepareCommit,
+            (State::Ongoing, false) => self.abort(),
+            (State::PrepareCommit | State::CompleteCommit, true)
+            | (State::PrepareAbort | State::CompleteAbort, false) => {}
+            _ => return Err(Code::InvalidTxnState),
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        self.state = State::PrepareAbort;
+        self.offsets.clear();
+    }
+
+    /// Aborts an open transaction behind its producer's back. The producer must not go on, or the
+    /// rest of its transaction would commit as a new one.
+    pub(super) fn fence(&mut self) {
+        if self.state == State::Ongoing {
+            self.abort();
+            self.is_fenced = true;
+        }
+    }
+
+    /// All logs have the outcome. Returns the offsets that take effect.
+    pub(super) fn complete(&mut self) -> BTreeMap<String, Vec<(Partition, Committed)>> {
+        self.state = match self.state {
+            State::PrepareCommit => State::CompleteCommit,
+            _ => State::CompleteAbort,
+        };
+        self.logs.clear();
+        std::mem::take(&mut self.offsets)
+    }
+}

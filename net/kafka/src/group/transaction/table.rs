@@ -1,0 +1,414 @@
+//! All transactional ids. Every change passes through here, so that it is charged, queued for the
+//! log, and sent to the partitions once it is durable.
+//!
+//! An id has one change on its way to the log at a time. A request that has to wait for that, or for
+//! the partitions, fails with [`Code::ConcurrentTransactions`], and is repeated after
+//! [`Transactions::watch`]. Any other result may be reported only once the backlog is durable.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Bound, RangeInclusive};
+use std::time::Instant;
+
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
+use ringwood_net::client::TransactionStep;
+use tokio::sync::watch;
+
+use super::Millis;
+use super::state::{Init, Producer, State, Transaction};
+use super::wire::Sender;
+use crate::group::offsets::{Committed, Partition};
+use crate::group::quota::GROUP_STATE_MAX;
+use crate::group::record;
+use crate::group::table::{Groups, NAME_SIZE_MAX, Refusal, SWEEP_COUNT};
+use crate::group::wire::Caller;
+use crate::wire::Code;
+
+const HOUR: Millis = 3_600_000;
+/// Kafka's defaults.
+const TIMEOUTS: RangeInclusive<i32> = 1..=900_000;
+pub(super) const IDLE_LIFETIME: Millis = 7 * 24 * HOUR;
+/// Applies while memory is short, because some programs use a new id for each transaction.
+pub(super) const IDLE_LIFETIME_MIN: Millis = HOUR;
+/// Leaves room for the fields that a decision adds.
+const GROWN_RECORD_SIZE_MAX: usize = RECORD_SIZE_MAX - 1024;
+/// What [`Groups::update`] fails with if a transaction cannot grow.
+const NO_ROOM: Code = Code::PolicyViolation;
+const WAIT: Code = Code::ConcurrentTransactions;
+/// What [`Transactions::check_order`] fails with.
+pub(super) const LATE: Code = Code::NetworkException;
+
+#[derive(Debug, Default)]
+pub(in crate::group) struct Transactions {
+    pub(super) by_id: BTreeMap<String, Transaction>,
+    /// The ids with an unfinished transaction, or with a change that is not durable.
+    active: BTreeMap<String, Progress>,
+    /// The latter, each with the count at which the backlog has taken its change.
+    storing: VecDeque<(u64, String)>,
+    /// The logs of all unfinished transactions.
+    log_count: usize,
+    ticket_count: u64,
+    /// The steps that are ready to be sent.
+    pub(super) steps: Vec<Step>,
+    /// The last id that the sweep has visited.
+    swept: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    is_storing: bool,
+    /// The logs that still need the step of the present state.
+    unsent: BTreeSet<GroupId>,
+    /// The logs to which it is on its way, with its ticket.
+    sent: BTreeMap<GroupId, u64>,
+    changed: watch::Sender<()>,
+}
+
+/// One attempt to open or end a transaction in a log. The log refuses it once it has seen a higher
+/// ticket, so an attempt that has been given up cannot take effect after a later one.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub(super) id: String,
+    pub(super) log: GroupId,
+    pub(super) producer: Producer,
+    pub(super) kind: TransactionStep,
+    pub(super) ticket: u64,
+}
+
+impl Transactions {
+    pub(in crate::group) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// The ids that follow `id`, or all of them.
+    pub(in crate::group) fn after(
+        &self,
+        id: Option<&str>,
+    ) -> impl Iterator<Item = (&String, &Transaction)> {
+        let start = id.map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_id.range::<str, _>((start, Bound::Unbounded))
+    }
+
+    /// Signals when a request that had to wait may succeed. `None` if it waits for other ids.
+    pub(in crate::group) fn watch(&self, id: &str) -> Option<watch::Receiver<()>> {
+        Some(self.active.get(id)?.changed.subscribe())
+    }
+
+    pub(in crate::group) fn is_storing(&self, id: &str) -> bool {
+        self.active.get(id).is_some_and(|it| it.is_storing)
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = (&String, &Transaction)> {
+        self.active.keys().map(|id| (id, &self.by_id[id]))
+    }
+
+    /// The groups and partitions whose offsets depend on the outcome of a transaction.
+    pub(in crate::group) fn pending_offsets(&self) -> impl Iterator<Item = (&str, &Partition)> {
+        let groups = self.unfinished().flat_map(|(_, it)| &it.offsets);
+        groups.flat_map(|(name, all)| all.iter().map(move |(it, _)| (name.as_str(), it)))
+    }
+
+    /// The id whose transaction a log has open for a producer, if the coordinator knows it.
+    pub(super) fn find(&self, log: GroupId, producer: Producer) -> Option<String> {
+        let mut all = self.unfinished();
+        let found = all.find(|(_, it)| it.producer == producer && it.logs.contains(&log));
+        found.map(|(id, _)| id.clone())
+    }
+
+    /// Refuses a request that its producer has given up on, by continuing on a newer connection.
+    /// Requests do not name their transaction, so it could otherwise end the next one.
+    fn check_order(&mut self, sender: &Sender, connection: u64) -> Result<(), Code> {
+        match self.by_id.get_mut(&sender.id) {
+            Some(it) if it.producer == sender.producer => {
+                it.connection = it.connection.max(connection);
+                (it.connection == connection).then_some(()).ok_or(LATE)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits while a decided transaction is open in some log.
+    pub(super) fn check_ended(&self, id: &str) -> Result<(), Code> {
+        match self.by_id.get(id).is_some_and(Transaction::is_ending) {
+            true => Err(WAIT),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Groups {
+    /// Replaces what is known of an id, and accounts for it. It is neither limited nor queued.
+    pub(in crate::group) fn restore_transaction(&mut self, id: &str, new: Option<Transaction>) {
+        let table = &mut self.transactions;
+        let old = table.by_id.remove(id);
+        if let Some(old) = &old {
+            self.usage.adjust(&old.owner, old.size(id), 0);
+            table.log_count -= old.logs.len();
+        }
+        match new.as_ref().filter(|it| it.step().is_some()) {
+            None => drop(table.active.remove(id)),
+            Some(new) => {
+                let progress = table.active.entry(id.into()).or_default();
+                match old.filter(|it| it.state == new.state) {
+                    Some(old) => progress.unsent.extend(new.logs.difference(&old.logs)),
+                    None => (progress.unsent, progress.sent) = (new.logs.clone(), BTreeMap::new()),
+                }
+            }
+        }
+        if let Some(new) = new {
+            self.usage.adjust(&new.owner, 0, new.size(id));
+            table.log_count += new.logs.len();
+            table.by_id.insert(id.into(), new);
+        }
+    }
+
+    /// Queues a change that has to be durable before anything depends on it.
+    fn store(&mut self, id: &str, mut new: Transaction, now: Millis) -> Result<(), Code> {
+        new.changed_at = now;
+        let (table, record) = (&self.transactions, record::transaction(id, Some(&new)));
+        let old = table.by_id.get(id);
+        let growth = new.size(id).saturating_sub(old.map_or(0, |it| it.size(id)));
+        if growth > 0 && !self.usage.allows(&new.owner, 0, growth, old.is_none()) {
+            let (subject, owner) = (format!("transactional id {id:?}"), new.owner);
+            self.refusal = Some(Refusal { subject, owner });
+            return Err(NO_ROOM);
+        }
+        if new.state == State::Ongoing && record.len() > GROWN_RECORD_SIZE_MAX {
+            return Err(NO_ROOM);
+        }
+        let added_logs = new
+            .logs
+            .len()
+            .saturating_sub(old.map_or(0, |it| it.logs.len()));
+        if added_logs > 0 && table.log_count + added_logs > TRANSACTION_COUNT_MAX {
+            return Err(WAIT);
+        }
+        self.restore_transaction(id, Some(new));
+        self.backlog.add_record(record);
+        let table = &mut self.transactions;
+        table.active.entry(id.into()).or_default().is_storing = true;
+        (table.storing).push_back((self.backlog.added_count(), id.into()));
+        Ok(())
+    }
+
+    /// Runs a request on an id, and stores what it has changed.
+    fn update<T>(
+        &mut self,
+        id: &str,
+        now: Millis,
+        request: impl FnOnce(&mut Transaction) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        check_id(id)?;
+        if self.transactions.is_storing(id) {
+            return Err(WAIT);
+        }
+        let old = self.transactions.by_id.get(id);
+        let mut new = old.ok_or(Code::InvalidProducerIdMapping)?.clone();
+        let result = request(&mut new);
+        if old != Some(&new) {
+            self.store(id, new, now)?;
+        }
+        result
+    }
+
+    pub(super) fn init_producer(
+        &mut self,
+        id: &str,
+        init: &Init,
+        now: Millis,
+    ) -> Result<Producer, Code> {
+        check_id(id)?;
+        if !TIMEOUTS.contains(&init.timeout) {
+            return Err(Code::InvalidTransactionTimeout);
+        }
+        if self.transactions.by_id.contains_key(id) {
+            return self.update(id, now, |it| it.init(init));
+        }
+        let new = Transaction::new(init);
+        let producer = new.producer;
+        self.store(id, new, now).map(|()| producer)
+    }
+
+    /// Succeeds once the transaction is durable and open in these logs. That result may be reported
+    /// at once.
+    pub(super) fn add_to_transaction(
+        &mut self,
+        sender: &Sender,
+        connection: u64,
+        logs: &BTreeSet<GroupId>,
+        now: Millis,
+    ) -> Result<(), Code> {
+        self.transactions.check_order(sender, connection)?;
+        self.update(&sender.id, now, |it| it.add(sender.producer, logs, now))?;
+        let progress = &self.transactions.active[&sender.id];
+        let is_waiting = |log| progress.unsent.contains(log) || progress.sent.contains_key(log);
+        match progress.is_storing || logs.iter().any(is_waiting) {
+            true => Err(WAIT),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn add_transaction_offsets(
+        &mut self,
+        sender: &Sender,
+        caller: &Caller,
+        commits: &BTreeMap<Partition, Committed>,
+        now: Millis,
+    ) -> Result<(), Code> {
+        let is_member = match self.by_name.get(&caller.group) {
+            Some(group) => group.membership.check_transactional_commit(caller),
+            None if caller.group.len() > NAME_SIZE_MAX => Err(Code::InvalidGroupId),
+            None if caller.generation >= 0 => Err(Code::IllegalGeneration),
+            None => Ok(()),
+        };
+        let result = self.update(&sender.id, now, |it| {
+            it.check_ongoing(sender.producer).and(is_member)?;
+            it.add_offsets(&caller.group, commits);
+            Ok(())
+        });
+        result.map_err(|code| match code {
+            NO_ROOM => Code::InvalidCommitOffsetSize,
+            Code::ProducerFenced => Code::InvalidProducerEpoch,
+            code => code,
+        })
+    }
+
+    pub(super) fn end_transaction(
+        &mut self,
+        sender: &Sender,
+        connection: u64,
+        commits: bool,
+        now: Millis,
+    ) -> Result<(), Code> {
+        self.transactions.check_order(sender, connection)?;
+        self.update(&sender.id, now, |it| it.end(sender.producer, commits))
+    }
+
+    /// Aborts the open transaction of this producer, if it has one.
+    pub(super) fn fence_producer(
+        &mut self,
+        id: &str,
+        producer: Producer,
+        now: Millis,
+    ) -> Result<(), Code> {
+        self.update(id, now, |it| {
+            if it.producer == producer {
+                it.fence();
+            }
+            Ok(())
+        })
+    }
+
+    /// Continues the transactions that were loaded from the log.
+    pub(in crate::group) fn resume_transactions(&mut self, now: Instant) {
+        for id in Vec::from_iter(self.transactions.active.keys().cloned()) {
+            self.advance(&id, now);
+        }
+    }
+
+    /// This many entries of the backlog are committed.
+    pub(in crate::group) fn on_durable(&mut self, count: u64, now: Instant) {
+        while let Some((at, _)) = self.transactions.storing.front()
+            && *at <= count
+            && let Some((_, id)) = self.transactions.storing.pop_front()
+        {
+            let progress = self.transactions.active.get_mut(&id);
+            progress.expect("it is storing").is_storing = false;
+            self.advance(&id, now);
+        }
+    }
+
+    /// A step that is not known to be done is sent again. One for a deleted log counts as done.
+    pub(super) fn on_step(&mut self, step: &Step, is_done: bool, now: Instant) {
+        let progress = self.transactions.active.get_mut(&step.id);
+        if let Some(progress) = progress.filter(|it| it.sent.get(&step.log) == Some(&step.ticket)) {
+            progress.sent.remove(&step.log);
+            if !is_done {
+                progress.unsent.insert(step.log);
+            }
+            self.advance(&step.id, now);
+        }
+    }
+
+    /// Sends the steps that are due, and completes a transaction that needs no more.
+    fn advance(&mut self, id: &str, now: Instant) {
+        let table = &mut self.transactions;
+        let Some(progress) = table.active.get_mut(id).filter(|it| !it.is_storing) else {
+            return;
+        };
+        let transaction = &table.by_id[id];
+        let Some(kind) = transaction.step() else {
+            return drop(table.active.remove(id));
+        };
+        for log in std::mem::take(&mut progress.unsent) {
+            table.ticket_count += 1;
+            progress.sent.insert(log, table.ticket_count);
+            table.steps.push(Step {
+                id: id.into(),
+                log,
+                producer: transaction.producer,
+                kind,
+                ticket: table.ticket_count,
+            });
+        }
+        if progress.sent.is_empty() {
+            progress.changed.send_replace(());
+            if transaction.is_ending() {
+                self.complete(id, now);
+            }
+        }
+    }
+
+    /// Nothing waits for these records: without them, the next coordinator repeats the steps. The
+    /// offsets go first, so the transaction keeps them until the group has them.
+    fn complete(&mut self, id: &str, now: Instant) {
+        let mut transaction = self.transactions.by_id[id].clone();
+        for (group, commits) in transaction.complete() {
+            self.set_offsets(&group, &transaction.owner, commits, now);
+        }
+        (self.backlog).add_record(record::transaction(id, Some(&transaction)));
+        self.restore_transaction(id, Some(transaction));
+    }
+
+    /// Aborts the transactions that have exceeded their timeout, and returns their ids.
+    pub(in crate::group) fn expire_transactions(&mut self, now: Millis) -> Vec<String> {
+        let Transactions { by_id, active, .. } = &mut self.transactions;
+        let mut due = Vec::new();
+        for id in active.keys() {
+            let it = by_id.get_mut(id).expect("it is active");
+            // An earlier coordinator's clock may have been ahead.
+            it.started_at = it.started_at.min(Some(now));
+            let deadline = it.started_at.map(|at| at + Millis::from(it.timeout));
+            if it.state == State::Ongoing && deadline <= Some(now) {
+                due.push((id.clone(), it.producer));
+            }
+        }
+        due.retain(|(id, producer)| self.fence_producer(id, *producer, now).is_ok());
+        due.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Visits the next few ids, and forgets those that have been idle for long.
+    pub(in crate::group) fn sweep_transactions(&mut self, now: Millis) {
+        let table = &self.transactions;
+        let next = || table.after(table.swept.as_deref()).take(SWEEP_COUNT);
+        let expired = next().filter(|(id, it)| {
+            let lifetime = match self.usage.allows(&it.owner, 0, GROUP_STATE_MAX / 8, true) {
+                true => IDLE_LIFETIME,
+                false => IDLE_LIFETIME_MIN,
+            };
+            now - it.changed_at >= lifetime && !table.active.contains_key(*id)
+        });
+        let expired = Vec::from_iter(expired.map(|(id, _)| id.clone()));
+        let last = next().nth(SWEEP_COUNT - 1).map(|(id, _)| id.clone());
+        self.transactions.swept = last;
+        for id in expired {
+            self.restore_transaction(&id, None);
+            self.backlog.add_record(record::transaction(&id, None));
+        }
+    }
+}
+
+pub(super) fn check_id(id: &str) -> Result<(), Code> {
+    let is_valid = (1..=NAME_SIZE_MAX).contains(&id.len());
+    is_valid.then_some(()).ok_or(Code::InvalidRequest)
+}

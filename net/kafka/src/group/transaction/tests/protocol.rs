@@ -1,0 +1,201 @@
+//! Single requests, limits and expiry.
+
+use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
+
+use super::super::state::EPOCH_MAX;
+use super::super::table::{IDLE_LIFETIME, IDLE_LIFETIME_MIN, LATE};
+use super::*;
+use crate::group::quota::GROUP_STATE_MAX;
+
+/// A coordinator whose partitions answer at once.
+struct Rig {
+    groups: Groups,
+    log: Vec<Vec<u8>>,
+    now: Millis,
+    connection: u64,
+}
+
+impl Rig {
+    fn new() -> Self {
+        Self {
+            groups: Groups::default(),
+            log: Vec::new(),
+            now: 1_000_000,
+            connection: 1,
+        }
+    }
+
+    fn write(&mut self) {
+        let Groups {
+            backlog, by_name, ..
+        } = &mut self.groups;
+        while !backlog.is_empty() {
+            let batch = backlog.take_batch(by_name);
+            assert!(batch.iter().all(|it| it.len() <= RECORD_SIZE_MAX));
+            self.log.extend(batch);
+        }
+        let count = backlog.taken_count();
+        self.groups.on_durable(count, Instant::now());
+    }
+
+    fn settle(&mut self) {
+        self.write();
+        for step in std::mem::take(&mut self.groups.transactions.steps) {
+            self.groups.on_step(&step, true, Instant::now());
+        }
+        self.write();
+    }
+
+    fn run<T>(
+        &mut self,
+        request: impl Fn(&mut Groups, Millis) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let mut result = request(&mut self.groups, self.now);
+        self.settle();
+        if let Err(WAIT) = result {
+            result = request(&mut self.groups, self.now);
+            self.settle();
+        }
+        result
+    }
+
+    fn init(&mut self, id: &str, expected: Option<&Sender>) -> Result<Sender, Code> {
+        let init = init(expected.map(|it| it.producer), self.log.len() as i64);
+        let producer = self.run(|it, now| it.init_producer(id, &init, now))?;
+        let id = id.into();
+        Ok(Sender { id, producer })
+    }
+
+    fn add(&mut self, sender: &Sender, count: usize) -> Result<(), Code> {
+        let (logs, connection) = ((0..count as u32).map(GroupId).collect(), self.connection);
+        self.run(|it, now| it.add_to_transaction(sender, connection, &logs, now))
+    }
+
+    fn add_offsets(
+        &mut self,
+        sender: &Sender,
+        commits: &BTreeMap<Partition, Committed>,
+    ) -> Result<(), Code> {
+        self.run(|it, now| it.add_transaction_offsets(sender, &outsider("g"), commits, now))
+    }
+
+    fn end(&mut self, sender: &Sender, commits: bool) -> Result<(), Code> {
+        let connection = self.connection;
+        self.run(|it, now| it.end_transaction(sender, connection, commits, now))
+    }
+
+    /// A producer with an open transaction.
+    fn begin(&mut self, id: &str) -> Sender {
+        let sender = self.init(id, None).unwrap();
+        self.add(&sender, 2).unwrap();
+        sender
+    }
+
+    fn pass(&mut self, time: Millis) {
+        self.now += time;
+        self.groups.expire_transactions(self.now);
+        self.groups.sweep_transactions(self.now);
+        self.settle();
+    }
+
+    fn state(&self, id: &str) -> Option<State> {
+        Some(load(&self.log).transactions.by_id.get(id)?.state)
+    }
+}
+
+#[test]
+fn a_replaced_producer_learns_of_its_commit_and_can_do_nothing_else() {
+    let mut rig = Rig::new();
+    let old = rig.begin("a");
+    rig.end(&old, true).unwrap();
+    rig.begin("a");
+    rig.groups = load(&rig.log);
+    assert_eq!(rig.end(&old, true), Ok(()));
+    assert_eq!(rig.end(&old, false), Err(Code::ProducerFenced));
+    assert_eq!(rig.add(&old, 1), Err(Code::ProducerFenced));
+    assert_eq!(rig.init("a", Some(&old)).err(), Some(Code::ProducerFenced));
+    assert_eq!(rig.state("a"), Some(State::Ongoing));
+}
+
+#[test]
+fn the_last_epoch_is_followed_by_a_new_producer_id_also_on_a_retry() {
+    let mut rig = Rig::new();
+    let mut old = rig.init("a", None).unwrap();
+    old.producer.epoch = EPOCH_MAX;
+    rig.groups.transactions.by_id.get_mut("a").unwrap().producer = old.producer;
+    rig.add(&old, 1).unwrap();
+    let new = rig.init("a", Some(&old)).unwrap().producer;
+    assert!(new.id != old.producer.id && new.epoch == 0);
+    rig.groups = load(&rig.log);
+    assert_eq!(rig.init("a", Some(&old)).unwrap().producer, new);
+    assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
+}
+
+#[test]
+fn a_timeout_survives_a_takeover_and_a_clock_that_was_ahead() {
+    for skew in [0, -IDLE_LIFETIME] {
+        let mut rig = Rig::new();
+        let sender = rig.begin("a");
+        rig.pass(skew);
+        rig.pass(Millis::from(TIMEOUT) - 1);
+        assert_eq!(rig.state("a"), Some(State::Ongoing));
+        if skew == 0 {
+            rig.groups = load(&rig.log);
+        }
+        rig.pass(1);
+        assert_eq!(rig.state("a"), Some(State::CompleteAbort));
+        assert_eq!(rig.add(&sender, 1), Err(Code::ProducerFenced));
+        assert_eq!(rig.init("a", Some(&sender)).unwrap().producer.epoch, 1);
+    }
+}
+
+#[test]
+fn a_request_from_an_older_connection_does_not_end_the_next_transaction() {
+    let mut rig = Rig::new();
+    let sender = rig.begin("a");
+    rig.connection = 2;
+    rig.end(&sender, true).unwrap();
+    rig.add(&sender, 1).unwrap();
+    rig.connection = 1;
+    assert_eq!(rig.end(&sender, true), Err(LATE));
+    assert_eq!(rig.state("a"), Some(State::Ongoing));
+}
+
+#[test]
+fn a_transaction_fits_one_record_and_all_share_a_limit_on_partitions() {
+    let mut rig = Rig::new();
+    let [a, b] = ["a", "b"].map(|id| rig.begin(id));
+    let mut large = commits(1).remove(&input()).unwrap();
+    large.metadata = "m".repeat(4096);
+    let large = (0..300).map(|index| (Partition::new("t", index), large.clone()));
+    let refused = rig.add_offsets(&a, &large.collect());
+    assert_eq!(refused, Err(Code::InvalidCommitOffsetSize));
+    assert_eq!(stable_offset(&rig.groups, "g"), Ok(0));
+
+    rig.add(&a, TRANSACTION_COUNT_MAX - 2).unwrap();
+    assert_eq!(rig.add(&b, 3), Err(WAIT));
+    rig.end(&a, false).unwrap();
+    assert_eq!(rig.add(&b, 3), Ok(()));
+}
+
+#[test]
+fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
+    let mut rig = Rig::new();
+    let old = rig.init("old", None).unwrap();
+    rig.pass(IDLE_LIFETIME - 1);
+    assert_eq!(rig.state("old"), Some(State::Empty));
+    rig.pass(1);
+    assert_eq!((rig.state("old"), rig.groups.size()), (None, 0));
+    assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
+
+    let open = rig.begin("open");
+    rig.add_offsets(&open, &commits(7)).unwrap();
+    rig.groups.usage.adjust(&None, 0, GROUP_STATE_MAX);
+    assert_eq!(rig.init("new", None).err(), Some(Code::PolicyViolation));
+    assert_eq!(rig.add(&open, 3), Err(Code::PolicyViolation));
+    // An end needs no memory.
+    assert_eq!(rig.end(&open, true), Ok(()));
+    assert_eq!(stable_offset(&load(&rig.log), "g"), Ok(7));
+    rig.pass(IDLE_LIFETIME_MIN);
+    assert_eq!(rig.state("open"), None);
+}

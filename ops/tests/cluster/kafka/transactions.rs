@@ -1,0 +1,314 @@
+//! Transactions across nodes. The Java scenarios cover the replies of a single broker.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
+use kafka_protocol::messages::{
+    AddPartitionsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest,
+    OffsetFetchRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
+};
+use kafka_protocol::protocol::Request;
+use kafka_protocol::records::Record;
+
+use super::Brokers;
+use super::raw::{Raw, fetch, produce, record, records, text};
+use crate::nodes::{CURRENT, Nodes, eventually, unused_address};
+
+const PARTITIONS: [i32; 3] = [0, 1, 2];
+const LONG_TIMEOUT_MS: i32 = 900_000;
+
+/// Three nodes with the topic `t`.
+fn start() -> Brokers {
+    let brokers = Brokers::start(3, "");
+    brokers.connect("n1").create("t", 3, 3, &[]);
+    brokers
+}
+
+impl Brokers {
+    /// Sends a request to each running node in turn, until one gives a final answer. Returns that node.
+    #[track_caller]
+    fn ask<R: Request>(
+        &self,
+        version: i16,
+        request: &R,
+        error_code: impl Fn(&R::Response) -> i16,
+    ) -> Result<(String, R::Response), Code> {
+        let mut answer = None;
+        eventually("a node gives a final answer", || {
+            answer = self.fleet.running.keys().find_map(|name| {
+                let response = self.connect(name).call(version, request);
+                match Code::try_from_code(error_code(&response)) {
+                    None => Some(Ok((name.clone(), response))),
+                    Some(Code::ConcurrentTransactions) => None,
+                    Some(code) => (!code.is_retriable()).then_some(Err(code)),
+                }
+            });
+            answer.is_some()
+        });
+        answer.unwrap()
+    }
+
+    /// Waits until no transaction may change the offset of the group `g`.
+    fn stable_offset(&self) -> i64 {
+        let topic = OffsetFetchRequestTopic::default()
+            .with_name(text("t"))
+            .with_partition_indexes(vec![0]);
+        let request = OffsetFetchRequest::default()
+            .with_group_id(text("g"))
+            .with_require_stable(true)
+            .with_topics(Some(vec![topic]));
+        let answer = self.ask(7, &request, |it| match it.error_code {
+            0 => it.topics[0].partitions[0].error_code,
+            code => code,
+        });
+        answer.unwrap().1.topics[0].partitions[0].committed_offset
+    }
+
+    /// Waits until no transaction is open, and checks what a `read_committed` consumer gets.
+    #[track_caller]
+    fn assert_committed(&self, expected: &str) {
+        let request = fetch("t", &[0; 3], 1 << 20).with_isolation_level(1);
+        let answer = self.ask(12, &request.with_max_wait_ms(0), |it| {
+            let mut all = it.responses[0].partitions.iter();
+            let is_stable = all.all(|it| {
+                let end = records(it).last().map_or(0, |it| it.offset + 1);
+                it.error_code == 0 && end == it.high_watermark
+            });
+            i16::from(!is_stable) * Code::OffsetNotAvailable.code()
+        });
+        for partition in &answer.unwrap().1.responses[0].partitions {
+            let aborted = partition.aborted_transactions.as_deref().unwrap_or(&[]);
+            let (mut starts, mut values) = (BTreeMap::new(), Vec::new());
+            for it in records(partition) {
+                let start = *starts.entry(it.producer_id).or_insert(0);
+                let is_aborted = aborted.iter().any(|aborted| {
+                    aborted.producer_id == it.producer_id
+                        && (start..=it.offset).contains(&aborted.first_offset)
+                });
+                if it.control {
+                    starts.insert(it.producer_id, it.offset + 1);
+                } else if !is_aborted {
+                    values.push(String::from_utf8(it.value.unwrap().into()).unwrap());
+                }
+            }
+            assert_eq!(values.join(" "), expected, "{}", partition.partition_index);
+        }
+    }
+}
+
+struct Producer {
+    id: &'static str,
+    producer: i64,
+    epoch: i16,
+    sequence: i32,
+    /// The node that last answered as the coordinator.
+    coordinator: String,
+}
+
+fn init_request(id: &str, timeout_ms: i32) -> InitProducerIdRequest {
+    InitProducerIdRequest::default()
+        .with_transactional_id(Some(text(id)))
+        .with_transaction_timeout_ms(timeout_ms)
+}
+
+impl Producer {
+    fn new(brokers: &Brokers, id: &'static str, timeout_ms: i32) -> Self {
+        let answer = brokers.ask(4, &init_request(id, timeout_ms), |it| it.error_code);
+        let (coordinator, response) = answer.unwrap();
+        Self {
+            id,
+            producer: response.producer_id.0,
+            epoch: response.producer_epoch,
+            sequence: 0,
+            coordinator,
+        }
+    }
+
+    fn add(&mut self, brokers: &Brokers) {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(text("t"))
+            .with_partitions(PARTITIONS.into());
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(text(self.id))
+            .with_v3_and_below_producer_id(self.producer.into())
+            .with_v3_and_below_producer_epoch(self.epoch)
+            .with_v3_and_below_topics(vec![topic]);
+        let answer = brokers.ask(3, &request, |it| {
+            it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+        });
+        self.coordinator = answer.unwrap().0;
+    }
+
+    /// Writes a record to every partition.
+    fn send(&mut self, brokers: &Brokers, value: &'static str) -> Result<(), Code> {
+        for partition in PARTITIONS {
+            let record = Record {
+                transactional: true,
+                producer_id: self.producer,
+                producer_epoch: self.epoch,
+                sequence: self.sequence,
+                ..record(value)
+            };
+            let request =
+                produce("t", partition, record).with_transactional_id(Some(text(self.id)));
+            brokers.ask(9, &request, |it| {
+                it.responses[0].partition_responses[0].error_code
+            })?;
+        }
+        self.sequence += 1;
+        Ok(())
+    }
+
+    /// Opens a transaction with a record in every partition, and an offset for the group `g`.
+    fn begin(&mut self, brokers: &Brokers, value: &'static str, offset: i64) {
+        self.add(brokers);
+        self.send(brokers, value).unwrap();
+        let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let topic = TxnOffsetCommitRequestTopic::default()
+            .with_name(text("t"))
+            .with_partitions(vec![partition]);
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(text(self.id))
+            .with_producer_id(self.producer.into())
+            .with_producer_epoch(self.epoch)
+            .with_group_id(text("g"))
+            .with_topics(vec![topic]);
+        (brokers.ask(3, &request, |it| it.topics[0].partitions[0].error_code)).unwrap();
+    }
+
+    fn end_request(&self, commits: bool) -> EndTxnRequest {
+        EndTxnRequest::default()
+            .with_transactional_id(text(self.id))
+            .with_producer_id(self.producer.into())
+            .with_producer_epoch(self.epoch)
+            .with_committed(commits)
+    }
+
+    fn end(&self, brokers: &Brokers, commits: bool) -> Result<(), Code> {
+        (brokers.ask(3, &self.end_request(commits), |it| it.error_code)).map(drop)
+    }
+
+    /// What Kafka's `transactions` tool sends, to a node that does not coordinate.
+    fn abort_as_operator(&self, brokers: &Brokers, partition: i32) {
+        let topic = WritableTxnMarkerTopic::default()
+            .with_name(text("t"))
+            .with_partition_indexes(vec![partition]);
+        let marker = WritableTxnMarker::default()
+            .with_producer_id(self.producer.into())
+            .with_producer_epoch(self.epoch)
+            .with_topics(vec![topic]);
+        let request = WriteTxnMarkersRequest::default().with_markers(vec![marker]);
+        let mut names = brokers.fleet.running.keys();
+        let mut raw = brokers.connect(names.find(|it| **it != self.coordinator).unwrap());
+        eventually("the abort succeeds", || {
+            raw.call(1, &request).markers[0].topics[0].partitions[0].error_code == 0
+        });
+    }
+}
+
+#[test]
+fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
+    let mut brokers = start();
+    let [mut ending, mut open, mut replaced] =
+        ["ending", "open", "replaced"].map(|id| Producer::new(&brokers, id, LONG_TIMEOUT_MS));
+    replaced.begin(&brokers, "replaced", 9);
+    open.begin(&brokers, "open", 2);
+    ending.begin(&brokers, "ending", 1);
+    Producer::new(&brokers, "abandoned", 1000).add(&brokers);
+
+    // The coordinator dies at some point of a commit.
+    let mut raw = brokers.connect(&ending.coordinator);
+    raw.send(3, &ending.end_request(true));
+    brokers.fleet.kill(&ending.coordinator);
+    assert_eq!(ending.end(&brokers, true), Ok(()));
+    open.send(&brokers, "continued").unwrap();
+    assert_eq!(open.end(&brokers, true), Ok(()));
+    let mut next = Producer::new(&brokers, "replaced", LONG_TIMEOUT_MS);
+    let late = replaced.send(&brokers, "late");
+    assert_eq!(late, Err(Code::InvalidProducerEpoch));
+    assert_eq!(replaced.end(&brokers, true), Err(Code::ProducerFenced));
+    brokers.assert_committed("open ending continued");
+    assert_eq!(brokers.stable_offset(), 2);
+
+    // A leader dies with one transaction that will commit, and one that will abort.
+    brokers.serve(&ending.coordinator);
+    brokers.fleet.await_health();
+    next.begin(&brokers, "next", 3);
+    open.begin(&brokers, "aborted", 9);
+    let leader = &ending.coordinator;
+    brokers
+        .fleet
+        .run(&format!("leader transfer t-0 {leader} --yes"));
+    brokers.fleet.kill(leader);
+    assert_eq!(next.end(&brokers, true), Ok(()));
+    assert_eq!(open.end(&brokers, false), Ok(()));
+    brokers.assert_committed("open ending continued next");
+    assert_eq!(brokers.stable_offset(), 3);
+}
+
+#[test]
+fn an_operator_aborts_a_whole_transaction_or_one_that_has_lost_its_coordinator() {
+    let brokers = start();
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "stuck", 1);
+    producer.abort_as_operator(&brokers, 1);
+    brokers.assert_committed("");
+    assert_eq!(producer.end(&brokers, true), Err(Code::ProducerFenced));
+    assert_eq!(brokers.stable_offset(), -1);
+
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "orphaned", 1);
+    brokers.fleet.run("log delete __kafka_groups --yes");
+    for partition in PARTITIONS {
+        producer.abort_as_operator(&brokers, partition);
+    }
+    brokers.assert_committed("");
+}
+
+#[test]
+fn a_transaction_ends_without_its_deleted_partitions_and_never_reaches_their_successors() {
+    let brokers = start();
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "deleted", 1);
+    brokers.fleet.run("log delete t-0 t-1 t-2 --yes");
+    brokers.fleet.run("log create t-0 t-1 t-2");
+    let outside = producer.send(&brokers, "outside");
+    assert_eq!(outside, Err(Code::InvalidProducerEpoch));
+    assert_eq!(producer.end(&brokers, true), Ok(()));
+    producer.begin(&brokers, "new", 2);
+    assert_eq!(producer.end(&brokers, true), Ok(()));
+    brokers.assert_committed("new");
+}
+
+#[test]
+fn transactions_wait_for_the_upgrade_of_the_cluster() {
+    let Some(released) = crate::compat::release("0.1.1") else {
+        return;
+    };
+    let (home, broker) = (crate::tempdir(), unused_address());
+    let nodes = Nodes::init(&released, home.path(), 1, "--logs t-0");
+    let serve = |binary| {
+        let served = nodes.serve(binary, 0, &format!("--spin never --kafka {broker}"));
+        nodes.await_health(binary);
+        served
+    };
+    serve(&released).end();
+    let _served = serve(CURRENT);
+    let mut raw = Raw::connect(&broker);
+    let find = FindCoordinatorRequest::default().with_key_type(1);
+    let message = raw.call(3, &find).error_message.unwrap();
+    assert!(message.contains("cluster upgrade"), "{message}");
+    let init = init_request("a", 1000);
+    let refusal = Code::TransactionalIdAuthorizationFailed.code();
+    assert_eq!(raw.call(4, &init).error_code, refusal);
+    nodes.run(CURRENT, "cluster upgrade --yes", "");
+    eventually("an id is accepted", || raw.call(4, &init).error_code == 0);
+}
