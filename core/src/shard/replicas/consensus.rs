@@ -193,16 +193,8 @@ impl Replicas<'_> {
     /// Holds an effect until the flush at `lsn` is durable. Deduplication bounds the list while
     /// peers retry against a stalled disk.
     pub(crate) fn hold(&mut self, lsn: Lsn, effect: Effect) {
-        let is_long =
-            self.replicas.held.len() > HELD_DEDUP_THRESHOLD + 2 * self.replicas.groups.len();
-        let message = |effect: &Effect| match effect {
-            Effect::Send { to, frame, .. } => Some((*to, frame.head.clone())),
-            _ => None,
-        };
-        let is_same = |(at, held): &(Lsn, Effect)| *at == lsn && message(held) == message(&effect);
-        if !is_long || !self.replicas.held.iter().any(is_same) {
-            self.replicas.held.push((lsn, effect));
-        }
+        let limit = HELD_DEDUP_THRESHOLD + 2 * self.replicas.groups.len();
+        self.replicas.held.push(lsn, effect, limit);
     }
 
     /// Writes the hard state with its loss flags, and returns the LSN; `None` if the journal is
@@ -240,8 +232,10 @@ impl Replicas<'_> {
 
     /// Sends the held messages whose flush is durable.
     pub(crate) fn release_held(&mut self, durable: Lsn) {
-        let ready = self.replicas.held.extract_if(.., |(lsn, _)| *lsn < durable);
-        self.cx.effects.list.extend(ready.map(|(_, effect)| effect));
+        self.cx
+            .effects
+            .list
+            .extend(self.replicas.held.release(durable));
     }
 
     /// Starts a leadership transfer, unless one is running or the target is unreachable.

@@ -35,7 +35,7 @@ impl Replicas<'_> {
         }
         // Promises made before the loss was known must not be sent.
         let is_sent = |effect: &Effect| matches!(effect, Effect::Send { .. });
-        self.replicas.held.retain(|(_, effect)| !is_sent(effect));
+        self.replicas.held.discard(is_sent);
     }
 
     /// The durable LSN to report. After a loss it is 0 until the loss is recorded durably, so that

@@ -12,6 +12,7 @@ mod fullness;
 mod gaps;
 mod group;
 mod groups;
+mod held;
 mod lease;
 mod loss;
 mod members;
@@ -32,7 +33,6 @@ pub(super) use wire::decode_message;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Effect;
 use super::common::{Context, Slot};
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::log::journal::Journal;
@@ -40,6 +40,7 @@ use crate::raft::{Loss, Outbox};
 use crate::topology::Settled;
 use deletion::Deletion;
 use groups::Groups;
+use held::Held;
 
 /// After this long without a write, background reads no longer yield to the journal.
 const JOURNAL_IDLE_AFTER: Nanos = Nanos::from_millis(10);
@@ -96,8 +97,7 @@ pub(super) struct ReplicasState {
     /// When any group's term last changed.
     pub(super) term_changed_at: Nanos,
     outbox: Outbox,
-    /// Effects that wait for the flush at their LSN to be durable, oldest first.
-    held: Vec<(Lsn, Effect)>,
+    held: Held,
     /// The group whose block is being built. Its Raft is not called until the block is closed.
     open_block: Option<Slot>,
     /// When the journal was last seen writing.
@@ -121,7 +121,7 @@ impl ReplicasState {
             leadership: BTreeMap::new(),
             term_changed_at: Nanos(0),
             outbox: Outbox::default(),
-            held: Vec::new(),
+            held: Held::default(),
             deletions: VecDeque::new(),
             open_block: None,
             written_at: now,
@@ -191,7 +191,7 @@ impl ReplicasState {
     pub(super) fn assert_invariants(&self) {
         let durable = self.journal.durable();
         assert!(
-            self.held.iter().all(|(lsn, _)| *lsn >= durable),
+            self.held.list.iter().all(|(lsn, _)| *lsn >= durable),
             "a durable message is still held"
         );
         let builder = self.open_block.map(|slot| &self.groups[slot]);
