@@ -2,6 +2,7 @@
 
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
+use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::shard::Effect;
 
 use super::reads::Read;
@@ -59,7 +60,14 @@ impl EventLoop {
                     self.end_connection(now, connection);
                 }
             }
-            Effect::Store(store) => self.store(store)?,
+            Effect::Store(store) => {
+                // A commit waits for a follower, whose blocks should not wait while the kernel
+                // prepares this write. Large sends would delay the write instead.
+                if matches!(&store.runs[..], [run] if run.len() == SECTOR_SIZE) {
+                    self.send_to_peers(now);
+                }
+                self.store(store)?;
+            }
             Effect::StorePins { position, sector } => {
                 let (token, file) = (Job::Write(Write::Pins).token(), self.files.pins());
                 let mode = self.files.write_mode();
