@@ -9,6 +9,7 @@ mod bugs;
 pub mod bugs;
 
 pub mod id;
+mod id_map;
 pub mod limits;
 
 #[doc(hidden)]
@@ -34,6 +35,9 @@ pub mod shard;
 pub mod sim;
 #[doc(hidden)]
 pub mod topology;
+
+#[doc(hidden)]
+pub use id_map::IdMap;
 
 /// A vector that stores up to two items inline. A typical append involves one block in one write batch, so
 /// its lists need no allocation.

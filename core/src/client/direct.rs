@@ -56,7 +56,7 @@ impl Direct {
 
     pub(super) fn push(&mut self, group: GroupId, waiting: Waiting, first: Sequencing) {
         self.list
-            .push_back(Sealed::new(group, first, vec![waiting], 0, 0));
+            .push_back(Sealed::new(group, first, [waiting].into(), 0, 0));
     }
 
     pub(super) fn abandon_attempts(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {

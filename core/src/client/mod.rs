@@ -63,6 +63,7 @@ pub use requests::{AskError, FetchRequest};
 pub use session::{ADDRESS_COUNT_MAX, Cluster, LinkFault, LogInfo, NodeInfo};
 pub use survey::NodeReport;
 
+use crate::IdMap;
 use crate::frame::assembler::TagPolicy;
 use crate::frame::v2::append::Operation;
 use crate::frame::v2::{self, Settings};
@@ -78,6 +79,10 @@ use survey::Survey;
 /// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
 const TIMER_STEP: Nanos = Nanos::from_micros(50);
 
+/// With this many unanswered appends, the nodes have work enough, and their cost per append limits the rate.
+/// It takes the full windows of eight logs to reach it.
+const BUSY_APPEND_COUNT: usize = 64;
+
 /// A client of one cluster.
 #[derive(Debug)]
 pub struct Client {
@@ -86,7 +91,7 @@ pub struct Client {
     session: Session,
     rpc: Rpc,
     jitter: Jitter,
-    logs: BTreeMap<GroupId, Log>,
+    logs: IdMap<GroupId, Box<Log>>,
     /// Each log's `armed`, in order.
     timers: BTreeSet<(Nanos, GroupId)>,
     surveys: Vec<Survey>,
@@ -115,7 +120,7 @@ impl Client {
             session,
             rpc: Rpc::new(),
             jitter,
-            logs: BTreeMap::new(),
+            logs: IdMap::default(),
             timers: BTreeSet::new(),
             surveys: Vec::new(),
             stopped: false,
@@ -231,12 +236,14 @@ impl Client {
         self.session.tag_policy()
     }
 
-    /// Whether records submitted now would enter the send window at once, given a connected leader. If not,
-    /// the caller should keep batching them.
+    /// Whether to submit records now. If not, the caller should keep batching them until a reply arrives: the
+    /// log's send window is full, or the client has so many appends in flight that another small one would
+    /// cost more time than it saves.
     #[must_use]
     pub fn has_room(&self, group: GroupId) -> bool {
         let log = self.logs.get(&group);
-        !self.stopped && log.is_none_or(|log| log.producer.has_room())
+        let is_busy = self.rpc.append_count() >= BUSY_APPEND_COUNT;
+        !self.stopped && log.is_none_or(|log| log.producer.has_room(is_busy))
     }
 
     /// When `step` must next be called if no input arrives.
@@ -282,6 +289,8 @@ impl Client {
             self.drive(now, group, effects);
         }
         self.drive_surveys(now, effects);
+        #[cfg(test)]
+        self.rpc.assert_counts();
     }
 
     fn on_input(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
@@ -407,7 +416,7 @@ impl Client {
 
     fn log(&mut self, group: GroupId) -> &mut Log {
         let identity = self.config.identity;
-        let new = || Log::new(group, identity);
+        let new = || Box::new(Log::new(group, identity));
         self.logs.entry(group).or_insert_with(new)
     }
 
@@ -449,7 +458,7 @@ impl Client {
 
     fn drive_busy(&mut self, now: Nanos, effects: &mut Effects) {
         let busy = self.logs.iter().filter(|(_, log)| !log.is_idle());
-        let busy: Vec<GroupId> = busy.map(|(group, _)| *group).collect();
+        let busy: BTreeSet<GroupId> = busy.map(|(group, _)| *group).collect();
         for group in busy {
             self.drive(now, group, effects);
         }
@@ -495,7 +504,7 @@ impl Client {
     }
 
     fn stop(&mut self, effects: &mut Effects) {
-        for log in self.logs.values_mut() {
+        for log in BTreeMap::from_iter(&mut self.logs).into_values() {
             log.stop(effects);
             log.armed = None;
         }

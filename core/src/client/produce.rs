@@ -12,7 +12,7 @@ use super::effects::{Effect, Effects};
 use super::outcome::Outcome;
 use super::records::Waiting;
 use super::rpc::{Purpose, Rpc};
-use super::sealed::{AppendId, AppendResult, Reply, Sealed};
+use super::sealed::{AppendId, AppendResult, Parts, Reply, Sealed};
 use super::{AppendError, Sequencing};
 use crate::bugs::{self, Bug};
 use crate::frame::client::ArchivedFetchReply;
@@ -24,6 +24,9 @@ use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, PRODUCER_W
 /// Batching stops at this size, unless the first submission alone is larger. Eight such appends keep a leader
 /// busy; larger ones would only add latency.
 pub const SEALED_SIZE_SOFT_MAX: usize = 256 << 10;
+
+/// Below this size, an append's messages cost the nodes more than its bytes.
+const SMALL_SIZE: u32 = 16 << 10;
 
 /// Records submitted further apart than this are not batched together. An append times out with its oldest
 /// record, which would be too early for the others.
@@ -120,8 +123,9 @@ impl Producer {
             identity,
             epoch: identity.epoch,
             next_sequence: 0,
-            queue: VecDeque::new(),
-            window: VecDeque::new(),
+            // A deque cycles through all its memory, and with many logs most hold one append.
+            queue: VecDeque::with_capacity(1),
+            window: VecDeque::with_capacity(1),
             broken: None,
             ended: None,
             offset_min: 0,
@@ -142,9 +146,15 @@ impl Producer {
         self.queue.is_empty() && self.window.is_empty()
     }
 
-    /// Whether records submitted now would be sealed at once, given a connected leader.
-    pub(super) fn has_room(&self) -> bool {
-        self.queue.is_empty() && self.window.len() < PRODUCER_WINDOW && self.broken.is_none()
+    /// Whether records submitted now would be sealed at once, given a connected leader. A busy client adds
+    /// none behind a small append, so that the next one is larger.
+    pub(super) fn has_room(&self, is_busy: bool) -> bool {
+        let is_small = |last: &Sealed| last.payload.size < SMALL_SIZE;
+        let gathers = is_busy && self.window.back().is_some_and(is_small);
+        self.queue.is_empty()
+            && self.window.len() < PRODUCER_WINDOW
+            && self.broken.is_none()
+            && !gathers
     }
 
     pub(super) fn push(&mut self, waiting: Waiting, effects: &mut Effects) {
@@ -249,7 +259,7 @@ impl Producer {
         };
         let (mut size, mut count) = (0, 0);
 
-        let mut parts = Vec::new();
+        let mut parts = Parts::new();
         while let Some(waiting) = self.queue.front() {
             let records = &waiting.records;
             let fits = size + records.size() <= SEALED_SIZE_SOFT_MAX

@@ -8,6 +8,7 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::Message;
+use crate::InlineVec;
 use crate::frame::sum::Sum;
 use crate::frame::v2::append::Conditions;
 use crate::id::Nanos;
@@ -42,7 +43,9 @@ impl std::error::Error for RecordTooLarge {}
 /// Encoded records, in order. They are never split across appends.
 #[derive(Clone, Debug)]
 pub struct Records {
+    /// Empty if there is only one.
     chunks: Vec<Bytes>,
+    only_chunk: Option<Bytes>,
     size: usize,
     record_count: u32,
 }
@@ -52,6 +55,7 @@ impl Records {
     #[doc(hidden)]
     pub const NONE: Self = Self {
         chunks: Vec::new(),
+        only_chunk: None,
         size: 0,
         record_count: 0,
     };
@@ -82,12 +86,14 @@ impl Records {
     /// The framed bytes in order.
     #[must_use]
     pub fn chunks(&self) -> &[Bytes] {
-        &self.chunks
+        self.only_chunk
+            .as_ref()
+            .map_or(&self.chunks, std::slice::from_ref)
     }
 
     /// Adds the encoded bytes to a checksum.
     pub(super) fn sum_into(&self, sum: &mut Sum) {
-        self.chunks.iter().for_each(|chunk| sum.update(chunk));
+        self.chunks().iter().for_each(|chunk| sum.update(chunk));
     }
 }
 
@@ -96,7 +102,7 @@ impl Records {
 pub struct RecordsBuilder {
     /// Encoded bytes that are not in `chunks` yet.
     open: BytesMut,
-    chunks: Vec<Bytes>,
+    chunks: InlineVec<Bytes>,
     size: usize,
     record_count: u32,
 }
@@ -148,6 +154,9 @@ impl RecordsBuilder {
     #[inline]
     pub fn push_message(&mut self, message: Message) {
         let size = message.size();
+        if self.record_count == 0 && size <= COPY_SIZE_MAX {
+            self.open = BytesMut::with_capacity(RECORD_PREFIX_SIZE + size);
+        }
         message.encode_prefix(&mut self.open);
         let record = message.value.unwrap_or_default();
         if record.len() <= COPY_SIZE_MAX {
@@ -181,8 +190,10 @@ impl RecordsBuilder {
         }
         let sum: usize = self.chunks.iter().map(Bytes::len).sum();
         assert_eq!(sum, self.size, "the chunks add up to the size");
+        let only_chunk = (self.chunks.len() == 1).then(|| self.chunks.remove(0));
         Records {
-            chunks: self.chunks,
+            chunks: self.chunks.into_vec(),
+            only_chunk,
             size: self.size,
             record_count: self.record_count,
         }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::effects::{Effect, Effects};
 use super::sealed::AppendId;
+use crate::IdMap;
 use crate::frame::client::Fetch;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
@@ -35,6 +36,12 @@ pub(super) enum Purpose {
     Status(u64),
 }
 
+impl Purpose {
+    fn is_append(self) -> bool {
+        matches!(self, Self::Append(..))
+    }
+}
+
 /// The outstanding requests on all connections.
 #[derive(Debug)]
 pub(super) struct Rpc {
@@ -45,9 +52,18 @@ pub(super) struct Rpc {
     next_request: u64,
     /// The connections to nodes that speak wire version 2.
     v2: BTreeSet<ConnectionId>,
-    outstanding: BTreeMap<(ConnectionId, RequestId), Purpose>,
-    /// For each connection with outstanding requests, since when it has not replied.
-    awaiting: BTreeMap<ConnectionId, Nanos>,
+    outstanding: IdMap<RequestId, (ConnectionId, Purpose)>,
+    /// How many of them are `Purpose::Append`.
+    append_count: usize,
+    /// The connections with outstanding requests.
+    awaiting: BTreeMap<ConnectionId, Awaiting>,
+}
+
+#[derive(Debug)]
+struct Awaiting {
+    /// Since when the connection has not replied.
+    since: Nanos,
+    request_count: usize,
 }
 
 impl Rpc {
@@ -58,7 +74,8 @@ impl Rpc {
             scratch: BytesMut::new(),
             next_request: 1,
             v2: BTreeSet::new(),
-            outstanding: BTreeMap::new(),
+            outstanding: IdMap::default(),
+            append_count: 0,
             awaiting: BTreeMap::new(),
         }
     }
@@ -85,8 +102,16 @@ impl Rpc {
     ) -> RequestId {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        self.outstanding.insert((connection, request), purpose);
-        self.awaiting.entry(connection).or_insert(now);
+        self.outstanding.insert(request, (connection, purpose));
+        self.append_count += usize::from(purpose.is_append());
+        let first = Awaiting {
+            since: now,
+            request_count: 0,
+        };
+        self.awaiting
+            .entry(connection)
+            .or_insert(first)
+            .request_count += 1;
         request
     }
 
@@ -163,20 +188,38 @@ impl Rpc {
         connection: ConnectionId,
         request: RequestId,
     ) -> Option<Purpose> {
-        let purpose = self.outstanding.remove(&(connection, request))?;
-        if self.of(connection).next().is_some() {
-            self.awaiting.insert(connection, now);
-        } else {
+        let awaiting = self.awaiting.get_mut(&connection)?;
+        let (_, purpose) = *self
+            .outstanding
+            .get(&request)
+            .filter(|it| it.0 == connection)?;
+        self.outstanding.remove(&request);
+        self.append_count -= usize::from(purpose.is_append());
+        awaiting.since = now;
+        awaiting.request_count -= 1;
+        if awaiting.request_count == 0 {
             self.awaiting.remove(&connection);
         }
         Some(purpose)
     }
 
-    fn of(&self, connection: ConnectionId) -> impl Iterator<Item = RequestId> + '_ {
-        let range = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        self.outstanding
-            .range(range)
-            .map(|((_, request), _)| *request)
+    /// The unanswered appends that the client has numbered, in all logs.
+    pub(super) fn append_count(&self) -> usize {
+        self.append_count
+    }
+
+    /// Compares the counts with a full scan.
+    #[cfg(test)]
+    pub(super) fn assert_counts(&self) {
+        let all = || self.outstanding.values();
+        assert_eq!(
+            self.append_count,
+            all().filter(|it| it.1.is_append()).count()
+        );
+        let mut counts = BTreeMap::new();
+        all().for_each(|it| *counts.entry(it.0).or_default() += 1);
+        let kept = self.awaiting.iter().map(|(id, it)| (*id, it.request_count));
+        assert!(kept.eq(counts));
     }
 
     pub(super) fn unanswered_count(&self) -> usize {
@@ -186,28 +229,27 @@ impl Rpc {
     /// Drops the outstanding requests of a closed connection.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
         self.v2.remove(&connection);
-        let lost: Vec<_> = self.of(connection).collect();
-        for request in lost {
-            self.outstanding.remove(&(connection, request));
+        if self.awaiting.remove(&connection).is_some() {
+            let lost = self.outstanding.extract_if(|_, it| it.0 == connection);
+            self.append_count -= lost.filter(|(_, it)| it.1.is_append()).count();
         }
-        self.awaiting.remove(&connection);
     }
 
     /// Since when this connection has had outstanding requests without replying.
     pub(super) fn awaiting_since(&self, connection: ConnectionId) -> Option<Nanos> {
-        self.awaiting.get(&connection).copied()
+        self.awaiting.get(&connection).map(|it| it.since)
     }
 
     /// A connection that has had outstanding requests for `silence` without replying.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
         let mut awaiting = self.awaiting.iter();
         awaiting
-            .find(|(_, since)| since.after(silence) <= now)
+            .find(|(_, it)| it.since.after(silence) <= now)
             .map(|(connection, _)| *connection)
     }
 
     /// The earliest `awaiting_since` of all connections.
     pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
-        self.awaiting.values().min().copied()
+        self.awaiting.values().map(|it| it.since).min()
     }
 }

@@ -32,13 +32,16 @@ pub(super) struct Attempt {
     pub(super) sent: Nanos,
 }
 
+/// The submissions in an append. Most have one.
+pub(super) type Parts = smallvec::SmallVec<[Waiting; 1]>;
+
 /// An append whose records and sequence are fixed.
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) sequence: u64,
     pub(super) record_count: u32,
     pub(super) payload: PayloadClaim,
-    pub(super) parts: Vec<Waiting>,
+    pub(super) parts: Parts,
     pub(super) conditions: Conditions,
     pub(super) receipt: Receipt,
     /// No attempt is stored below this offset.
@@ -59,7 +62,7 @@ impl Sealed {
     pub(super) fn new(
         group: GroupId,
         first: Sequencing,
-        parts: Vec<Waiting>,
+        parts: Parts,
         offset_min: u64,
         known_end: u64,
     ) -> Self {

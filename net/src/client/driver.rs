@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ringwood_core::IdMap;
 use ringwood_core::client::{
     Client as Core, Cluster, Effect, Effects, Fetched, Input, LinkFault, NodeReport, Outcome,
 };
@@ -66,12 +67,14 @@ pub(super) struct Driver {
     effects: Effects,
     shared: Arc<Shared>,
     links: BTreeMap<ConnectionId, Link>,
-    waiters: BTreeMap<u64, Waiter>,
+    waiters: IdMap<u64, Waiter>,
     next_token: u64,
     /// Logs with batches that have not been submitted to `core` yet.
     queues: Vec<Arc<LogQueue>>,
     /// Logs were added to `queues` since the last `should_yield`.
     fresh: bool,
+    /// Batches got their outcome since the last `should_yield`.
+    has_settled: bool,
     /// The previous pass yielded to other tasks.
     has_yielded: bool,
     sleep: Pin<Box<Sleep>>,
@@ -96,10 +99,11 @@ impl Driver {
             effects: Effects::new(),
             shared,
             links: BTreeMap::new(),
-            waiters: BTreeMap::new(),
+            waiters: IdMap::default(),
             next_token: 0,
             queues: Vec::new(),
             fresh: false,
+            has_settled: false,
             has_yielded: false,
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
@@ -181,24 +185,34 @@ impl Driver {
         self.next_token
     }
 
-    /// Whether to yield once before submitting. If records arrive while others are in flight, more are likely
+    /// Whether to yield once before submitting; if so, arranges the next poll. If records arrive while others are in flight, more are likely
     /// to follow. On a multi-threaded runtime this task would otherwise outrun the tasks that it has just
     /// woken, and form small batches. Measured with 1,024 tasks, yielding raises an append from 25 to 190
     /// records and doubles the throughput.
-    fn should_yield(&mut self) -> bool {
-        let yields = self.fresh && !self.has_yielded && !self.waiters.is_empty();
-        self.fresh = false;
-        self.has_yielded = yields;
-        yields
+    ///
+    /// Callers also tend to answer outcomes with new records. If several logs were waiting for these replies,
+    /// the new records should join their batches, and not wait for the next replies.
+    fn should_yield(&mut self, cx: &mut Context<'_>) -> bool {
+        let expects_more = self.fresh && !self.waiters.is_empty();
+        let expects_answers = self.has_settled && self.queues.len() > 1;
+        (self.fresh, self.has_settled) = (false, false);
+        self.has_yielded = !self.has_yielded && (expects_more || expects_answers);
+        if self.has_yielded && expects_answers {
+            // Unlike a wake-up, this also lets the future in `block_on` run first.
+            let _ = pin!(tokio::task::yield_now()).poll(cx);
+        } else if self.has_yielded {
+            cx.waker().wake_by_ref();
+        }
+        self.has_yielded
     }
 
     /// Submits batches for the logs whose window has room. Returns whether there were any.
     fn feed(&mut self) -> bool {
-        let mut fed = false;
+        let mut now = None;
         let mut queues = std::mem::take(&mut self.queues);
         queues.retain(|queue| {
             while self.core.has_room(queue.group) {
-                let Some(batch) = queue.take() else {
+                let Some((batch, is_last)) = queue.take() else {
                     return false;
                 };
                 let token = self.token();
@@ -211,19 +225,21 @@ impl Driver {
                     },
                 );
                 self.core.submit(
-                    clock::now(),
+                    *now.get_or_insert_with(clock::now),
                     queue.group,
                     (token, batch.since),
                     batch.records,
                     batch.options,
                     &mut self.effects,
                 );
-                fed = true;
+                if is_last {
+                    return false;
+                }
             }
             true
         });
         self.queues = queues;
-        fed
+        now.is_some()
     }
 
     // ---- from the sockets
@@ -314,6 +330,7 @@ impl Driver {
                     }) = self.waiters.remove(&token)
                     {
                         self.shared.on_settled(cost);
+                        self.has_settled = true;
                         if let Some(error) = error {
                             shared_outcome.error.get_or_init(|| *error);
                         }
@@ -427,9 +444,8 @@ impl Future for Driver {
                 busy = true;
             }
             busy |= this.perform();
-            if this.should_yield() {
+            if this.should_yield(cx) {
                 this.write(cx);
-                cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             busy |= this.feed();

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use ringwood_core::InlineVec;
 use ringwood_core::client::AppendError;
 use ringwood_core::client::Outcome;
 
@@ -16,7 +17,7 @@ pub(super) struct SharedOutcome {
     outcome: OnceLock<Outcome>,
     /// The details of a failure, set before the outcome.
     pub(super) error: OnceLock<AppendError>,
-    wakers: Mutex<Vec<Waker>>,
+    wakers: Mutex<InlineVec<Waker>>,
 }
 
 impl SharedOutcome {
@@ -29,7 +30,7 @@ impl SharedOutcome {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    fn wakers(&self) -> MutexGuard<'_, Vec<Waker>> {
+    fn wakers(&self) -> MutexGuard<'_, InlineVec<Waker>> {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,7 +3,7 @@
 //! Batches fill while earlier ones are in flight, and the bytes without an outcome are bounded. Queuing a
 //! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
@@ -154,15 +154,16 @@ impl LogQueue {
         Ok((pending, must_notify))
     }
 
-    /// Removes and finishes the oldest batch.
-    pub(super) fn take(&self) -> Option<Batch> {
+    /// Removes and finishes the oldest batch. Also returns whether it was the last; the driver must then
+    /// forget the queue until it is notified again.
+    pub(super) fn take(&self) -> Option<(Batch, bool)> {
         let mut batches = lock(&self.batches);
         let filled = batches.list.pop_front();
-        if filled.is_none() {
-            batches.listed = false;
-        }
+        let is_last = batches.list.is_empty();
+        batches.listed = !is_last;
+        drop(batches);
         let filled = filled?;
-        Some(Batch {
+        let batch = Batch {
             records: if filled.count > 0 {
                 filled.builder.finish()
             } else {
@@ -172,7 +173,8 @@ impl LogQueue {
             since: filled.since,
             cost: filled.cost,
             shared_outcome: filled.shared_outcome,
-        })
+        };
+        Some((batch, is_last))
     }
 }
 
@@ -224,7 +226,7 @@ pub(super) struct Shared {
     /// The catalog revision of `cluster`.
     pub(super) revision: watch::Sender<u64>,
     inbox: Mutex<Inbox>,
-    logs: RwLock<BTreeMap<String, Arc<LogQueue>>>,
+    logs: RwLock<HashMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
     /// One permit per byte of the queue limit.
@@ -443,7 +445,7 @@ impl Shared {
 }
 
 pub(super) fn refuse_all(queue: &LogQueue) {
-    while let Some(batch) = queue.take() {
+    while let Some((batch, _)) = queue.take() {
         let stopping = NotCommittedReason::Stopping;
         batch.shared_outcome.settle(Outcome::NotCommitted(stopping));
     }

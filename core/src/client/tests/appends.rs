@@ -43,6 +43,53 @@ fn records_queued_behind_a_full_window_form_one_append() {
     assert!(is_committed(harness.outcome_of(window + 4), 104));
 }
 
+/// Sends an append of `size` bytes to a new log that A leads.
+fn append_to(harness: &mut Harness, group: u32, size: usize) -> Append {
+    harness.input(Input::Append {
+        group: GroupId(group),
+        token: group.into(),
+        since: harness.now,
+        records: Records::one(vec![0; size].into()).unwrap(),
+    });
+    harness.answer_probe(FetchOutcome::BeyondEnd, 1, A.0);
+    harness.take_append().1
+}
+
+#[test]
+fn a_busy_client_batches_records_behind_a_small_append() {
+    let (mut harness, a) = Harness::led();
+    let has_room = |harness: &Harness, group| harness.client.has_room(GroupId(group));
+    let (small, large, idle) = (100, 101, 999);
+    let first = append_to(&mut harness, small, 100);
+    append_to(&mut harness, large, 16 << 10);
+    for group in 102..163 {
+        append_to(&mut harness, group, 100);
+    }
+    // Long polls say nothing about the load.
+    harness.input(Input::Fetch {
+        group: GROUP,
+        token: 0,
+        request: FetchRequest {
+            from: Offset(10),
+            size_max: 1,
+            wait: ms(500),
+            mode: ReadMode::Committed,
+        },
+    });
+    harness.take_fetch();
+    assert!(has_room(&harness, small), "63 appends are in flight");
+
+    append_to(&mut harness, 163, 100);
+    assert!(!has_room(&harness, small));
+    assert!(has_room(&harness, large) && has_room(&harness, idle));
+
+    append_to(&mut harness, 164, 100);
+    harness.reply(a, &committed(first.request, 0, 1));
+    assert!(has_room(&harness, small) && !has_room(&harness, 102));
+    harness.close(a);
+    assert!(has_room(&harness, 102), "lost appends do not count");
+}
+
 #[test]
 fn a_final_refusal_fails_the_append_and_starts_a_new_epoch() {
     let finals = [
