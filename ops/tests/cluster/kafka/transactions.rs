@@ -222,7 +222,7 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
     replaced.begin(&brokers, "replaced", 9);
     open.begin(&brokers, "open", 2);
     ending.begin(&brokers, "ending", 1);
-    Producer::new(&brokers, "abandoned", 1000).add(&brokers);
+    Producer::new(&brokers, "abandoned", 5000).add(&brokers);
 
     // The coordinator dies at some point of a commit.
     let mut raw = brokers.connect(&ending.coordinator);
