@@ -106,6 +106,7 @@ def records():
     reader.assign([TopicPartition("records", 0)])
     assert take(reader, 1)[0].value() == b"committed"
     reader.close()
+    result(tool.delete_consumer_groups(["copier"]))
 
 
 def administration():
