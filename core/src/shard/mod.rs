@@ -193,7 +193,7 @@ impl Shard {
         }
     }
 
-    /// Links a journal file to a log's segments instead of copying it, if the log has `share` percent of
+    /// Links a journal file to segments instead of copying it, if one log or a few have `share` percent of
     /// its bytes. The caller must then ask [`link_of`](Self::link_of) about every segment write.
     #[doc(hidden)]
     pub fn link_journal_files(&mut self, share: Option<u64>) {
@@ -214,6 +214,14 @@ impl Shard {
         let (file, size) = self.storage.link_of(write)?;
         let slot = self.cx.shape.ring.slot_of(file);
         Some(JournalLink { slot, size })
+    }
+
+    /// The slot that the journal enters next, once it is clear that the open file will not be linked. If
+    /// that slot gets a new file, the caller should fill it with zeros beforehand.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn slot_to_fill(&self) -> Option<u32> {
+        storage::slot_after_copied_file(&self.replicas)
     }
 
     /// Balances leaders at once, including logs that were transferred explicitly.

@@ -92,15 +92,15 @@ impl Node {
         for operation in &self.pending {
             match *operation {
                 Effect::SegmentWrite {
+                    write,
                     group,
                     number,
                     position,
                     ref buffer,
-                    ..
                 } => {
                     let file = File::Segment(group, number);
                     let piece = |(at, bytes)| Piece::Write(file, position + at as u64, bytes);
-                    pieces.extend(split(buffer).map(piece));
+                    pieces.extend(split(&self.resolve(write, buffer)).map(piece));
                 }
                 Effect::SegmentRemove { group, below } => {
                     let numbers = self

@@ -8,16 +8,17 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::message::Body;
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
+use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{
-    Config, Effect, Effects, Input, LogName, OpenError, Outgoing, Shape, Shard, Source, Voter,
-    directory_tag,
+    Config, Effect, Effects, Input, LogName, OpenError, Outgoing, SegmentWriteId, Shape, Shard,
+    Source, Voter, directory_tag,
 };
-use ringwood_core::topology::Topology;
+use ringwood_core::topology::{Level, Topology};
 
-use super::Disk;
 use super::client::{CLIENT, Client};
 use super::wire::{assemble, encode};
+use super::{Disk, File};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0F0E_0D0C_0B0A_0908_0706_0504_0302_0100);
 const INCARNATION: Incarnation = Incarnation(7);
@@ -45,6 +46,7 @@ pub(crate) struct Node {
     shape: Shape,
     /// The latest topology from the catalog. Without one, the node has the logs in `config`.
     pub(super) topology: Option<Arc<Topology>>,
+    link_share: Option<u64>,
     /// `None` while the node is stopped.
     pub(super) shard: Option<Shard>,
     pub(crate) now: Nanos,
@@ -104,6 +106,7 @@ impl Node {
             config,
             shape,
             topology: None,
+            link_share: None,
             shard: None,
             now: Nanos(0),
             disk,
@@ -133,8 +136,40 @@ impl Node {
     /// Starts the process, after crashing it if it runs.
     pub(crate) fn start(&mut self) -> Result<(), OpenError> {
         self.crash();
-        self.shard = Some(self.open(&self.disk)?);
+        let shard = self.shard.insert(self.open(&self.disk)?);
+        shard.link_journal_files(self.link_share);
         Ok(())
+    }
+
+    /// From the next start on, links the journal files of which hot logs have `share` percent.
+    pub(crate) fn enable_links(&mut self, share: u64, level: Level) {
+        let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
+        let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
+        (topology.level, self.link_share) = (level, Some(share));
+    }
+
+    /// The journal slot that a pending operation links.
+    pub(crate) fn linked_slot(&self, operation: &Effect) -> Option<u32> {
+        let Effect::SegmentWrite { write, .. } = operation else {
+            return None;
+        };
+        Some(self.shard.as_ref()?.link_of(*write)?.slot)
+    }
+
+    /// What a reader would see after a segment write. A link's blocks come from the journal as it is now.
+    pub(super) fn resolve(&self, write: SegmentWriteId, buffer: &Bytes) -> Bytes {
+        let Some(link) = self.shard.as_ref().and_then(|shard| shard.link_of(write)) else {
+            return buffer.clone();
+        };
+        let read =
+            |at: u64, size: usize| buffer.slice(at as usize..buffer.len().min(at as usize + size));
+        let map = LinkMap::find(read).expect("a valid map");
+        let mut bytes = buffer.to_vec();
+        bytes.resize(link.size as usize, 0);
+        let journal = |at, size| self.disk.read(File::Journal(link.slot), at, size);
+        map.fill(0, &mut bytes, journal)
+            .expect("a readable journal");
+        bytes.into()
     }
 
     pub(super) fn crash(&mut self) {
@@ -229,7 +264,10 @@ impl Node {
         }
     }
 
-    fn perform_on_disk(&mut self, operation: Effect) {
+    fn perform_on_disk(&mut self, mut operation: Effect) {
+        if let Effect::SegmentWrite { write, buffer, .. } = &mut operation {
+            *buffer = self.resolve(*write, buffer);
+        }
         let mut is_held = false;
         if let Effect::Load { source, .. } = operation
             && let Source::Segment { .. } = source

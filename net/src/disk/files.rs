@@ -14,6 +14,7 @@ use ringwood_core::topology::Topology;
 use crate::disk::linker::{Done, LinkRequest, Linker};
 use crate::disk::packs::queue::PackQueue;
 use crate::disk::segment_reader::SegmentReader;
+use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
 use crate::threading::Worker;
@@ -40,6 +41,7 @@ pub(crate) struct Files {
     next_batch: Vec<SegmentWrite>,
     is_storing: bool,
     pub(crate) linker: Linker,
+    sweeper: Sweeper,
     pub(crate) packer: PackQueue,
     pub(crate) reader: SegmentReader,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
@@ -168,6 +170,7 @@ impl Files {
         let writer = start_writer(Arc::clone(&directory), waker.clone());
         let rebuilder = start_rebuilder(Arc::clone(&directory), Arc::clone(&packs), waker.clone());
         let linker = Linker::start(&directory, &waker);
+        let sweeper = Sweeper::start(Arc::clone(&directory), waker.clone());
         let reader = SegmentReader::start(Arc::clone(&packs), waker.clone());
         let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
         let remover = start_remover(Arc::clone(&directory), waker);
@@ -177,6 +180,7 @@ impl Files {
             next_batch: Vec::new(),
             is_storing: false,
             linker: linker.map_err(OpenError::Thread)?,
+            sweeper: sweeper.map_err(OpenError::Thread)?,
             packer: packer.map_err(OpenError::Thread)?,
             reader: reader.map_err(OpenError::Thread)?,
             rebuilder: rebuilder.map_err(OpenError::Thread)?,
@@ -275,7 +279,11 @@ impl Files {
     pub(crate) fn take_linked(&mut self, now: Nanos) -> Result<Option<Linked>, DiskError> {
         while let Some(done) = self.linker.take_done(now) {
             match done {
-                Done::Replaced(slot, Ok(file)) => self.journal[slot as usize] = file,
+                Done::Replaced(slot, Ok(file)) => {
+                    self.journal[slot as usize] = file;
+                    self.sweeper.on_replaced();
+                }
+                Done::Filled(..) => {}
                 Done::Replaced(_, Err(error)) if error.shortage().is_none() => return Err(error),
                 Done::Replaced(_, Err(error)) => self.free_descriptors(&error),
                 Done::Linked {
@@ -332,6 +340,7 @@ impl Files {
             self.free_descriptors(error);
         }
         if let Some(key) = done.replaced {
+            self.sweeper.on_deleted();
             let (group, number) = key;
             let is_old = |segment: &Segment| {
                 let file = &segment.file;
@@ -378,6 +387,7 @@ impl Files {
     pub(crate) fn on_removed(&mut self, now: Nanos) -> Result<(), DiskError> {
         if let Some(((group, below), removed)) = self.remover.take() {
             self.is_removing = false;
+            self.sweeper.on_deleted();
             match removed {
                 Err(error) if error.shortage().is_some() => {
                     self.free_descriptors(&error);
@@ -398,6 +408,7 @@ impl Files {
             self.removal_at = None;
             self.remove_next();
         }
+        self.sweeper.advance(now);
         Ok(())
     }
 

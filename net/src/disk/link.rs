@@ -13,7 +13,9 @@ use rustix::io::Errno;
 
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
-use super::{Directory, DiskError, journal_name, log_name, sync_directory, sync_file, write_all};
+use super::{
+    Directory, DiskError, FILL_SIZE, journal_name, log_name, sync_directory, sync_file, write_all,
+};
 use crate::ring::{AlignedBuffer, File, IoError};
 
 /// Added to a segment's name for the journal file that holds its blocks.
@@ -92,7 +94,7 @@ impl Directory {
         is_linked
     }
 
-    /// The file reads as zeros. Filling it would write every byte twice again.
+    /// The file reads as zeros. It is not filled while files are linked: that would write every byte twice.
     fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
         let name = spare_name(slot);
         let path = self.path.join(&name);
@@ -106,6 +108,19 @@ impl Directory {
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, JOURNAL_FILE_SIZE)
             .map_err(DiskError::io("preallocating", &path))?;
         sync_file(&file, &path)
+    }
+
+    /// Writes zeros to a slot's replacement at `position`, and returns where to continue. A durable write
+    /// to blocks that were only allocated must also commit the file's metadata.
+    pub(super) fn fill_spare(&self, slot: u32, position: u64) -> Result<u64, DiskError> {
+        let name = spare_name(slot);
+        let path = self.path.join(&name);
+        let file = self.open_file(&name, OFlags::RDWR)?;
+        let zeros = AlignedBuffer::zeroed(FILL_SIZE);
+        write_all(&file, zeros.as_slice(), position, &path)?;
+        // The journal's next sync would otherwise wait for these bytes.
+        sync_file(&file, &path)?;
+        Ok(position + FILL_SIZE as u64)
     }
 
     /// Durably puts a new file in a slot whose contents the journal no longer needs.

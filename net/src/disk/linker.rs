@@ -1,10 +1,11 @@
-//! The worker thread that links segments, and the journal writes that wait for a new file.
+//! The worker thread that links segments and prepares new journal files, and the journal writes that wait
+//! for one.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::limits::JOURNAL_FILE_COUNT;
+use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SEGMENT_WRITE_COUNT_MAX};
 use ringwood_core::log::Store;
 use ringwood_core::shard::{JournalLink, SegmentWriteId};
 
@@ -30,6 +31,11 @@ pub(crate) struct LinkRequest {
 enum Request {
     Link(LinkRequest),
     Replace(u32),
+    /// One step of filling a slot's replacement. Steps are short, so that they delay nothing else.
+    Fill {
+        slot: u32,
+        position: u64,
+    },
 }
 
 #[derive(Debug)]
@@ -41,6 +47,8 @@ pub(super) enum Done {
         is_linked: bool,
     },
     Replaced(u32, Result<File, DiskError>),
+    /// The position of the next step.
+    Filled(u32, Result<u64, DiskError>),
 }
 
 #[derive(Debug)]
@@ -48,6 +56,9 @@ pub(crate) struct Linker {
     worker: Worker<Request, Done>,
     /// By slot: the file must be replaced before the journal starts it again.
     is_linked: [bool; SLOT_COUNT],
+    /// By slot: the bytes of its replacement that need no more filling.
+    filled_sizes: [u64; SLOT_COUNT],
+    is_filling: bool,
     /// Journal writes in order. The first waits for its file.
     held: Vec<Store>,
     retry_at: Option<Nanos>,
@@ -64,11 +75,16 @@ impl Linker {
                 request,
             },
             Request::Replace(slot) => Done::Replaced(slot, directory.replace_journal(slot)),
+            Request::Fill { slot, position } => {
+                Done::Filled(slot, directory.fill_spare(slot, position))
+            }
         };
         Ok(Self {
-            // Only one log can dominate a file.
-            worker: Worker::start("links", SLOT_COUNT + 1, waker.clone(), work)?,
+            // The links, a replacement and a step of filling.
+            worker: Worker::start("links", SEGMENT_WRITE_COUNT_MAX + 2, waker.clone(), work)?,
             is_linked,
+            filled_sizes: [0; SLOT_COUNT],
+            is_filling: false,
             held: Vec::new(),
             retry_at: None,
         })
@@ -76,6 +92,16 @@ impl Linker {
 
     pub(super) fn link(&self, request: LinkRequest) {
         self.worker.submit(Request::Link(request));
+    }
+
+    /// Continues to fill a slot's replacement with zeros, if it has one. The same thread puts it in the
+    /// slot, under another name, so a file that the journal uses is never filled.
+    pub(crate) fn fill(&mut self, slot: u32) {
+        let position = self.filled_sizes[slot as usize];
+        if self.is_linked[slot as usize] && position < JOURNAL_FILE_SIZE && !self.is_filling {
+            self.is_filling = true;
+            self.worker.submit(Request::Fill { slot, position });
+        }
     }
 
     /// Returns a journal write if it may start now. Otherwise `release` returns it later.
@@ -105,7 +131,15 @@ impl Linker {
         match &done {
             Done::Linked {
                 request, is_linked, ..
-            } => self.is_linked[request.link.slot as usize] = *is_linked,
+            } => {
+                self.is_linked[request.link.slot as usize] = *is_linked;
+                self.filled_sizes[request.link.slot as usize] = 0;
+            }
+            // After an error the file is used as it is.
+            Done::Filled(slot, result) => {
+                self.is_filling = false;
+                self.filled_sizes[*slot as usize] = *result.as_ref().unwrap_or(&JOURNAL_FILE_SIZE);
+            }
             Done::Replaced(slot, Ok(_)) => self.is_linked[*slot as usize] = false,
             Done::Replaced(_, Err(_)) => self.retry_at = Some(now.after(RETRY_DELAY)),
         }

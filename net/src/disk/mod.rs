@@ -30,6 +30,7 @@ pub(super) mod read_retry;
 pub(super) mod segment_reader;
 mod segments;
 pub(super) mod split_read;
+mod sweep;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};

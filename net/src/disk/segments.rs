@@ -198,9 +198,18 @@ impl Directory {
     /// # Errors
     /// `Io`.
     pub fn segments(&self, group: GroupId) -> Result<Vec<u32>, DiskError> {
+        self.segments_with(group, "")
+    }
+
+    /// Like `segments`, for the files that have `suffix` after a segment's name.
+    pub(super) fn segments_with(
+        &self,
+        group: GroupId,
+        suffix: &str,
+    ) -> Result<Vec<u32>, DiskError> {
         let path = self.path.join(log_name(group));
         match open_directory(&path) {
-            Ok(fd) => numbers(&fd, &path, "segment-", ""),
+            Ok(fd) => numbers(&fd, &path, "segment-", suffix),
             Err(DiskError::Missing { .. }) => Ok(Vec::new()),
             Err(error) => Err(error),
         }

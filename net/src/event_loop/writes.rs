@@ -140,6 +140,9 @@ impl EventLoop {
             };
             self.shard.step(now, input, &mut self.effects);
         }
+        if let Some(slot) = self.shard.slot_to_fill() {
+            self.files.linker.fill(slot);
+        }
         let mut released = self.files.linker.release(now).into_iter();
         released.try_for_each(|store| self.store(store))
     }

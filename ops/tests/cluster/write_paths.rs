@@ -2,16 +2,19 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_core::frame::code::ReadMode;
+use ringwood_core::limits::JOURNAL_FILE_SIZE;
 use ringwood_net::client::Client;
+use rustix::fs::SeekFrom;
 use tempfile::TempDir;
 
 use crate::cycles::cycle_count;
 use crate::file_system::{FileSystem, file_systems_of_size};
-use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
+use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed};
 use crate::offline::{document, dump, number, run};
 use crate::raw_clients::wire::{Answer, Wire};
 use crate::rebuild::fill;
@@ -185,6 +188,10 @@ impl Campaign {
 
     fn trim(&mut self) {
         self.offsets.start = self.offsets.end;
+        self.trim_logs(0..self.workload.log_count);
+    }
+
+    fn trim_logs(&self, logs: Range<u32>) {
         block_on(async {
             let builder = Client::builder().endpoints(self.nodes.addresses.clone());
             let client = builder
@@ -193,7 +200,7 @@ impl Campaign {
                 .await
                 .unwrap();
             let mut trims = tokio::task::JoinSet::new();
-            for log in 0..self.workload.log_count {
+            for log in logs {
                 let (client, end) = (client.clone(), self.offsets.end);
                 trims.spawn(async move { client.trim(&format!("log-{log}"), end).await.unwrap() });
             }
@@ -298,6 +305,80 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
     eventually("trimming deletes the linked files", || {
         (0..3).all(|node| campaign.files(node, ".journal").is_empty())
     });
+}
+
+#[test]
+fn hot_logs_share_journal_files_and_free_their_parts_separately() {
+    let mut campaign = Campaign::run(Workload {
+        log_count: 3,
+        record_size: 128 << 10,
+        record_count: 160,
+        watched: "log-1",
+    });
+    // A file that all logs have linked, of which the first has less than half, and that has left the journal.
+    let find = |campaign: &Campaign, node: usize| {
+        let journal = |slot| campaign.nodes.dirs[node].join(format!("journal-{slot}"));
+        let inode = |file: &Path| file.metadata().unwrap().ino();
+        let is_shared = |file: &PathBuf| {
+            file.metadata().is_ok_and(|it| it.nlink() == 3)
+                && size_of(&file.with_extension("")) < JOURNAL_FILE_SIZE / 2
+                && (0..4).all(|slot| inode(&journal(slot)) != inode(file))
+        };
+        let file = campaign.files(node, ".journal").into_iter().find(is_shared);
+        Some((node, file?))
+    };
+    let shared = (0..DAMAGE_ATTEMPTS).find_map(|_| {
+        let found = (0..3).find_map(|node| find(&campaign, node));
+        if found.is_none() {
+            campaign.cycle(&[], Duration::ZERO, false);
+        }
+        found
+    });
+    let (node, file) = shared.expect("no journal file is shared");
+
+    campaign.trim_logs(1..3);
+    campaign.workload.log_count = 1;
+    // The power fails at about the time when the holes are made.
+    let delay = Duration::from_millis(fastrand::u64(..1_200));
+    campaign.workload.record_count = 1;
+    campaign.cycle(&[node], delay, true);
+    eventually("the other logs' parts are freed", || {
+        512 * file.metadata().unwrap().blocks() < JOURNAL_FILE_SIZE / 3 * 2
+    });
+    campaign.check(node);
+    let dir = campaign.stop(node);
+    document(&["verify"], &dir, 0);
+    check_segment_tools(&dir);
+}
+
+#[test]
+fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--shards 1 --logs log-0");
+    let path = |name: &str| nodes.dirs[0].join(name);
+    // A second name makes the node replace a file, as if a segment had linked it.
+    skip_journal_fill(&nodes.dirs[0]);
+    for name in ["journal-1", "journal-2"] {
+        std::fs::hard_link(path(name), home.path().join(name)).unwrap();
+    }
+    let _served = start(command(CURRENT, "serve --spin never").arg(&nodes.dirs[0]));
+    // Blocks that are only allocated count as a hole.
+    let written_size = |name| {
+        let file = std::fs::File::open(path(name)).unwrap();
+        rustix::fs::seek(file, SeekFrom::Hole(0)).unwrap()
+    };
+    let unwritten = written_size("journal-2.next");
+    let burst = Workload {
+        log_count: 1,
+        record_size: 64 << 10,
+        record_count: 400,
+        watched: "",
+    };
+    block_on(burst.append(nodes.addresses.clone(), 0..burst.record_count));
+    eventually("the replacement is filled", || {
+        written_size("journal-1.next") == JOURNAL_FILE_SIZE
+    });
+    assert_eq!(written_size("journal-2.next"), unwritten);
 }
 
 #[test]

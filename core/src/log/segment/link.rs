@@ -85,6 +85,12 @@ impl LinkMap {
         self.extents.last().map_or(0, |it| it.offset + it.size)
     }
 
+    /// The ranges of the journal file that hold the blocks, ascending.
+    #[doc(hidden)]
+    pub fn sources(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
+        self.extents.iter().map(|it| it.source..it.source + it.size)
+    }
+
     /// Both copies, for a head of `position` bytes. `None` if they do not fit in the hole.
     #[must_use]
     pub fn encode(&self, position: u32) -> Option<Vec<u8>> {

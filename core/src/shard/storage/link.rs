@@ -1,10 +1,11 @@
-//! Writes a hot log's bytes once: a journal file that it fills becomes its next segment.
+//! Writes hot logs' bytes once: a journal file that they fill becomes the next segment of each.
 //!
-//! While a log dominates the open journal file, its blocks are not copied. When the file is complete,
-//! the caller links it beside a new segment, and gives the journal a new file before it reuses the
-//! slot. The checkpoint follows as for any segment write. If the log stops dominating, the journal
-//! goes idle or the link fails, the blocks are copied after all.
+//! While a log dominates the open journal file, alone or [with others](super::sharing), its blocks are
+//! not copied. When the file is complete, the caller links it beside a new segment, and gives the journal
+//! a new file before it reuses the slot. The checkpoint follows as for any segment write. If the log stops
+//! dominating, the journal goes idle or the link fails, the blocks are copied after all.
 
+use super::sharing::{Sharing, shared_size_min};
 use super::writer::{Plan, Stage};
 use super::{RepairStatus, Storage, StorageState};
 use crate::id::{Index, Lsn, Nanos};
@@ -14,6 +15,7 @@ use crate::log::ring::Strain;
 use crate::log::segment::link::LinkMap;
 use crate::shard::SegmentWriteId;
 use crate::shard::common::Slot;
+use crate::shard::replicas::ReplicasState;
 
 /// The appends of one file are applied to the producer table in one turn, which must stay short. Logs
 /// with smaller appends are limited by the CPU, not by the disk.
@@ -33,8 +35,9 @@ pub struct JournalLink {
 
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The percentage of the journal's bytes that must be a log's; `None` disables links.
-    share: Option<u64>,
+    /// The percentage of the journal's bytes that must be the linking logs'; `None` disables links.
+    pub(super) share: Option<u64>,
+    pub(super) sharing: Sharing,
     /// Files before this one are copied, because a link was given up.
     first_file: u64,
     /// While a log waits: when to check whether the journal still ends here.
@@ -71,6 +74,15 @@ impl StorageState {
     }
 }
 
+/// The slot that the journal enters next, if too much of the open file is no longer waiting for it to be
+/// linked. A file that is linked has at least 70 % of its bytes waiting.
+pub(crate) fn slot_after_copied_file(replicas: &ReplicasState) -> Option<u32> {
+    let (ring, durable) = (replicas.journal.ring(), replicas.journal.durable());
+    let waiting = replicas.sizes.unsegmented + replicas.sizes.uncommitted;
+    let is_copied = ring.locate(durable).1 > waiting + ring.file_size / 3;
+    is_copied.then(|| ring.slot_of(ring.file_of(durable) + 1))
+}
+
 impl Storage<'_> {
     pub(super) fn route_of(&self, slot: Slot, repairs: &impl RepairStatus) -> Route {
         let (group, links) = (&self.replicas.groups[slot], &self.storage.links);
@@ -86,8 +98,9 @@ impl Storage<'_> {
             .size_between(group.segmented(), group.raft().durable());
         let append_count = group.producers().pending_count() as u64;
         // An eighth of the file may have been copied already, or hold the state of all groups.
-        let is_hot = first.0 - start.0 <= ring.file_size / 8
-            && 100 * size >= share * durable.min(end).0.saturating_sub(first.0)
+        let dominates = first.0 - start.0 <= ring.file_size / 8
+            && 100 * size >= share * durable.min(end).0.saturating_sub(first.0);
+        let is_hot = (dominates || self.is_sharing(slot))
             && append_count * ring.file_size <= APPEND_COUNT_MAX * size;
         // Release 0.1.0 cannot read a linked segment.
         let is_allowed = self.cx.topology.has_catalog()
@@ -110,6 +123,7 @@ impl Storage<'_> {
 
     /// Returns whether a log's blocks wait for their file to be complete.
     pub(super) fn waits_for_link(&mut self, slot: Slot, repairs: &impl RepairStatus) -> bool {
+        self.review_sharing(slot);
         let waits = self.route_of(slot, repairs) == Route::Wait;
         let check = (
             self.cx.now.after(IDLE_AFTER),
@@ -146,7 +160,9 @@ impl Storage<'_> {
             through = through.next();
         }
         let share = self.storage.links.share?;
-        (100 * map.size() >= share * (ring.file_size / 16 * 13)).then_some((map, through))
+        let is_enough = 100 * map.size() >= share * (ring.file_size / 16 * 13)
+            || self.is_sharing(slot) && map.size() >= shared_size_min(share, &ring);
+        is_enough.then_some((map, through))
     }
 
     /// Starts a segment with the log's blocks in `file`. The previous segment is sealed.

@@ -12,11 +12,13 @@ mod marker;
 mod reclaim;
 mod relocate;
 mod segments;
+mod sharing;
 mod write_queue;
 mod writer;
 
 pub(super) use heads::{HeadForeign, Heads, LostHead};
 pub use link::JournalLink;
+pub(super) use link::slot_after_copied_file;
 pub(super) use marker::DurableMarker;
 pub(super) use reclaim::evict_below;
 

@@ -144,13 +144,13 @@ impl Storage<'_> {
         let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
             panic!("no batch is open")
         };
-        let committed = group.raft().commit().min(group.raft().durable());
         let size_max = self
             .cx
             .shape
             .batch_size(group.log())
             .saturating_sub(batch.size);
-        let job = Job::new(&self.cx.shape, Want::Index(next), committed, size_max);
+        let last = self.batch_end(slot);
+        let job = Job::new(&self.cx.shape, Want::Index(next), last, size_max);
         if let Some(result) = self.reader().read_blocks(slot, Purpose::Batch, job) {
             self.on_batch_read(slot, result, repairs);
         }
@@ -195,8 +195,7 @@ impl Storage<'_> {
         batch.through = last;
         let is_small = batch.size < self.cx.shape.batch_size(group.log()) / 2;
         self.storage.writers[slot].lost_until = None;
-        let committed = group.raft().commit().min(group.raft().durable());
-        if last < committed && is_small {
+        if is_small && last < self.batch_end(slot) {
             self.extend_batch(slot, last.next(), repairs);
         } else {
             self.storage.queue.end();

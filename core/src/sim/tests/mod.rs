@@ -33,7 +33,10 @@ fn runs_with_faults_link_journal_files() {
     let links = |seed| {
         let mut world = World::new(Swarm::new(seed), Trace::new(None));
         play(&mut world);
-        world.nodes.iter().any(|node| node.disk.link_count > 0)
+        world
+            .nodes
+            .iter()
+            .any(|node| !node.disk.link_sizes.is_empty())
     };
     assert_eq!(
         (2..80)
@@ -43,6 +46,20 @@ fn runs_with_faults_link_journal_files() {
             .count(),
         2
     );
+}
+
+#[test]
+fn runs_with_faults_link_files_that_no_log_could_link_alone() {
+    let shares = |seed| {
+        let swarm = Swarm::new(seed);
+        let share = swarm.link_share().expect("these seeds have links");
+        let alone = share * (swarm.shape.ring.file_size / 16 * 13) / 100;
+        let mut world = World::new(swarm, Trace::new(None));
+        play(&mut world);
+        let mut sizes = world.nodes.iter().flat_map(|node| &node.disk.link_sizes);
+        sizes.any(|size| *size < alone)
+    };
+    assert!((4..400).step_by(8).any(shares));
 }
 
 #[test]

@@ -164,8 +164,8 @@ pub(crate) struct Disk {
     removed: BTreeMap<(u32, u32), File>,
     writes: BTreeMap<u64, Write>,
     next_write: u64,
-    /// Journal files that were linked to a segment.
-    pub(crate) link_count: u64,
+    /// The bytes that each link took from a journal file.
+    pub(crate) link_sizes: Vec<u64>,
     packs: BTreeMap<u64, File>,
     /// The running process's view of `packs`.
     pub(crate) pack_index: PackIndex,
@@ -193,7 +193,7 @@ impl Disk {
             removed: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 0,
-            link_count: 0,
+            link_sizes: Vec::new(),
             packs: BTreeMap::new(),
             pack_index: PackIndex::default(),
             deleted_pack_count: 0,
@@ -280,7 +280,7 @@ impl Disk {
         {
             self.corrupt.insert((group.0, number));
         }
-        self.link_count += 1;
+        self.link_sizes.push(map.size());
         write.bytes = vec![bytes.into()];
         write
     }

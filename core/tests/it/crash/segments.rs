@@ -19,6 +19,7 @@ use ringwood_core::log::block::BlockKind;
 use ringwood_core::log::footer::SegmentFooter;
 use ringwood_core::log::offline::ItemSeen;
 use ringwood_core::shard::Effect;
+use ringwood_core::topology::Level;
 
 use super::check::{check, recovered};
 use super::journal::flush_of;
@@ -40,6 +41,14 @@ fn holds_copies(store: &Store) -> bool {
     store.runs.iter().any(|run| flush_of(run).header.copies)
 }
 
+/// Whether two logs are linking the same journal file.
+fn is_linking_shared_file(node: &Node) -> bool {
+    let slots: Vec<u32> = (node.pending.iter())
+        .filter_map(|it| node.linked_slot(it))
+        .collect();
+    slots.len() > 1 && slots[0] == slots[1]
+}
+
 #[derive(Debug, Default)]
 struct Coverage {
     crash_points: u64,
@@ -51,6 +60,7 @@ struct Coverage {
 impl Coverage {
     fn note(&mut self, node: &Node) {
         let kind = |operation: &Effect| match operation {
+            _ if node.linked_slot(operation).is_some() => "link",
             Effect::Store(_) => "journal",
             Effect::SegmentRemove { .. } => "removal",
             Effect::SegmentWrite { buffer, .. } if SegmentFooter::check(buffer).is_ok() => "seal",
@@ -62,6 +72,7 @@ impl Coverage {
         let stores = || node.pending_stores();
         kinds.extend(stores().any(holds_trim).then_some("trim"));
         kinds.extend(stores().any(holds_copies).then_some("copies"));
+        kinds.extend(is_linking_shared_file(node).then_some("shared link"));
         if kinds.contains(&"journal") && kinds.len() > 1 {
             kinds.push("both");
         }
@@ -177,5 +188,70 @@ fn journal_and_segments_form_one_chain_in_every_crash_state() {
             );
         }
         assert!(coverage.writes_max >= 3);
+    }
+}
+
+/// Runs two equally hot logs, neither of which has enough of a journal file to link it alone. Calls `visit`
+/// after each turn.
+fn run_hot_logs(seed: u64, level: Level, mut visit: impl FnMut(&mut Workload)) {
+    let mut workload = Workload::prepared(seed, |node| node.enable_links(60, level));
+    for _ in 0..300 {
+        for group in (1..=GROUPS).cycle().take(4) {
+            workload.append(group);
+        }
+        workload.turn();
+        visit(&mut workload);
+        while !workload.node.pending.is_empty() && !workload.rng.chance(4) {
+            let at = workload.rng.below(workload.node.pending.len() as u64) as usize;
+            workload.complete(at);
+        }
+    }
+}
+
+#[test]
+fn logs_that_share_a_journal_file_survive_every_crash_state() {
+    let wanted = number("CRASH_STATES").unwrap_or(2_000);
+    let (mut coverage, mut seed) = (Coverage::default(), 0);
+    while coverage.states < wanted || !coverage.in_flight.contains_key("shared link") {
+        assert!(seed < 10 + wanted / 10, "too few links: {coverage:#?}");
+        // Crash points follow a link for a few turns, to include its checkpoint and the file's release.
+        let mut turns_left = 0_u32;
+        run_hot_logs(seed, Level::V2, |workload| {
+            let node = &workload.node;
+            let is_linking = node.pending.iter().any(|it| node.linked_slot(it).is_some());
+            turns_left = if is_linking {
+                4
+            } else {
+                turns_left.saturating_sub(1)
+            };
+            if turns_left == 0 {
+                return;
+            }
+            let is_wanted = match coverage.in_flight.contains_key("shared link") {
+                true => coverage.states < wanted && node.pieces().len() <= 6,
+                false => is_linking_shared_file(node),
+            };
+            if is_wanted && (1..=9).contains(&node.pieces().len()) {
+                explore(workload, &mut coverage);
+            }
+            match workload.rng.below(12) {
+                0 => workload.crash(),
+                1 => workload.trim(1),
+                _ => {}
+            }
+        });
+        seed += 1;
+    }
+    println!("{coverage:#?}");
+}
+
+#[test]
+fn logs_share_a_journal_file_only_from_feature_level_2() {
+    for (level, expected) in [(Level::V1, false), (Level::V2, true)] {
+        let mut has_linked = false;
+        run_hot_logs(0, level, |Workload { node, .. }| {
+            has_linked |= node.pending.iter().any(|it| node.linked_slot(it).is_some());
+        });
+        assert_eq!(has_linked, expected, "{level:?}");
     }
 }

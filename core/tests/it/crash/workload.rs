@@ -32,7 +32,13 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn new(seed: u64) -> Self {
+        Self::prepared(seed, |_| {})
+    }
+
+    /// `prepare` gets the node before its first start.
+    pub(crate) fn prepared(seed: u64, prepare: impl FnOnce(&mut Node)) -> Self {
         let mut node = Node::new(0, 1, GROUPS, Disk::new(Shape::SMALL.ring), Shape::SMALL);
+        prepare(&mut node);
         // Crashes during writes to the pins file and the durable-LSN marker are tested separately.
         node.delay(|it| {
             matches!(

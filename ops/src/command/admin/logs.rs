@@ -83,7 +83,10 @@ pub(crate) struct Settings {
 }
 
 fn parse_ratio(text: &str) -> Result<f64, &'static str> {
-    let ratio = text.parse::<f64>().ok().filter(|it| (0.0..=1.0).contains(it));
+    let ratio = text
+        .parse::<f64>()
+        .ok()
+        .filter(|it| (0.0..=1.0).contains(it));
     ratio.ok_or("expected a number from 0 to 1, such as 0.5")
 }
 
