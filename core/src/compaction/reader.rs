@@ -117,6 +117,11 @@ pub async fn trim<L: Logs>(
 ) -> Result<u64, Error<L::Cause>> {
     retry!(async {
         let mut kept = Snapshot::load(logs).await?;
+        if before > kept.manifest.end {
+            // This frees both logs without an append, which a full disk would refuse.
+            logs.trim(before).await?;
+            logs.trim_kept(kept.at.unwrap_or(0)).await?;
+        }
         let known_start = kept.manifest.start;
         kept.manifest.follow_trim(first_offset);
         kept.manifest.raise_start(before);

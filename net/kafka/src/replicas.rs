@@ -56,9 +56,11 @@ impl Broker {
             None => dir.error_code = Code::KafkaStorageError.code(),
             Some((replicas, disk)) => {
                 let sizes = BTreeMap::from_iter(replicas.iter().map(|it| (it.group, it.size)));
-                let describe = |index, group, _: &Log| {
+                let describe = |index, group, log: &Log| {
+                    let kept = log.kept.and_then(|it| sizes.get(&it));
+                    let size = sizes.get(&group)? + kept.unwrap_or(&0);
                     let partition = DescribeLogDirsPartition::default().with_partition_index(index);
-                    Some(partition.with_partition_size(sizes.get(&group)?.cast_signed()))
+                    Some(partition.with_partition_size(size.cast_signed()))
                 };
                 for (name, partitions) in by_topic(&self.topology(), user, selection, describe) {
                     let topic = DescribeLogDirsTopic::default().with_name(text(name));

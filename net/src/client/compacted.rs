@@ -186,8 +186,15 @@ impl Compacted {
             let end_offset = stored.end;
             return Err(FetchError::BeyondEnd { end_offset });
         }
-        self.finish(compaction::trim(self, stored.start, before))
-            .await
+        let trim = compaction::trim(self, stored.start, before);
+        let result = self.finish(trim).await;
+        if result != Err(FetchError::TimedOut) {
+            return result;
+        }
+        // A full disk refuses the manifest, which a trim beyond all kept records does not need.
+        let first = self.latest_offsets().await?.stored.start;
+        let start = self.finish(compaction::start(self, first)).await?;
+        if start >= before { Ok(start) } else { result }
     }
 
     /// Limits a procedure, which starts again whenever the cleaner overtakes it.

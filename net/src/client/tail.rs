@@ -207,6 +207,7 @@ impl Tail {
 
     /// Kept records are outside the checksum chain, so the main log's is picked up again afterwards.
     async fn read_kept(&mut self, first_offset: u64) -> Result<(), FetchError> {
+        self.step = Step::Start;
         let compacted = self.compacted().ok_or(FetchError::UnknownLog)?;
         match compacted
             .below(first_offset, self.from, FETCH_SIZE_MAX)
@@ -222,7 +223,7 @@ impl Tail {
                 self.from = at;
             }
         }
-        (self.step, self.last_block) = (Step::Start, None);
+        self.last_block = None;
         Ok(())
     }
 

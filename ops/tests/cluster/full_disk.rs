@@ -143,3 +143,32 @@ fn a_move_to_a_new_node_with_a_full_disk_can_be_cancelled() {
     fleet.change("member remove n2");
     fleet.run(&append("a", 1));
 }
+
+#[test]
+fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
+    let fleet = Fleet::init(1, "--shards 1 --logs a");
+    let Some(mut cluster) = Mounted::new(fleet, &["n1"], 400 << 20) else {
+        return;
+    };
+    let Mounted { fleet, disks } = &mut cluster;
+    fleet.serve("n1", "");
+    fleet.run("log create c --compact --max-compaction-lag 1ms --timeout 60s");
+    // Records without a key all survive.
+    fleet.run(&append("c", 6));
+    let kept = "log-3/segment-00000000";
+    eventually("it is cleaned", || fleet.dir("n1").join(kept).exists());
+    await_removal(fleet, "log-2/segment-00000000");
+
+    disks[0].fill();
+    eventually("appends are refused", || {
+        let mut command = fleet.command(&format!("{} --timeout 1s", append("a", 32)));
+        stderr(&feed(&mut command, b"")).contains("disk is full")
+    });
+    assert_eq!(fleet.run("read c --raw").len(), 6 << 20);
+    assert_eq!(
+        fleet.run("log trim c --before 96 --timeout 2s"),
+        "c begins at 96\n"
+    );
+    await_removal(fleet, kept);
+    assert_eq!(fleet.run("read c"), "");
+}

@@ -219,3 +219,49 @@ fn an_operation_waits_only_for_what_it_needs() {
         ]
     );
 }
+
+#[test]
+fn a_kept_log_has_the_replicas_and_the_lifetime_of_its_main_log() {
+    let compacted = LogOptions::default().compact(true);
+    let create = Change::CreateLogs(names("log", 1..=6), compacted);
+    let refused = Cluster::new(3, 0).at(Level::V1).change(create.clone());
+    assert_eq!(refused, Err(Check::NotUpgraded));
+
+    let mut cluster = Cluster::new(3, 0);
+    let pair_count = |cluster: &Cluster| {
+        let (state, mut count) = (cluster.state(), 0);
+        for (_, log) in state.user_logs() {
+            if let Some(kept) = log.kept.map(|it| &state.topology.logs[&it]) {
+                assert_eq!((&kept.holders, kept.shard), (&log.holders, log.shard));
+                count += 1;
+            }
+        }
+        assert_eq!(
+            state.topology.logs.len(),
+            1 + state.user_logs().count() + count
+        );
+        count
+    };
+    cluster.finish(create);
+    cluster.create(7, LogOptions::default());
+    assert_eq!(pair_count(&cluster), 6);
+    for id in 4..=6 {
+        cluster.add(id);
+        assert_eq!(pair_count(&cluster), 6);
+    }
+    cluster.finish(Change::AlterLogs(names("log", [1, 7]), replicas(5)));
+    cluster
+        .change(Change::RemoveMembers(names("n", [1])))
+        .unwrap();
+    let turn_on = Change::AlterLogs(names("log", [7]), compacted);
+    assert_eq!(cluster.change(turn_on.clone()), Err(Check::Conflict));
+    cluster.settle();
+    cluster.finish(turn_on);
+    cluster.finish(Change::AlterLogs(
+        names("log", [2]),
+        compacted.compact(false),
+    ));
+    assert_eq!(pair_count(&cluster), 7);
+    cluster.finish(Change::DeleteLogs(names("log", [2, 7])));
+    assert_eq!(pair_count(&cluster), 5);
+}

@@ -158,9 +158,11 @@ impl Replicas<'_> {
                 self.put_no_op(slot);
                 let group = &self.replicas.groups[slot];
                 let (term, loss) = (group.raft().term(), group.raft().loss());
-                self.cx
-                    .elections
-                    .on_won(self.cx.now, group.id(), term, loss);
+                if !group.log().is_kept() {
+                    self.cx
+                        .elections
+                        .on_won(self.cx.now, group.id(), term, loss);
+                }
                 if let Some(before) = loss {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }

@@ -46,6 +46,39 @@ fn dev_prints_exports_that_work_and_stays_secure() {
 }
 
 #[test]
+fn the_cleaned_part_of_a_log_has_the_grants_of_that_log() {
+    let fleet = secure_fleet(1, "--logs other", "");
+    for right in ["read", "append", "admin"] {
+        fleet.run(&format!("cert issue --user may-{right}"));
+        fleet.run(&format!("user grant may-{right} {right} --logs app"));
+    }
+    let as_user = |right: &str, args: &str| format!("--tls-cert certs/may-{right}.crt {args}");
+    fleet.run(&as_user(
+        "admin",
+        "log create app --compact --max-compaction-lag 1ms",
+    ));
+    let lines = ["a", "a", "b"].map(|key| format!("{{\"key\":\"{key}\",\"text\":\"{key}\"}}\n"));
+    fleet.feed(
+        &as_user("append", "append app --input json"),
+        &lines.concat(),
+    );
+    eventually("it is cleaned", || {
+        fleet.run(&as_user("read", "read app")) == "a\nb\n"
+    });
+    fleet.fails(8, &as_user("append", "read app"), "not authorised");
+    for right in ["read", "append"] {
+        fleet.fails(
+            8,
+            &as_user(right, "log trim app --before 2"),
+            "not authorised",
+        );
+    }
+    assert_eq!(fleet.run("read app"), "a\nb\n");
+    fleet.run(&as_user("admin", "log trim app --before 2"));
+    assert_eq!(fleet.run("read app"), "b\n");
+}
+
+#[test]
 fn each_role_may_do_only_what_its_grants_allow() {
     let mut fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
     let roles = ["outsider", "reader", "appender", "owner"];
