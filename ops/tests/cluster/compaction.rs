@@ -145,7 +145,10 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     assert_eq!(fetch(3).await, Err(FetchError::Trimmed { first_offset: 4 }));
     assert_eq!(fleet.json("log describe c")["first_offset"], "4");
     fleet.run("log alter c --retain-for 1s --yes");
-    eventually("all records expire", || offsets(&fleet, "").is_empty());
+    eventually("all records expire", || {
+        fleet.json("log describe c")["first_offset"] == "8"
+    });
+    assert!(offsets(&fleet, "").is_empty());
 
     fleet.run("log delete c --yes");
     fleet.run("log create c");
