@@ -16,6 +16,10 @@ const UNLIMITED_GROUP_COUNT_MAX: usize = 1024;
 /// The other elections are spread over this much time for each.
 const ELECTION_SPACING: Nanos = Nanos::from_micros(200);
 
+/// From this many groups on, an election that waits for the peers' reports gets a new random delay.
+/// Otherwise the first node that stops waiting wins all of them, and balancing must move most leaders.
+const SPREAD_GROUP_COUNT_MIN: usize = 64;
+
 impl Replication<'_> {
     pub(crate) fn on_raft_message(&mut self, from: NodeId, group: GroupId, message: raft::Message) {
         let Some(slot) = self.replicas.groups.find(group) else {
@@ -77,7 +81,7 @@ impl Replication<'_> {
         if self.replicas.groups[slot].raft().is_leader() {
             self.replicas()
                 .notify_raft(slot, |raft, out| raft.tick(now, out));
-        } else if !self.replication.stall.is_declared() && !self.must_defer_election(slot) {
+        } else if !self.replication.stall.is_declared() && !self.defers_election(slot) {
             *election_count += 1;
             if *election_count > TURN_ELECTION_COUNT_MAX
                 && self.replicas.groups.len() > UNLIMITED_GROUP_COUNT_MAX
@@ -91,10 +95,20 @@ impl Replication<'_> {
     }
 
     /// A peer may yet report that this node has lost writes, or be a better leader.
-    fn must_defer_election(&mut self, slot: Slot) -> bool {
+    fn defers_election(&mut self, slot: Slot) -> bool {
+        let (now, groups) = (self.cx.now, &mut self.replicas.groups);
         // An unsure replica does not campaign, and needs its timer to query the others.
-        let is_sure = !self.replicas.groups[slot].raft().doubt().is_any();
-        is_sure && (self.peers.awaits_reports(self.cx.now) || self.yields_election(slot))
+        if groups[slot].raft().doubt().is_any() {
+            return false;
+        }
+        if !self.peers.awaits_reports(now) {
+            return self.yields_election(slot);
+        }
+        if groups.len() >= SPREAD_GROUP_COUNT_MIN {
+            let spread = groups[slot].raft().timeouts().spread;
+            groups[slot].postpone_election(now, spread);
+        }
+        true
     }
 
     pub(crate) fn on_peer_connected(&mut self, peer: NodeId) {

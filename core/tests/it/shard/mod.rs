@@ -6,6 +6,7 @@ mod catch_up_reads;
 mod disk_stall;
 mod divergence;
 mod fencing;
+mod first_leaders;
 mod footers;
 mod forged_blocks;
 mod fragments;
