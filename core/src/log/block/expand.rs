@@ -116,3 +116,113 @@ impl Expansion {
         payloads
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use bytes::BufMut;
+
+    use super::*;
+    use crate::client::Fetched;
+    use crate::id::{Epoch, GroupId, ProducerId, Term};
+    use crate::log::block::BlockKind;
+    use crate::log::block::batch::{ATTRIBUTES_AT, Batch, seal};
+
+    const GROUP: GroupId = GroupId(3);
+    const VALUE_SIZE: usize = 1 << 19;
+
+    /// An lz4 batch that claims `count` records, and has six whose values repeat `byte`.
+    fn payload(byte: u8, count: u32) -> Bytes {
+        let mut batch = vec![0; ATTRIBUTES_AT];
+        batch.put_u16(3);
+        batch.put_u32(count - 1);
+        batch.put_bytes(0, 16);
+        batch.put_bytes(0xff, 14);
+        batch.put_u32(count);
+        let mut encoder = lz4_flex::frame::FrameEncoder::new(batch);
+        for number in 0..6 {
+            // The sizes of the record and of its value are 2^19 + 8 and 2^19.
+            let start = [0x90, 0x80, 0x40, 0, 0, 2 * number, 1, 0x80, 0x80, 0x40];
+            let record = [&start[..], &vec![byte; VALUE_SIZE], &[0]].concat();
+            encoder.write_all(&record).unwrap();
+        }
+        let mut batch = encoder.finish().unwrap();
+        seal(0, &mut batch);
+        Batch::parse(batch).unwrap().to_payload(3, 0)
+    }
+
+    /// One block with 47 records. The second batch is malformed, so its five records are null.
+    fn block() -> Bytes {
+        let start = BlockStart {
+            group: GROUP,
+            kind: BlockKind::Records,
+            index: Index(1),
+            term: Term(1),
+            first_offset: Offset(0),
+            previous_sum: 0,
+            commit: Index(0),
+        };
+        let mut out = BytesMut::with_capacity(1 << 20);
+        let mut builder = BlockBuilder::begin(&mut out, start);
+        builder.allows_batch = true;
+        for (byte, record_count) in (0..).zip([6, 5, 6, 6, 6, 6, 6, 6]) {
+            let payload = payload(byte, record_count);
+            let header = AppendHeader {
+                payload_sum: crc32c(&payload),
+                payload_size: payload.len() as u32,
+                producer: ProducerId(1),
+                sequence: Sequence(builder.next_offset().0),
+                epoch: Epoch(1),
+                record_count,
+            };
+            let chunks = [&payload[..]].into_iter();
+            builder.push(&mut out, &header, chunks).unwrap();
+        }
+        builder.finish(&mut out).unwrap();
+        out.freeze()
+    }
+
+    #[test]
+    fn old_and_current_clients_read_the_same_records_in_bounded_steps() {
+        let stored = block();
+        let read = |blocks: Bytes, from: u64| {
+            let fetched = Fetched {
+                blocks,
+                end_offset: Offset(47),
+                first_offset: Offset(0),
+            };
+            let records = fetched.records(GROUP, Offset(from)).unwrap();
+            (records, fetched.marks(Offset(from)).next().unwrap())
+        };
+        let (mut all, _) = read(stored.clone(), 0);
+        assert_eq!(all.len(), 41, "decoding stops at 16 MiB");
+        all.extend(read(stored.clone(), 41).0);
+        let sizes = Vec::from_iter(all.iter().map(|it| it.bytes.len()));
+        assert_eq!(
+            sizes,
+            [&[VALUE_SIZE; 6][..], &[0; 5], &[VALUE_SIZE; 36]].concat()
+        );
+
+        let expand = |from: u64| {
+            let expansion = Expansion {
+                blocks: vec![stored.clone()],
+                from: Offset(from),
+                size_max: 1,
+                reads_attributes: true,
+            };
+            read(expansion.run(), from)
+        };
+        let (mut from, mut last) = (0, None);
+        while from < 47 {
+            let (records, mark) = expand(from as u64);
+            assert!(!records.is_empty() && records == all[from..][..records.len()]);
+            assert!(records.iter().map(|it| it.bytes.len()).sum::<usize>() <= 2 * VALUE_SIZE);
+            assert_eq!(last.and_then(|last| mark.continues(&last)), None);
+            from += records.len();
+            // A tail compares its last block with a second read.
+            assert_eq!(expand(from as u64 - 1).1, mark);
+            last = Some(mark);
+        }
+    }
+}
