@@ -68,7 +68,7 @@ def measure(node: Path, pid: int) -> None:
     time.sleep(3)
     at_rest = sorted(p99_us() for _ in range(3))
     full_size, memory, cpu = disk_size(node), [anonymous_memory(pid)], cleaner_seconds(pid)
-    cleaned, started = threading.Event(), time.monotonic()
+    started = time.monotonic()
 
     def watch() -> None:
         # One record is at offset 0 until the run commits.
@@ -77,13 +77,13 @@ def measure(node: Path, pid: int) -> None:
                 memory.append(anonymous_memory(pid))
                 time.sleep(0.05)
         print(f"cleaning: {time.monotonic() - started:.1f} s, {cleaner_seconds(pid) - cpu:.1f} s of CPU time")
-        cleaned.set()
 
     run("log alter c --min-compaction-lag off --yes")
-    threading.Thread(target=watch, daemon=True).start()
+    watcher = threading.Thread(target=watch, daemon=True)
+    watcher.start()
     time.sleep(1)
     during = [p99_us()]
-    while not cleaned.is_set():
+    while watcher.is_alive():
         during.append(p99_us())
     # The last round ran partly after the cleaning.
     during = sorted(during[:-1] or during)
