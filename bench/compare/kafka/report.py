@@ -69,7 +69,7 @@ def line(title: str, cells: list[str]) -> str:
 
 def svg(rows: list[Row], caption: str) -> str:
     """A column for each client, and a group of bars for each load. Every group has its own scale."""
-    left, column_width, bar_width, group_height = 230, 320, 190, 56
+    left, column_width, bar_width, group_height = 230, 350, 180, 56
     rows = [row for row in rows if row.metric == "value"]
     titles, clients = list(dict.fromkeys(row.title for row in rows)), sorted({row.client for row in rows})
     width, height = left + column_width * 2, 90 + group_height * len(titles)
