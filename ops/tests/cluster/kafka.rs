@@ -9,6 +9,7 @@ mod isolation;
 mod memory;
 mod oracle;
 mod produce;
+mod programs;
 pub(crate) mod python;
 pub(crate) mod raw;
 mod topics;
