@@ -176,6 +176,7 @@ mod tests {
     use crate::log::producers::{ProducerRefusal, Producers, Verdict};
     use crate::log::state::configuration::Configuration;
     use crate::log::state::log_state::Change;
+    use crate::log::state::transactions::{Stability, Step};
 
     const AT: (Index, Term) = (Index(9), Term(4));
 
@@ -226,6 +227,61 @@ mod tests {
             "02 23 ac02 08 03 {lists} 00 01 0500000000000000 ffffffff0f 00 02 0a0201020304 030101020304"
         );
         assert_eq!((hex(&bytes), count), (golden.replace(' ', ""), 0));
+        assert_damage_is_refused_or_harmless(&producers);
+    }
+
+    #[test]
+    fn the_layouts_of_transactions_are_stable_and_damage_is_refused_or_harmless() {
+        let ticket = Ticket {
+            token: 1,
+            counter: 2,
+        };
+        let begin = |producer, first_offset| {
+            let transaction = OpenTransaction {
+                producer,
+                epoch: 6,
+                first_offset,
+            };
+            (transaction, Change::from(Step::Begin(ticket, transaction)))
+        };
+        let mut producers = Producers::default();
+        producers.extend(LOG_PRODUCER_COUNT_MAX);
+        producers.note_change(AT.0, begin(5, 7).1);
+        let mut payload = Vec::new();
+        for offset in 10..13 {
+            let (transaction, change) = begin(4, offset);
+            producers.note_change(AT.0, change);
+            let state = &producers.state().transactions;
+            let marker = state.marker(transaction, false, ticket, Offset(offset));
+            producers.note_change(AT.0, Step::End(marker).into());
+            payload = marker.append().1;
+        }
+        let (ticket, open) = (
+            "0100000000000000 0200000000000000",
+            "0500000000000000 06000000 0700000000000000",
+        );
+        let name = hex(b"ringwood.transaction");
+        let golden = [
+            format!("05 {ticket} {open}"),
+            format!("03 00 01 {ticket} 03 0b 0c 01 {open} 00 00 00"),
+            format!(
+                "5c000080 0a 0100 14000000 {name} 3d000000 00 0400000000000000 06000000 0c00000000000000 \
+                 {ticket} 0700000000000000 0b00000000000000 0b00000000000000"
+            ),
+        ];
+        let table = producers.latest().encode(AT.0, AT.1).0;
+        let encoded = [&begin(5, 7).1.payload()[..], &table, &payload];
+        assert_eq!(encoded.map(hex), golden.map(|it| it.replace(' ', "")));
+        assert_damage_is_refused_or_harmless(&producers);
+
+        let stability = producers.stability(AT.0, Offset(13), true);
+        let bytes = stability.encode();
+        assert_eq!(Stability::decode(&bytes), Some((stability, 64)));
+        assert!((0..64).all(|size| Stability::decode(&bytes[..size]).is_none()));
+    }
+
+    fn assert_damage_is_refused_or_harmless(producers: &Producers) {
+        let bytes = producers.latest().encode(AT.0, AT.1).0;
         let read = |bytes: &[u8]| decode(&mut &bytes[..], AT.0, AT.1);
         assert_eq!(read(&bytes).as_ref(), Some(producers.latest()));
         for (at, byte) in

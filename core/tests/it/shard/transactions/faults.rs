@@ -329,7 +329,7 @@ impl World {
 
 #[test]
 fn readers_see_every_committed_transaction_whole_and_once_and_nothing_else() {
-    let count = std::env::var("RINGWOOD_TRANSACTION_SEEDS").map_or(4, |it| it.parse().unwrap());
+    let count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(4);
     let mut outcomes = BTreeMap::<_, u32>::new();
     for seed in 0..count {
         println!("seed {seed}");
