@@ -50,6 +50,8 @@ struct Reader {
     log: usize,
     from: u64,
     is_waiting: bool,
+    /// The token of the last fetch.
+    token: u64,
     /// Blocks whose aborted transactions are being looked up.
     batch: Option<(Fetched, Outline, AbortSearch)>,
     /// The ids of the records that it has delivered.
@@ -78,6 +80,7 @@ impl Reader {
             log,
             from,
             is_waiting: false,
+            token: 0,
             batch: None,
             seen: BTreeSet::new(),
         }
@@ -85,7 +88,7 @@ impl Reader {
 
     fn turn(&mut self, cluster: &mut Cluster, group: GroupId, history: &History) {
         self.remote.turn(cluster);
-        if let Some(result) = self.remote.fetches.remove(&0) {
+        if let Some(result) = self.remote.fetches.remove(&self.token) {
             self.is_waiting = false;
             if let Ok(fetched) = result {
                 self.on_fetched(fetched, group, history);
@@ -106,7 +109,9 @@ impl Reader {
                 None => (self.from, Isolation::Committed),
             };
             let request = request(from, cluster.below(5) as u64, mode);
-            self.remote.fetch(cluster.now, group, 0, request, isolation);
+            self.token += 1;
+            self.remote
+                .fetch(cluster.now, group, self.token, request, isolation);
         }
     }
 
