@@ -408,7 +408,11 @@ impl Requests {
         let end_offset = Offset(reply.end_offset.to_native());
         let first_offset = Offset(reply.first_offset.to_native());
         pending.current = None;
-        let is_empty = payload.size() <= Stability::SIZE && outcome == FetchOutcome::Ok;
+        let empty_size = match pending.kind {
+            RequestKind::Fetch(_, Isolation::None) => 0,
+            _ => Stability::SIZE,
+        };
+        let is_empty = payload.size() <= empty_size && outcome == FetchOutcome::Ok;
         let error = match outcome {
             FetchOutcome::Damaged => {
                 pending.on_blocks_lost(now, connection, end_offset);
