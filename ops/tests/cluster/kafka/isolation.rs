@@ -225,7 +225,8 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
 
     brokers.fleet.kill("n1");
     brokers.fleet.run("verify n1");
-    let dump = brokers.fleet.run("dump n1/journal-0 --records");
+    let dump = |shard: &str| format!("dump {shard}/journal-0 --records");
+    let dump = brokers.fleet.run(&dump("n1")) + &brokers.fleet.run(&dump("n1/shard-1"));
     let line = "marker offset 4 outcome abort producer 1 epoch 3 first-offset 1";
     assert!(dump.contains(line), "{dump}");
 }
