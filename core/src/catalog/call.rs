@@ -53,7 +53,7 @@ pub enum Request {
         offset: u64,
         until: lease::Until,
     },
-    /// `Vec<UserView>`.
+    /// `Vec<UserReply>`.
     Users,
     /// A request from another node, about the answering node only.
     Local(Local),

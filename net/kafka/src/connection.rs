@@ -301,6 +301,10 @@ fn has_small_reply(key: ApiKey) -> bool {
             | ApiKey::LeaveGroup
             | ApiKey::FindCoordinator
             | ApiKey::InitProducerId
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::EndTxn
     )
 }
 

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use ringwood_core::catalog::access::UserReply;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::UserView;
 #[doc(inline)]
@@ -56,7 +57,8 @@ impl Client {
 
     /// All users if this client is an administrator, and otherwise its own user.
     pub async fn users(&self) -> Result<Vec<UserView>, CatalogError> {
-        self.query(Request::Users).await
+        let users: Vec<UserReply> = self.query(Request::Users).await?;
+        Ok(users.into_iter().map(UserView::from).collect())
     }
 
     /// For a client with a node's rights: a handle whose [changes](Self::apply) are checked against a

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringwood_core::catalog::access::UserReply;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
@@ -98,7 +99,8 @@ impl Control {
             }
             Request::Users => {
                 self.catch_up().await?;
-                encode(&self.catalog().policy().users_seen_by(&principal))
+                let users = self.catalog().policy().users_seen_by(&principal);
+                encode(&Vec::from_iter(users.into_iter().map(UserReply::from)))
             }
             Request::Revision => {
                 self.catch_up().await?;

@@ -115,6 +115,33 @@ pub struct UserView {
     pub has_password: bool,
 }
 
+/// A [`UserView`] in a reply. Clients of 0.1.1 cannot parse grants on transactions, so those are apart.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UserReply {
+    #[serde(flatten)]
+    user: UserView,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    transaction_grants: Vec<Grant>,
+}
+
+impl From<UserView> for UserReply {
+    fn from(mut user: UserView) -> Self {
+        let is_new = |it: &mut Grant| it.resource == Resource::Transaction;
+        Self {
+            transaction_grants: user.grants.extract_if(.., is_new).collect(),
+            user,
+        }
+    }
+}
+
+impl From<UserReply> for UserView {
+    fn from(mut reply: UserReply) -> Self {
+        reply.user.grants.extend(reply.transaction_grants);
+        reply.user
+    }
+}
+
 /// All users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy(pub(super) BTreeMap<String, User>);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringwood_net::client::lease::Lease;
 use tokio::time::sleep;
 
+use super::store::LOG;
 use crate::{Broker, RETRY_PAUSE};
 
 pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
@@ -48,12 +49,15 @@ impl Broker {
     async fn compete(&self) {
         loop {
             if let Some(lease) = self.win_lease().await {
-                tokio::select! {
+                let cause = tokio::select! {
                     biased;
-                    () = lease.lost() => {}
-                    () = self.await_reason_to_resign() => {}
-                    _ = self.run_coordinator(lease.token()) => {}
-                }
+                    () = lease.lost() => "its lease was not renewed in time".into(),
+                    () = self.await_reason_to_resign() => "it is drained or removed".into(),
+                    _ = self.run_coordinator(lease.token()) => format!("it cannot read or write {LOG}"),
+                };
+                self.log(format_args!(
+                    "this node stops coordinating groups and transactions: {cause}"
+                ));
                 self.coordinator.stop();
             }
             sleep(RETRY_PAUSE).await;

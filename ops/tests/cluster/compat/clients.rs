@@ -162,3 +162,26 @@ fn the_0_1_1_client_and_nodes_work_with_new_ones() {
     let by_new = use_cluster(CURRENT, old, "--shards 2", VERBS_OF_0_1_1);
     assert_keeps_fields(&by_old.into(), &by_new.into());
 }
+
+#[test]
+fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
+    let Some(old) = &release("0.1.1") else { return };
+    let home = tempdir();
+    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let _served = nodes.serve_all(CURRENT, "");
+    nodes.await_health(CURRENT);
+    nodes.run(
+        CURRENT,
+        "user grant bob append --logs orders --transactions billing",
+        "",
+    );
+    let [by_old, by_new] = [old, CURRENT].map(|binary| nodes.run(binary, "user list", ""));
+    assert!(
+        by_old.contains("orders") && !by_old.contains("billing"),
+        "{by_old}"
+    );
+    assert!(
+        by_new.contains("orders") && by_new.contains("billing"),
+        "{by_new}"
+    );
+}
