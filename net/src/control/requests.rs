@@ -4,8 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringwood_core::catalog::access::UserReply;
-use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
+use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
 use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
