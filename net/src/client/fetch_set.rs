@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Mutex;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ringwood_core::id::GroupId;
 
 use super::{Client, FetchError, Messages, PendingFetch, ReadMode};
@@ -39,7 +40,7 @@ struct Position {
 }
 
 /// The lock only makes it `Sync`.
-struct Joined(Mutex<Pin<Box<dyn Future<Output = Result<Messages, FetchError>> + Send>>>);
+struct Joined(Mutex<BoxFuture<'static, Result<Messages, FetchError>>>);
 
 impl fmt::Debug for Joined {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
