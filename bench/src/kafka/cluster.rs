@@ -10,6 +10,7 @@ use bytes::BufMut;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::reader::{LATEST, find_offset};
 use super::wire::{self, CREATE_TOPICS, DELETE_TOPICS, METADATA, Reply, put_string};
 
 /// Before a broker is asked again.
@@ -82,12 +83,31 @@ impl Cluster {
         }
         let deadline = Instant::now() + timeout;
         loop {
-            match cluster.leaders().await {
-                Ok(_) => return Ok(cluster),
+            match cluster.probe().await {
+                Ok(()) => return Ok(cluster),
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
+    }
+
+    /// Asks each partition's leader for an offset. Kafka names a new leader before that serves.
+    async fn probe(&self) -> io::Result<()> {
+        let mut leaders = Vec::from_iter(self.leaders().await?.into_iter().zip(self.partitions()));
+        leaders.sort();
+        for led in leaders.chunk_by(|a, b| a.0 == b.0) {
+            let address = &led[0].0;
+            let ask = async {
+                let stream = &mut wire::connect(address).await?;
+                for (_, partition) in led {
+                    find_offset(stream, partition, LATEST).await?;
+                }
+                Ok(())
+            };
+            let silent = |_| Err(io::Error::other(format!("{address} does not answer")));
+            timeout(self.timeout, ask).await.unwrap_or_else(silent)?;
+        }
+        Ok(())
     }
 
     pub(super) fn partitions(&self) -> &[Partition] {

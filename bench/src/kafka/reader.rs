@@ -14,7 +14,7 @@ use crate::readers::ReadFrom;
 const WAIT_MS: i32 = 500;
 const FETCH_SIZE: i32 = 1 << 20;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
-const LATEST: i64 = -1;
+pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
 #[derive(Debug)]
@@ -92,7 +92,11 @@ impl Reader {
     }
 }
 
-async fn find_offset(stream: &mut TcpStream, partition: &Partition, time: i64) -> io::Result<u64> {
+pub(super) async fn find_offset(
+    stream: &mut TcpStream,
+    partition: &Partition,
+    time: i64,
+) -> io::Result<u64> {
     let mut request = wire::request(LIST_OFFSETS);
     // A consumer.
     request.put_i32(-1);
