@@ -50,7 +50,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringwood_core::id::{ClusterId, NodeId};
@@ -122,6 +122,7 @@ struct Common {
     connections: Arc<memory::Pool>,
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
+    starts: Mutex<offsets::Starts>,
 }
 
 /// What the connections of one thread share.
@@ -135,7 +136,6 @@ struct Broker {
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
     tails: tails::Tails,
-    starts: offsets::Starts,
     coordinator: group::Coordinator,
 }
 
@@ -161,7 +161,6 @@ impl Broker {
             refresh_failed_at: Cell::new(None),
             deletions_seen: Cell::new(0),
             tails: tails::Tails::new(&client),
-            starts: offsets::Starts::default(),
             coordinator: group::Coordinator::default(),
             client,
         }
@@ -174,13 +173,18 @@ impl Broker {
 
     /// Logs what a client did not get, unless that was logged recently.
     fn report(&self, peer: IpAddr, cause: &str) {
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = lock(&self.reported);
         reported.retain(|_, at| at.elapsed() < REPORT_INTERVAL);
         if reported.len() < REPORT_COUNT_MAX && !reported.contains_key(cause) {
             reported.insert(cause.into(), Instant::now());
             self.log(format_args!("client {peer}: {cause}"));
         }
     }
+}
+
+/// A panic ends only its connection, so the others ignore the poisoning.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Listener {
@@ -262,6 +266,7 @@ impl ListenerBuilder {
             memory: memory::Budget::default(),
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
             deletions: AtomicU64::new(0),
+            starts: Mutex::default(),
         };
         Ok(Listener {
             advertised,

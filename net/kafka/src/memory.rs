@@ -2,10 +2,12 @@
 //! producers, and nothing waits for a share while it holds a part of that share.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use ringwood_core::id::GroupId;
 use tokio::sync::{Notify, Semaphore};
+
+use crate::lock;
 
 const MIB: usize = 1 << 20;
 /// What an array element of a request takes once it is decoded and answered.
@@ -93,12 +95,8 @@ impl Pool {
         })
     }
 
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn free(&self, owner: &Owner) -> usize {
-        let usage = self.usage();
+        let usage = lock(&self.usage);
         let used = usage.by_owner.get(owner).copied();
         let own = used.map_or(usize::MAX, |used| self.owner_limit.saturating_sub(used));
         own.min(self.limit.saturating_sub(usage.total))
@@ -142,7 +140,7 @@ impl Charge {
         if size == old {
             return;
         }
-        let mut usage = pool.usage();
+        let mut usage = lock(&pool.usage);
         usage.total = usage.total + size - old;
         if self.owner != Owner::Anonymous {
             let used = usage.by_owner.entry(self.owner.clone()).or_default();
@@ -187,6 +185,6 @@ mod tests {
         assert!(waiting.now_or_never().is_some());
         assert_eq!((pool.free(&alice), pool.free(&bob)), (10, 60));
         drop(held);
-        assert!(pool.usage().by_owner.is_empty());
+        assert!(lock(&pool.usage).by_owner.is_empty());
     }
 }

@@ -1,6 +1,5 @@
 //! Finds offsets in partitions, and deletes the records before one.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -19,13 +18,13 @@ use ringwood_net::client::{FetchError, ReadMode};
 use ringwood_net::security::Right;
 use tokio::time::timeout;
 
-use crate::Broker;
 use crate::access::User;
 use crate::fetch::{code_of, read};
 use crate::names::log_name;
 use crate::settings;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, text};
+use crate::{Broker, lock};
 
 /// The special times of ListOffsets.
 const LATEST: i64 = -1;
@@ -41,7 +40,7 @@ const START_CACHE_TIME: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The start offsets of the logs that were written recently, and when each was read.
-pub(crate) type Starts = RefCell<BTreeMap<GroupId, (Option<u64>, Instant)>>;
+pub(crate) type Starts = BTreeMap<GroupId, (Option<u64>, Instant)>;
 
 /// An offset, and its record's timestamp if it was found by time.
 type Found = Option<(u64, Option<i64>)>;
@@ -189,7 +188,7 @@ impl Broker {
     /// The start offset for a Produce response, from a cache. `end` is as for `read_start`.
     pub(crate) async fn start_offset(&self, log: &str, end: u64) -> Option<u64> {
         let group = self.client.log_id(log)?;
-        let cached = self.starts.borrow().get(&group).copied();
+        let cached = lock(&self.starts).get(&group).copied();
         if let Some((start, _)) = cached.filter(|(_, at)| at.elapsed() < START_CACHE_TIME) {
             return start;
         }
@@ -197,10 +196,7 @@ impl Broker {
             .await
             .ok()
             .and_then(Result::ok);
-        let (start, mut starts) = (
-            start.or(cached.and_then(|it| it.0)),
-            self.starts.borrow_mut(),
-        );
+        let (start, mut starts) = (start.or(cached.and_then(|it| it.0)), lock(&self.starts));
         if starts.len() > GROUP_COUNT_MAX {
             starts.clear();
         }
@@ -222,7 +218,7 @@ impl Broker {
             let start = self.client.trim(log, before).await.map_err(code_of);
             self.client
                 .log_id(log)
-                .map(|group| self.starts.borrow_mut().remove(&group));
+                .map(|group| lock(&self.starts).remove(&group));
             start
         };
         let mut response = DeleteRecordsResponse::default();

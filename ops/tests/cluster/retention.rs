@@ -85,7 +85,8 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
     });
     nodes.await_health(CURRENT);
     nodes.run(CURRENT, "append a --count 100 --size 64KiB", "");
+    // If the journal file ends meanwhile, the segment may have a link to it.
     eventually("a segment is written", || {
-        segment_count(&nodes.dirs[0], 1) == 1
+        segment_count(&nodes.dirs[0], 1) > 0
     });
 }

@@ -93,9 +93,10 @@ final class MirrorProgram extends Program {
         }
     }
 
+    /** Without repeats: a task that restarts copies its last records again. */
     private static List<String> contents(String brokers, String topic) {
         return read(brokers, topic).stream().map(it -> String.format("%d %d %s %s %s",
-                it.partition(), it.timestamp(), it.key(), it.value(), it.headers())).toList();
+                it.partition(), it.timestamp(), it.key(), it.value(), it.headers())).distinct().toList();
     }
 
     private static Map<TopicPartition, OffsetAndMetadata> ends(Admin admin) throws Exception {

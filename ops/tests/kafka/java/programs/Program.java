@@ -94,8 +94,9 @@ abstract class Program {
         private final List<Future<?>> sends = new ArrayList<>();
 
         Writer(String brokers) {
-            producer = new KafkaProducer<>(
-                    Map.<String, Object>of("bootstrap.servers", brokers), new StringSerializer(), new StringSerializer());
+            // If a new partition of Apache Kafka refuses the first batch and takes the second, the first can never follow.
+            var settings = Map.<String, Object>of("bootstrap.servers", brokers, "max.in.flight.requests.per.connection", 1);
+            producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
         }
 
         void send(ProducerRecord<String, String> record) {
