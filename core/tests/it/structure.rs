@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 /// Each list has the top layer first. The modules of one layer do not import each other.
 const CORE: &[&str] = &[
     "sim",
-    "pack router",
+    "compaction pack router",
     "catalog client shard",
     "raft",
     "gossip lease log topology",
     "frame placement",
     "limits",
-    "bugs id InlineVec",
+    "bugs id id_map IdMap InlineVec",
 ];
 const NET: &[&str] = &[
     "node",

@@ -64,6 +64,10 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
             "",
         );
     }
+    // Hot logs wait for a link until the journal is idle.
+    eventually("each log has a segment", || {
+        (1..=4).all(|group| segment_count(&nodes.dirs[0], group) > 0)
+    });
     file_systems[0].fill();
     // A slow machine times out too, so append until the alarm confirms the cause.
     eventually("status reports the full disk", || {
