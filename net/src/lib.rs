@@ -69,6 +69,8 @@ pub mod security;
 mod shards;
 #[cfg(test)]
 mod skip;
+#[doc(hidden)]
+pub mod text;
 mod threading;
 mod transport;
 

@@ -23,7 +23,7 @@ const NET: &[&str] = &[
     "config",
     "client disk transport",
     "security",
-    "notices threading",
+    "notices text threading",
     "ring",
     "clock skip",
 ];

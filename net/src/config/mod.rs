@@ -566,7 +566,8 @@ impl Identity {
             path: path.to_owned(),
             why,
         };
-        let text = String::from_utf8(bytes).map_err(|_| damaged("it is not valid UTF-8".into()))?;
+        let text = String::from_utf8(crate::text::narrow(bytes))
+            .map_err(|_| damaged("it is not valid UTF-8".into()))?;
         let unparsable = |error: toml::de::Error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = before.filter(|byte| *byte == b'\n').count() + 1;

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::{ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, write_durably};
+use crate::text::narrow;
 
 /// Maximum differing bytes for which two corrupt copies are merged.
 const MERGED_COUNT_MAX: usize = 8;
@@ -29,7 +30,7 @@ pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
             let Some(text) = recover_text(dir) else {
                 return Err(error);
             };
-            let rejected = fs::read(dir.join(IDENTITY_FILE)).unwrap_or_default();
+            let rejected = narrow(fs::read(dir.join(IDENTITY_FILE)).unwrap_or_default());
             let error = with_changed_lines(error, dir, &rejected, &text);
             if is_edit(&rejected, &text) {
                 return Err(error);
@@ -45,7 +46,12 @@ pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
             return Ok(Some(notice));
         }
     };
-    let text = fs::read(dir.join(IDENTITY_FILE)).map_err(io)?;
+    let saved = fs::read(dir.join(IDENTITY_FILE)).map_err(io)?;
+    // An editor may have saved it as UTF-16, which earlier releases cannot read.
+    let text = narrow(saved.clone());
+    if text != saved {
+        replace_durably(dir, IDENTITY_FILE, &text).map_err(io)?;
+    }
     if fs::read(dir.join(IDENTITY_COPY_FILE)).is_ok_and(|copy| copy == text) {
         return Ok(None);
     }

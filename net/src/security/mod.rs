@@ -17,7 +17,8 @@
 pub(crate) mod acceptor;
 mod certificate;
 mod explain;
-mod pem;
+#[doc(hidden)]
+pub mod pem;
 mod session;
 mod tls;
 mod verifier;

@@ -1,4 +1,4 @@
-//! Reads PEM files. Errors never quote their contents.
+//! Reads certificates and keys, in PEM or DER. Errors never quote their contents.
 
 use std::fs::File;
 use std::io::Read;
@@ -18,50 +18,190 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Undoes what editors add: byte order marks, UTF-16, indentation and other line endings.
+/// Undoes what editors and pasting do: byte order marks, UTF-16, indentation, quotes, and line
+/// endings that are of another kind, escaped or missing. A block in a comment stays unused.
 fn normalise(bytes: &[u8]) -> String {
     let text: String = bytes
         .iter()
         .filter(|byte| (1..0x80).contains(*byte))
         .map(|byte| char::from(*byte))
         .collect();
-    let lines = text
-        .split(['\r', '\n'])
-        .map(str::trim)
-        .filter(|line| !line.is_empty());
-    lines.flat_map(|line| [line, "\n"]).collect()
+    let lines = text.split(['\r', '\n']).map(str::trim);
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    let text = lines.collect::<Vec<_>>().join("\n");
+    let text = text.replace("\\r", "\n").replace("\\n", "\n");
+    let mut normal = String::new();
+    for line in text.lines() {
+        let line = line.trim_matches([' ', '\t', '"', '\'']);
+        // Only the end of a block may follow other text on its line.
+        let first_marker = line.find("-----").map(|at| &line[at..]);
+        let ends_block = first_marker.is_some_and(|it| it.starts_with("-----END "));
+        if !line.starts_with("-----BEGIN ") && !ends_block {
+            normal.extend([line, "\n"]);
+            continue;
+        }
+        for part in line.split("-----").map(str::trim) {
+            match part.starts_with("BEGIN ") || part.starts_with("END ") {
+                true if line.contains(&format!("-----{part}-----")) => {
+                    normal.extend(["-----", part, "-----\n"]);
+                }
+                _ => normal.extend([part, "\n"]),
+            }
+        }
+    }
+    normal
+}
+
+/// The contents of a file, without one layer of bare base64, as in a Kubernetes secret.
+enum Contents {
+    Pem(String),
+    /// DER, or nothing that is known.
+    Other(Vec<u8>),
+}
+
+impl Contents {
+    fn of(bytes: &[u8]) -> Result<Self, &'static str> {
+        let armoured = format!(
+            "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
+            normalise(bytes)
+        );
+        let is_base64 = armoured.matches("-----").count() == 4 && !is_der(bytes);
+        let decoded = CertificateDer::from_pem_slice(armoured.as_bytes()).ok();
+        let bytes = decoded.as_deref().filter(|_| is_base64).unwrap_or(bytes);
+        let text = normalise(bytes);
+        if text.contains("-----BEGIN ") {
+            return Ok(Self::Pem(text));
+        }
+        match container(bytes) {
+            Some(cause) => Err(cause),
+            None => Ok(Self::Other(bytes.to_vec())),
+        }
+    }
+}
+
+/// Whether the bytes start like a DER sequence, and not like text with a leading `0`.
+fn is_der(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x30, 0x80..=0xff, ..] | [0x30, _, 2, ..])
+}
+
+/// Names a binary format that must be converted first.
+fn container(bytes: &[u8]) -> Option<&'static str> {
+    /// 1.2.840.113549.1, the start of every PKCS object identifier.
+    const PKCS: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01";
+    /// The contents of the sequence at the start of `der`, and what follows it.
+    fn enter(der: &[u8]) -> Option<&[u8]> {
+        match der {
+            [0x30, size @ 0x80..=0xff, rest @ ..] => rest.get(usize::from(size - 0x80)..),
+            [0x30, _, rest @ ..] => Some(rest),
+            _ => None,
+        }
+    }
+    let is_pkcs = |der: &[u8]| matches!(der, [6, _, oid @ ..] if oid.starts_with(PKCS));
+    if let [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] = bytes {
+        return Some(
+            "this is a Java keystore; convert it with 'keytool -importkeystore -deststoretype PKCS12', then 'openssl pkcs12 -nodes'",
+        );
+    }
+    match enter(bytes)? {
+        [2, 1, 3, 0x30, ..] => Some(
+            "this is a PKCS #12 archive; convert it with 'openssl pkcs12 -in FILE -nodes -out FILE.pem'",
+        ),
+        fields if is_pkcs(fields) => Some(
+            "this is a PKCS #7 bundle; convert it with 'openssl pkcs7 -inform DER -in FILE -print_certs'",
+        ),
+        // PKCS #5 and #12 define the encryption schemes.
+        fields
+            if enter(fields).is_some_and(|it| is_pkcs(it) && matches!(it.get(9), Some(5 | 12))) =>
+        {
+            Some(ENCRYPTED)
+        }
+        _ => None,
+    }
 }
 
 const DAMAGED: &str = "the PEM data is damaged or incomplete; copy the file again";
+const ENCRYPTED: &str = "the private key has a passphrase; remove it with 'openssl pkey'";
+const IS_KEY: &str = "this is a private key; give a certificate";
+const IS_CERTIFICATE: &str = "this is a certificate; give its private key";
+const NO_CERTIFICATE: &str =
+    "the file holds no PEM certificate; give a file with 'BEGIN CERTIFICATE'";
+const NO_KEY: &str = "the file holds no PEM private key; give a file with 'BEGIN PRIVATE KEY'";
 
-pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
-    let text = normalise(bytes);
+/// The labels of PEM blocks that are mistaken for a certificate or a key.
+const OTHER_LABELS: [(&str, &str); 5] = [
+    (
+        "REQUEST-----",
+        "this is a certificate request; give the signed certificate",
+    ),
+    (
+        "PKCS7-----",
+        "this is a PKCS #7 bundle; convert it with 'openssl pkcs7 -in FILE -print_certs'",
+    ),
+    (
+        "TRUSTED CERTIFICATE-----",
+        "the certificate has OpenSSL trust settings; remove them with 'openssl x509 -in FILE'",
+    ),
+    (
+        "OPENSSH PRIVATE KEY-----",
+        "this is an OpenSSH key; give the TLS key or certificate",
+    ),
+    (
+        "PUBLIC KEY-----",
+        "this is a public key; give the private key or the certificate",
+    ),
+];
+
+fn other_label(text: &str) -> Option<&'static str> {
+    let found = OTHER_LABELS.iter().find(|(label, _)| text.contains(label));
+    found.map(|(_, cause)| *cause)
+}
+
+/// One or more certificates, back to back.
+fn der_certificates(mut der: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let mut all = Vec::new();
+    while all.is_empty() || !der.trim_ascii().is_empty() {
+        let (rest, _) = x509_parser::parse_x509_certificate(der).ok()?;
+        all.push(der[..der.len() - rest.len()].to_vec().into());
+        der = rest;
+    }
+    Some(all)
+}
+
+/// The certificates in a PEM or DER file; at least one.
+///
+/// # Errors
+/// What the file holds instead, and the fix.
+pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    let text = match Contents::of(bytes)? {
+        Contents::Pem(text) => text,
+        Contents::Other(der) if PrivateKeyDer::try_from(&der[..]).is_ok() => return Err(IS_KEY),
+        Contents::Other(der) => return der_certificates(&der).ok_or(NO_CERTIFICATE),
+    };
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) if text.contains("PRIVATE KEY-----") => {
-            Err("this is a private key; give a certificate")
+        _ if text.contains("PRIVATE KEY-----") && !text.contains("CERTIFICATE-----") => {
+            Err(other_label(&text).unwrap_or(IS_KEY))
         }
-        Ok(_) if text.contains("REQUEST-----") => {
-            Err("this is a certificate request; give the signed certificate")
-        }
-        Ok(_) => Err("the file holds no PEM certificate; give a file with 'BEGIN CERTIFICATE'"),
+        Ok(_) => Err(other_label(&text).unwrap_or(NO_CERTIFICATE)),
         Err(_) => Err(DAMAGED),
     }
 }
 
-pub(super) fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
-    let text = normalise(bytes);
+/// The first private key in a PEM or DER file.
+///
+/// # Errors
+/// What the file holds instead, and the fix.
+pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
+    let text = match Contents::of(bytes)? {
+        Contents::Pem(text) => text,
+        Contents::Other(der) if der_certificates(&der).is_some() => return Err(IS_CERTIFICATE),
+        Contents::Other(der) => return PrivateKeyDer::try_from(der).map_err(|_| NO_KEY),
+    };
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
-        _ if text.contains("ENCRYPTED") => {
-            "the private key has a passphrase; remove it with 'openssl pkey'"
-        }
-        Error::NoItemsFound if text.contains("CERTIFICATE-----") => {
-            "this is a certificate; give its private key"
-        }
-        Error::NoItemsFound => {
-            "the file holds no PEM private key; give a file with 'BEGIN PRIVATE KEY'"
-        }
+        _ if text.contains("ENCRYPTED") => ENCRYPTED,
+        Error::NoItemsFound if text.contains("CERTIFICATE-----") => IS_CERTIFICATE,
+        Error::NoItemsFound => other_label(&text).unwrap_or(NO_KEY),
         _ => DAMAGED,
     })
 }
@@ -81,7 +221,7 @@ mod tests {
                 |options: &[&'static str]| options[random.next_u32() as usize % options.len()];
             let (indent, end) = (
                 pick(&["", "  ", "\t"]),
-                pick(&["\n", "\r\n", "\r", " \n", "\n\n"]),
+                pick(&["\n", "\r\n", "\r", " \n", "\n\n", "\\n"]),
             );
             let lines = [
                 "subject=é",
@@ -100,6 +240,60 @@ mod tests {
             assert!(
                 certificates(&text.as_bytes()[..random.next_u32() as usize % text.len()]).is_err()
             );
+        }
+    }
+
+    #[test]
+    fn joined_lines_are_split_and_comments_stay_comments() {
+        let block = |end| {
+            [
+                "-----BEGIN CERTIFICATE-----",
+                "AQID",
+                "-----END CERTIFICATE-----",
+            ]
+            .join(end)
+        };
+        for end in ["\n", " ", "", "\\r\\n"] {
+            let block = block(end);
+            for (text, count) in [
+                (format!("\"{block}\""), 1),
+                (format!("{block}{block}"), 2),
+                (format!("# {block}\n{block}"), 1),
+                (format!("old: {block}\n{block}"), 1),
+            ] {
+                let found = certificates(text.as_bytes()).expect(&text);
+                assert_eq!(
+                    found,
+                    vec![CertificateDer::from(vec![1, 2, 3]); count],
+                    "{text}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn other_formats_are_named() {
+        for (bytes, cause) in [
+            (&b"\x30\x82\x04\x10\x02\x01\x03\x30\x82"[..], "PKCS #12"),
+            (b"MIIEEAIBAzCC", "PKCS #12"),
+            (
+                b"\x30\x80\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02",
+                "PKCS #7",
+            ),
+            (
+                b"\x30\x81\xec\x30\x57\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d",
+                "passphrase",
+            ),
+            (b"\xfe\xed\xfe\xed\0\0\0\x02", "Java keystore"),
+            (
+                b"-----BEGIN PUBLIC KEY-----\nAQID\n-----END PUBLIC KEY-----",
+                "public key",
+            ),
+            (b"", "holds no"),
+        ] {
+            assert!(certificates(bytes).unwrap_err().contains(cause), "{cause}");
+            assert!(private_key(bytes).unwrap_err().contains(cause), "{cause}");
+            assert!((0..bytes.len()).all(|size| certificates(&bytes[..size]).is_err()));
         }
     }
 }

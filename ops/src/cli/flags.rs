@@ -10,8 +10,8 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringwood_core::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
-use ringwood_net::client::check_address;
 
+use crate::cli::address;
 use crate::cli::exit::EXIT_CODES_HELP;
 use crate::cli::output::Output;
 use crate::cli::tls;
@@ -276,13 +276,9 @@ fn reject_inapplicable(
     Ok(inapplicable)
 }
 
-/// Parses HOST:PORT without resolving the host.
+/// Parses a node's address without resolving the host.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
-    check_address(text)?;
-    if text.contains(char::is_whitespace) {
-        return Err(format!("'{text}' is not HOST:PORT: it contains a space"));
-    }
-    Ok(text.to_string())
+    address::with_port(text, address::NODE_PORT)
 }
 
 /// Reads an item of `--endpoints`. One from the environment is not normalised, and may be empty.
@@ -414,18 +410,6 @@ mod tests {
         ] {
             let error = parsed(line).expect_err(line);
             assert_eq!(error.kind(), ErrorKind::ArgumentConflict, "{line}");
-        }
-    }
-
-    #[test]
-    fn an_address_is_a_host_and_a_port() {
-        for text in ["127.0.0.1:7401", "[::1]:7401", "a.b-c:1", "localhost:65535"] {
-            assert_eq!(parse_address(text).as_deref(), Ok(text));
-        }
-        for text in [
-            "", ":", "h", "h:", ":1", "h:0", "h:65536", "h:x", "::1:7401", "a b:1", "[]:1",
-        ] {
-            assert!(parse_address(text).is_err(), "{text:?} was taken");
         }
     }
 

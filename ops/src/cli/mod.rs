@@ -1,5 +1,6 @@
 //! Shared by all commands: flags, output, exit codes and signals.
 
+pub(crate) mod address;
 pub(crate) mod exit;
 pub(crate) mod finding;
 pub(crate) mod flags;

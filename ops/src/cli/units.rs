@@ -1,9 +1,14 @@
-//! Parses and formats durations and sizes, such as `250ms` and `64KiB`. Formatted values parse back
-//! to the precision shown.
+//! Parses and formats durations, sizes and counts, such as `250ms`, `64KiB` and `10k`. Formatted
+//! values parse back to the precision shown.
 
+use std::fmt::Debug;
+use std::ops::RangeBounds;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+
+use super::output;
 
 /// Units that durations are shown in, longest first, in nanoseconds.
 const TIME_UNITS: [(&str, u64); 4] = [
@@ -23,8 +28,16 @@ const SIZE_UNITS: [(&str, u64); 5] = [
 ];
 
 /// Reads a duration such as `250ms`, `1.5s`, `1m30s` or `7 days`. Units are humantime's, in any
-/// case; `M` is a minute.
+/// case. Warns if a minute may have been meant as a month.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = read_duration(text)?;
+    if let Some(doubt) = minute_or_month(text) {
+        warn_once(doubt);
+    }
+    Ok(duration)
+}
+
+pub(super) fn read_duration(text: &str) -> Result<Duration, String> {
     let nanos = terms(text).map(|(number, unit)| {
         let unit = humantime::parse_duration(&format!("1{}", unit.to_ascii_lowercase())).ok()?;
         multiply(number, unit.as_nanos().try_into().ok()?)
@@ -38,12 +51,71 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         })
 }
 
+/// Describes a term that counts minutes but looks like months: `1M`, or the `m` in `1y6m` and `1m15d`.
+pub(super) fn minute_or_month(text: &str) -> Option<String> {
+    let terms: Vec<_> = terms(text).collect();
+    let at = (0..terms.len()).find(|&at| {
+        let follows_years = at > 0 && terms[at - 1].1.starts_with(['y', 'Y']);
+        let next = terms.get(at + 1).map_or("", |(_, unit)| unit);
+        let is_month_position = follows_years || next.starts_with(['w', 'W', 'd', 'D']);
+        terms[at].1 == "M" || terms[at].1 == "m" && is_month_position
+    })?;
+    let (n, unit) = terms[at];
+    Some(format!(
+        "'{n}{unit}' means minutes; write {n}min or {n}month"
+    ))
+}
+
+/// Prints a warning about a value, once even if the value is parsed again.
+pub(super) fn warn_once(text: String) {
+    static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let mut printed = PRINTED.lock().expect("panics abort");
+    if !printed.contains(&text) {
+        output::message(format!("warning: {text}"));
+        printed.push(text);
+    }
+}
+
 /// Reads the age at which data is deleted. Months are plausible here, so `M` is refused.
 pub(crate) fn parse_age(text: &str) -> Result<Duration, String> {
-    let age = parse_duration(text)?;
+    read_duration(text)?;
     match terms(text).find(|(_, unit)| *unit == "M") {
         Some((n, _)) => Err(format!("'{n}M' is ambiguous: write {n}month or {n}min")),
-        None => Ok(age),
+        None => parse_duration(text),
+    }
+}
+
+/// Reads a count or an offset, such as `500`, `10k`, `1.5M`, `2G` or `1_000_000`.
+pub(crate) fn parse_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    let invalid = || "expected a whole number, such as 500, 10k or 1.5M".to_owned();
+    let text = text.trim();
+    let text = text.strip_prefix('+').unwrap_or(text).replace('_', "");
+    let [(number, unit)] = terms(&text).collect::<Vec<_>>()[..] else {
+        return Err(invalid());
+    };
+    let zeros = match unit {
+        "" => 0,
+        "k" | "K" => 3,
+        "M" => 6,
+        "G" => 9,
+        _ => return Err(invalid()),
+    };
+    // A longer fraction is not whole, and `1.000` may mean a thousand.
+    let decimals = number.split_once('.').map_or(0, |(_, part)| part.len());
+    if decimals > zeros as usize {
+        return Err(invalid());
+    }
+    let count = multiply(number, 10u64.pow(zeros)).ok_or_else(invalid)?;
+    T::try_from(count).map_err(|_| format!("{count} is too large"))
+}
+
+/// A parser for counts within `range`.
+pub(crate) fn count_in<T: TryFrom<u64>>(
+    range: impl RangeBounds<u64> + Debug + Clone,
+) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| match parse_count(text)? {
+        count if range.contains(&count) => parse_count(text),
+        count => Err(format!("{count} is not in {range:?}")),
     }
 }
 
@@ -122,7 +194,7 @@ fn terms(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// A decimal number times `scale`, rounded down. `None` if it is malformed or overflows.
-fn multiply(number: &str, scale: u64) -> Option<u64> {
+pub(super) fn multiply(number: &str, scale: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let whole: u64 = whole.parse().ok()?;
     // Rejects fractions with more digits than a u64 holds.
@@ -203,6 +275,37 @@ mod tests {
         }
         for (text, seconds) in [("1m", 60), ("1Min", 60), ("1Month", 2_630_016)] {
             assert_eq!(parse_age(text), Ok(Duration::from_secs(seconds)));
+        }
+    }
+
+    #[test]
+    fn minutes_that_look_like_months_are_reported() {
+        for text in ["1M", "1h 30M", "1y6m", "1m15d", "2m 1week"] {
+            assert!(minute_or_month(text).expect(text).contains("month"));
+        }
+        for text in ["1m", "1m30s", "1d30m", "1Min", "5MS", "1y6month"] {
+            assert_eq!(minute_or_month(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn counts_are_exact_or_refused() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..5_000 {
+            let count = random.u64(..) >> random.u32(..64);
+            let (unit, zeros) = [("k", 3), ("K", 3), (" M", 6), ("G", 9)][random.usize(..4)];
+            let scale = 10u64.pow(zeros as u32);
+            let number = format!("{}.{:0zeros$}", count / scale, count % scale);
+            for text in [format!("+{count}"), format!("{number}{unit}")] {
+                assert_eq!(parse_count(&text), Ok(count), "{text}");
+                assert_eq!(parse_count::<u16>(&text).ok(), count.try_into().ok());
+            }
+            assert!(parse_count::<u64>(&format!("{number}1{unit}")).is_err());
+        }
+        assert_eq!(count_in(1..=1_000)(" 1_000"), Ok(1_000u16));
+        assert!(count_in::<u16>(1..=1_000)("1.1k").is_err());
+        for text in "|k|1.|1.000|1,000|1 000|-1|1e3|5m|1KiB|1k1|99999999999G".split('|') {
+            assert!(parse_count::<u64>(text).is_err(), "{text:?} was accepted");
         }
     }
 

@@ -260,7 +260,7 @@ mod tests {
             (voter.name.as_str(), voter.address.as_str()),
             ("node-1", "127.0.0.1:7401")
         );
-        for text in ["", "node-1", "=h:1", "a=h", "a=h:0", "a b=h:1"] {
+        for text in ["", "node-1", "=h:1", "a=", "a=h:0", "a b=h:1"] {
             assert!(parse_voter(text).is_err(), "{text:?} was accepted");
         }
     }

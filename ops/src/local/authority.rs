@@ -12,7 +12,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use ringwood_net::clock;
-use ringwood_net::security::{NODE_UNIT, Tls};
+use ringwood_net::security::{NODE_UNIT, Tls, pem};
 use time::OffsetDateTime;
 
 use crate::cli::exit::{Exit, Failure};
@@ -187,17 +187,18 @@ impl Authority<'_> {
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Failure> {
         let read = |name| {
             let path = self.0.join(name);
-            fs::read_to_string(&path).map_err(|error| {
+            fs::read(&path).map_err(|error| {
                 file_failure(&path, error).fix("give the --dir of 'ringwood cert init'; if the CA's key is lost, create a new CA and trust both")
             })
         };
-        let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
-        let key = KeyPair::from_pem(&key).map_err(|_| {
-            file_failure(&self.0.join(CA_KEY_FILE), "not an unencrypted PKCS #8 key")
+        let invalid = |name| move |cause| file_failure(&self.0.join(name), cause);
+        let certificates = pem::certificates(&read(CA_FILE)?).map_err(invalid(CA_FILE))?;
+        let key = pem::private_key(&read(CA_KEY_FILE)?).map_err(invalid(CA_KEY_FILE))?;
+        let key = KeyPair::try_from(&key).map_err(|_| {
+            invalid(CA_KEY_FILE)("not an unencrypted PKCS #8 key")
                 .fix("convert it with 'openssl pkey'")
         })?;
-        Issuer::from_ca_cert_pem(&certificate, key).map_err(|_| {
-            file_failure(&self.0.join(CA_FILE), "not a PEM certificate").fix("copy the file again")
-        })
+        Issuer::from_ca_cert_der(&certificates[0], key)
+            .map_err(|_| invalid(CA_FILE)("not a valid certificate").fix("copy the file again"))
     }
 }

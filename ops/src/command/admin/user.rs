@@ -218,7 +218,7 @@ fn read_password() -> Result<String, Failure> {
     }
     let mut bytes = Vec::new();
     let read = std::io::stdin()
-        .take(2 * PASSWORD_SIZE_MAX as u64)
+        .take(8 * PASSWORD_SIZE_MAX as u64)
         .read_to_end(&mut bytes);
     read.map_err(|error| invalid(format!("cannot read stdin: {error}")))?;
     parse_password(&bytes).map_err(invalid)
@@ -226,9 +226,11 @@ fn read_password() -> Result<String, Failure> {
 
 /// One line. Spaces count, but a byte order mark, line endings and blank lines do not.
 fn parse_password(bytes: &[u8]) -> Result<String, String> {
-    let text = str::from_utf8(bytes).map_err(|_| "the password is not UTF-8")?;
-    let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']);
-    let lines: Vec<_> = lines.filter(|line| !line.trim().is_empty()).collect();
+    let text = ringwood_net::text::decode(bytes).map_err(|_| "the password is not UTF-8")?;
+    let lines: Vec<_> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
     match &*lines.join("\n") {
         "" => Err("the password is empty".into()),
         text if text.len() > PASSWORD_SIZE_MAX => Err(format!(

@@ -20,7 +20,7 @@ use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output};
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
-use crate::cli::units::{parse_size, show_size};
+use crate::cli::units::{parse_count, parse_size, show_size};
 use crate::command::append::options::Options;
 use crate::command::fence::append_failure;
 use crate::records::{Format, Generated, LineError, Lines};
@@ -62,7 +62,7 @@ pub(crate) struct Args {
     log: String,
 
     /// Generate N records instead of reading stdin
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_count::<u64>)]
     count: Option<u64>,
 
     /// Size of each generated record, which starts with its sequence number
@@ -76,7 +76,7 @@ pub(crate) struct Args {
     input: Format,
 
     /// Skip the first N input records, to resume an earlier run
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse_count::<u64>)]
     skip: u64,
     #[command(flatten)]
     options: Options,
@@ -396,7 +396,7 @@ async fn next_outcome(pending: &mut VecDeque<Pending>) -> (Outcome, Option<Appen
     (outcome, pending.pop_front().and_then(|it| it.error()))
 }
 
-fn source_failure(error: &LineError, resume: &str) -> Failure {
+pub(crate) fn source_failure(error: &LineError, resume: &str) -> Failure {
     match error {
         LineError::TooLong(line) => {
             let limit = show_size(RECORD_SIZE_MAX as u64);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ringwood_net::client::{Batch, Message};
 
 use crate::cli::time::{self, parse_time};
+use crate::cli::units::parse_count;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -14,7 +15,7 @@ pub(super) struct Options {
     #[arg(long)]
     atomic: bool,
     /// Append only if the log ends at OFFSET; implies --atomic
-    #[arg(long, value_name = "OFFSET")]
+    #[arg(long, value_name = "OFFSET", value_parser = parse_count::<u64>)]
     if_end: Option<u64>,
     /// Append under this producer id, so that repeating the command stores nothing twice; implies
     /// --atomic
@@ -24,7 +25,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", requires = "producer", default_value_t = 0)]
     epoch: u32,
     /// The number of records that the producer has stored in this epoch
-    #[arg(long, value_name = "N", requires = "producer")]
+    #[arg(long, value_name = "N", requires = "producer", value_parser = parse_count::<u64>)]
     sequence: Option<u64>,
     /// Key for each record that has none
     #[arg(long, value_parser = |key: &str| Ok::<_, String>(Bytes::from(key.to_owned())))]

@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::builder::RangedU64ValueParser;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::failover::{Failover, Kind, Loss, Trial};
 use ringwood_bench::payload::Payload;
@@ -25,7 +24,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::signals::Stop;
-use crate::cli::units::parse_duration;
+use crate::cli::units::{count_in, parse_duration};
 use crate::command::bench;
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{self, Scratch};
@@ -99,12 +98,12 @@ pub(crate) struct Args {
 
     /// Trials of each kind, 1 to 10000
     #[arg(long, value_name = "N", default_value = "20")]
-    #[arg(value_parser = RangedU64ValueParser::<u32>::new().range(1..=10_000))]
+    #[arg(value_parser = count_in::<u32>(1..=10_000))]
     trials: u32,
 
     /// Appends per second, 100 to 100000; the shortest measurable gap is 1/rate
     #[arg(long, value_name = "N", default_value = "1000")]
-    #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(100..=100_000))]
+    #[arg(value_parser = count_in::<u64>(100..=100_000))]
     rate: u64,
 
     /// Unmeasured load before each failure

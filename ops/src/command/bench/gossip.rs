@@ -1,12 +1,12 @@
 //! `bench gossip`: flags and output of the gossip benchmark.
 
-use clap::builder::RangedU64ValueParser;
 use ringwood_bench::gossip::{self, Plan};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output};
 use crate::cli::signals;
+use crate::cli::units::count_in;
 
 /// Measure gossip load, crash detection and false alarms
 ///
@@ -24,7 +24,7 @@ Examples:
 pub(super) struct Args {
     /// Cluster size, 10 to 10000
     #[arg(long, value_name = "N", default_value = "1000")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(10..=10_000))]
+    #[arg(value_parser = count_in::<usize>(10..=10_000))]
     members: usize,
 
     /// Simulate network and clock; always on above 2000 members, which one thread cannot keep up with
@@ -33,7 +33,7 @@ pub(super) struct Args {
 
     /// Members to crash, one after another, 1 to 8
     #[arg(long, value_name = "N", default_value = "5")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=8))]
+    #[arg(value_parser = count_in::<usize>(1..=8))]
     crashes: usize,
 
     /// Random seed

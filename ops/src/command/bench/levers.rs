@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::builder::RangedU64ValueParser;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::levers::{Gain, LeverReport, Levers, Round, Side};
 use ringwood_bench::payload::Payload;
@@ -19,6 +18,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::signals::Stop;
+use crate::cli::units::count_in;
 use crate::command::{bench, dev};
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{Scratch, addresses};
@@ -71,7 +71,7 @@ pub(crate) struct Args {
 
     /// Rounds per lever, 1 to 100; each restarts both clusters
     #[arg(long, value_name = "N", default_value = "9")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
+    #[arg(value_parser = count_in::<usize>(1..=100))]
     rounds: usize,
 
     /// Duration of each load

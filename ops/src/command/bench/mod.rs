@@ -17,7 +17,6 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use clap::builder::RangedU64ValueParser;
 use ringwood_bench::annotated::Annotated;
 use ringwood_bench::breakdown::Breakdown;
 use ringwood_bench::environment::{Environment, command_line};
@@ -42,12 +41,13 @@ use ringwood_net::ring::SpinMode;
 use serde::Serialize;
 
 use self::target::{Target, parse_batch_size};
+use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_address, parse_log_name};
+use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output};
 use crate::cli::refusal;
 use crate::cli::signals;
-use crate::cli::units::parse_duration;
+use crate::cli::units::{count_in, parse_duration};
 use crate::command::bench::parse::{
     ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
@@ -107,7 +107,7 @@ pub(crate) struct Args {
 
     /// Appends per second, 1 to 100000000
     #[arg(long, value_name = "N", default_value = "10000")]
-    #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(1..=RATE_MAX))]
+    #[arg(value_parser = count_in::<u64>(1..=RATE_MAX))]
     pub(super) rate: u64,
 
     /// Arrival pattern: even, poisson (not with --closed), or bursts:N with N from 1 to 1048576
@@ -124,7 +124,7 @@ pub(crate) struct Args {
 
     /// Appends to keep in flight, 1 to 1048576
     #[arg(long, value_name = "N", default_value = "1", requires = "closed")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONCURRENCY_MAX))]
+    #[arg(value_parser = count_in::<usize>(1..=CONCURRENCY_MAX))]
     concurrency: usize,
 
     /// Record size, 0 to 1MiB, or a distribution: 64..4KiB, 64..4KiB:lognormal, 64=9,4KiB=1
@@ -134,7 +134,7 @@ pub(crate) struct Args {
 
     /// Number of appending clients, each with its own connections, 1 to 256
     #[arg(long, value_name = "N", default_value = "1")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=256))]
+    #[arg(value_parser = count_in::<usize>(1..=256))]
     producers: usize,
     /// Append with this fencing token; the logs then refuse appends without one
     #[arg(long, value_name = "TOKEN", conflicts_with = "floor")]
@@ -142,7 +142,7 @@ pub(crate) struct Args {
 
     /// Number of concurrent readers, each reading one of the logs, 0 to 256
     #[arg(long, value_name = "N", default_value = "0")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(0..=256))]
+    #[arg(value_parser = count_in::<usize>(0..=256))]
     readers: usize,
 
     /// Where readers begin: start (reread the whole log in a loop) or end (follow new records)
@@ -179,11 +179,11 @@ pub(crate) struct Args {
 
     /// Append to N logs, log-0 to log-(N-1); missing ones are created
     #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=GROUP_COUNT_MAX as u64))]
+    #[arg(value_parser = count_in::<usize>(1..=GROUP_COUNT_MAX as u64))]
     logs: Option<usize>,
 
     /// Use the Kafka protocol, with these brokers of any cluster; the log T-N is partition N of topic T
-    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = address::parse_kafka)]
     #[arg(conflicts_with_all = ["fence", "floor"])]
     kafka: Vec<String>,
 
@@ -196,7 +196,7 @@ pub(crate) struct Args {
     /// The generator then does no work per record. --rate and --concurrency still count records, and
     /// are rounded up to whole batches. Each batch is one latency sample, and readers time none.
     #[arg(long, value_name = "N", requires = "kafka", conflicts_with_all = ["batch_size", "slo"])]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=1 << 16))]
+    #[arg(value_parser = count_in::<usize>(1..=1 << 16))]
     prepared: Option<usize>,
 
     /// Fill prepared batches with JSON-like text, which compresses, instead of random bytes
@@ -216,7 +216,7 @@ pub(crate) struct Args {
 
     /// Repeat the run N times, 1 to 100, and report median and range
     #[arg(long, value_name = "N", default_value = "1")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
+    #[arg(value_parser = count_in::<usize>(1..=100))]
     repeats: usize,
 
     /// Measure at increasing rates and find the knee, where rate / p99 is greatest

@@ -11,7 +11,7 @@ use ringwood_bench::sweep::{Ladder, Rung};
 use ringwood_core::id::Nanos;
 
 use crate::cli::flags::lists;
-use crate::cli::units::{parse_duration, parse_size};
+use crate::cli::units::{parse_count, parse_duration, parse_size};
 
 /// The percentiles that an objective may name.
 const PERCENTILES: [(&str, Share); 5] = [
@@ -31,7 +31,7 @@ pub(crate) enum ArrivalPattern {
 }
 
 pub(crate) fn parse_arrivals(text: &str) -> Result<ArrivalPattern, String> {
-    match (text, text.strip_prefix("bursts:").map(str::parse)) {
+    match (text, text.strip_prefix("bursts:").map(parse_count)) {
         ("even", _) => Ok(ArrivalPattern::Even),
         ("poisson", _) => Ok(ArrivalPattern::Poisson),
         (_, Some(Ok(size))) if (1..=BURST_SIZE_MAX).contains(&size) => {
@@ -62,11 +62,10 @@ pub(crate) fn parse_ladder(text: &str) -> Result<Ladder, String> {
     let (first, last) = range.split_once("..").ok_or_else(invalid)?;
     let rung = match (step.strip_prefix('x'), step.strip_prefix('+')) {
         (Some(factor), _) => thousandths(factor).map(Rung::Times),
-        (_, Some(step)) => parse_count(step).map(Rung::Plus),
+        (_, Some(step)) => parse_count(step).ok().map(Rung::Plus),
         _ => None,
     };
-    let (Some(first), Some(last), Some(rung)) = (parse_count(first), parse_count(last), rung)
-    else {
+    let (Ok(first), Ok(last), Some(rung)) = (parse_count(first), parse_count(last), rung) else {
         return Err(invalid());
     };
     Ladder::new(first, last, rung).map_err(|error| error.to_string())
@@ -120,23 +119,13 @@ fn parse_choice(text: &str) -> Result<Choice, String> {
     let (size, weight) = text.split_once('=').ok_or_else(invalid)?;
     Ok(Choice {
         size: parse_record_size(size)?,
-        weight: weight.parse().map_err(|_| invalid())?,
+        weight: parse_count(weight).map_err(|_| invalid())?,
     })
 }
 
 fn parse_record_size(text: &str) -> Result<usize, String> {
     // Saturates; `Payload` then rejects the size.
     parse_size(text).map(|size| usize::try_from(size).unwrap_or(usize::MAX))
-}
-
-/// Reads a number of appends: `500`, `10k`, `1.5M`.
-fn parse_count(text: &str) -> Option<u64> {
-    let (number, scale) = match text.strip_suffix(['k', 'M']) {
-        Some(number) if text.ends_with('k') => (number, 1_000),
-        Some(number) => (number, 1_000_000),
-        None => return text.parse().ok(),
-    };
-    Some(thousandths(number)?.checked_mul(scale)? / 1_000)
 }
 
 /// Parses a number with up to three decimals into thousandths.
@@ -153,31 +142,6 @@ fn thousandths(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn counts_accept_k_and_m_suffixes() {
-        for (text, count) in [
-            ("1", 1),
-            ("10k", 10_000),
-            ("1.5M", 1_500_000),
-            ("0.25k", 250),
-        ] {
-            assert_eq!(parse_count(text), Some(count), "{text}");
-        }
-        for text in [
-            "",
-            "k",
-            "1.",
-            "1.2345k",
-            "-1",
-            "1e3",
-            "1K",
-            "1.5",
-            "99999999999999999999M",
-        ] {
-            assert_eq!(parse_count(text), None, "{text:?} was accepted");
-        }
-    }
 
     #[test]
     fn sweep_needs_a_range_and_a_step() {

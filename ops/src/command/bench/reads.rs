@@ -3,12 +3,12 @@
 use std::fmt;
 use std::time::Instant;
 
-use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::signals;
+use crate::cli::units::count_in;
 use crate::remote::connect;
 
 /// Consecutive reads of one kind. The first batch of each kind is a warm-up.
@@ -30,7 +30,7 @@ pub(super) struct Args {
 
     /// Reads of each kind, 100 to 10000000
     #[arg(long, value_name = "N", default_value = "10000")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(100..=10_000_000))]
+    #[arg(value_parser = count_in::<usize>(100..=10_000_000))]
     count: usize,
 }
 

@@ -16,8 +16,9 @@ use ringwood_bench::html::Html;
 use ringwood_net::client::Client;
 use ringwood_net::clock;
 
+use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_address};
+use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::signals::Stop;
 use crate::command::bench::target::Target;
@@ -122,7 +123,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 
     /// Measure these Kafka brokers, of any cluster, instead of starting nodes
-    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = address::parse_kafka)]
     #[arg(conflicts_with_all = ["dir", "from"])]
     kafka: Vec<String>,
 
@@ -200,7 +201,8 @@ impl Page {
 
 /// Reads the saved output of the command `printer`.
 fn read(path: &Path, printer: &str) -> Result<Vec<Annotated<Document>>, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| read_failure(path, error, printer))?;
+    let text =
+        ringwood_net::text::read(path).map_err(|error| read_failure(path, error, printer))?;
     Document::read_annotated(&text).map_err(|error| read_failure(path, error, printer))
 }
 

@@ -6,7 +6,6 @@ mod findings;
 use std::slice;
 use std::time::Duration;
 
-use clap::builder::RangedU64ValueParser;
 use ringwood_bench::breakdown::{Breakdown, StageSpan};
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::histogram::{Latencies, Share};
@@ -28,7 +27,7 @@ use crate::cli::finding::{self, Finding, State};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output;
 use crate::cli::signals::Stop;
-use crate::cli::units::show_duration;
+use crate::cli::units::{count_in, show_duration};
 use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
 use crate::remote::connect;
@@ -93,7 +92,7 @@ struct Perf {
 
     /// Appends per second, 1 to 100000
     #[arg(long, value_name = "N", default_value = "1000")]
-    #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(1..=100_000))]
+    #[arg(value_parser = count_in::<u64>(1..=100_000))]
     rate: u64,
 }
 

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::builder::RangedU64ValueParser;
 #[cfg(feature = "bugs")]
 use ringwood_core::bugs::Bug;
 use ringwood_core::id::Nanos;
@@ -29,7 +28,7 @@ use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Wide};
 use crate::cli::panics;
 use crate::cli::signals;
-use crate::cli::units::{parse_duration, show_duration};
+use crate::cli::units::{count_in, parse_duration, show_duration};
 
 use campaign::{Campaign, Totals};
 use trace::{JsonLines, Subject, TextTrace};
@@ -73,7 +72,7 @@ Examples:
 pub(crate) struct Args {
     /// Number of seeds to run [default: 500; 1 if --seed is given]
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(1..))]
+    #[arg(value_parser = count_in::<u64>(1..))]
     seeds: Option<u64>,
 
     /// First seed [default: random]
@@ -90,7 +89,7 @@ pub(crate) struct Args {
 
     /// Simulated minutes of faults per run [default: chosen by the seed]
     #[arg(long, value_name = "M", conflicts_with = "span")]
-    #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(1..=1440))]
+    #[arg(value_parser = count_in::<u64>(1..=1440))]
     minutes: Option<u64>,
 
     /// Like --minutes, as a duration
@@ -99,7 +98,7 @@ pub(crate) struct Args {
 
     /// Number of nodes [default: chosen by the seed]
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=7))]
+    #[arg(value_parser = count_in::<usize>(1..=7))]
     nodes: Option<usize>,
 
     /// Shards per node
@@ -135,7 +134,7 @@ pub(crate) struct Args {
 
     /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=1024))]
+    #[arg(value_parser = count_in::<usize>(1..=1024))]
     threads: Option<usize>,
 
     /// Serve an interactive simulator to a browser [default: a free port on 127.0.0.1]

@@ -1,7 +1,5 @@
 //! Lists and runs the scripts of `ringwood_core::sim::scenario`.
 
-use std::fs;
-
 use ringwood_core::sim::Sink;
 use ringwood_core::sim::scenario::{self, Scenario};
 use serde::Serialize;
@@ -62,7 +60,7 @@ pub(super) fn play(name: &str, is_traced: bool, output: Output) -> Result<Exit, 
     let known = Scenario::find(name);
     let script = match known {
         Some(scenario) => scenario.script.to_owned(),
-        None => fs::read_to_string(name).map_err(|error| {
+        None => ringwood_net::text::read(name.as_ref()).map_err(|error| {
             Failure::new(
                 Exit::Usage,
                 format!("'{name}' is neither a built-in scenario nor a readable script: {error}"),
