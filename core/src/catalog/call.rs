@@ -89,6 +89,8 @@ pub enum Local {
     Disk,
     /// `Vec<Obstacle>`.
     Obstacles,
+    /// `(Option<Disk>, Option<Expiries>)`. Release 0.1.1 refuses it.
+    Vitals,
     /// `Vec<Election>`: the elections that the node has won recently.
     Elections,
     /// [`Catalog`](super::Catalog).

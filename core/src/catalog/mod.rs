@@ -14,6 +14,7 @@ mod count;
 mod dead;
 mod disk;
 mod entry;
+mod expiry;
 mod follower;
 mod health;
 mod kept;
@@ -41,6 +42,8 @@ pub use self::dead::DeadNodes;
 pub use self::disk::Disk;
 pub use self::entry::{Action, Edit, Entry, Outcome};
 use self::entry::{NewLog, Roster};
+#[doc(hidden)]
+pub use self::expiry::{Expiries, Expiry};
 pub use self::follower::{Applied, FollowError, Follower};
 pub use self::health::Health;
 use self::moves::{Move, Running};
@@ -87,7 +90,7 @@ pub struct Catalog {
     is_detached: bool,
     leases: Leases,
     results: VecDeque<(u64, Outcome)>,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(flatten)]
     policy: Arc<Policy>,
     #[serde(default, skip_serializing_if = "is_default")]
     decisions: Decisions,
@@ -433,6 +436,7 @@ impl Catalog {
                     return Err(Refusal::outdated());
                 }
                 self.unregister(&replaces);
+                Arc::make_mut(&mut self.policy).removed_nodes.remove(&name);
                 let since = self.topology.revision + 1;
                 self.members.insert(
                     node,
@@ -453,7 +457,7 @@ impl Catalog {
                 );
             }
             Edit::SetUser { name, user } => {
-                let users = &mut Arc::make_mut(&mut self.policy).0;
+                let users = &mut Arc::make_mut(&mut self.policy).users;
                 match user {
                     Some(user) => users.insert(name, user),
                     None => users.remove(&name),
@@ -463,7 +467,7 @@ impl Catalog {
                 self.topology.move_rate_limit = bytes_per_second
             }
             Edit::SetLevel { level } => self.raise_level(level),
-            Edit::Unregister { nodes } => self.unregister(&nodes),
+            Edit::Unregister { nodes } => self.remove_members(&nodes),
             Edit::SetAddress { node, address } => {
                 self.members
                     .get_mut(&node)
@@ -546,6 +550,18 @@ impl Catalog {
     fn set_address(&mut self, id: NodeId, address: String) {
         if let Some(node) = self.topology.nodes.get_mut(&id) {
             Arc::make_mut(node).address = address;
+        }
+    }
+
+    /// Unregisters nodes, and revokes the certificates of those that leave no namesake behind. A recovery
+    /// revokes none, because the nodes that it excludes stop only once they have read its catalog.
+    fn remove_members(&mut self, nodes: &[NodeId]) {
+        let known = nodes.iter().filter_map(|id| self.topology.nodes.get(id));
+        let mut names: Vec<String> = known.map(|node| node.name.clone()).collect();
+        self.unregister(nodes);
+        names.retain(|name| self.topology.nodes.values().all(|it| it.name != *name));
+        if self.topology.level >= Level::V2 && !names.is_empty() {
+            Arc::make_mut(&mut self.policy).removed_nodes.extend(names);
         }
     }
 

@@ -210,7 +210,7 @@ impl Catalog {
             operation.logs_done = operation.logs_total - left.clone().count();
             operation.bytes_done = operation.bytes_total - total(left);
             if running.active.is_empty() {
-                self.unregister(&running.leaving);
+                self.remove_members(&running.leaving);
                 self.end(time, running.id, OperationState::Done);
             } else {
                 self.running = Some(running);

@@ -66,6 +66,10 @@ pub struct MemberView {
     /// Its free space, if it has reported that recently.
     #[serde(default)]
     pub disk: Option<Disk>,
+    /// When its certificates expire, if it uses TLS and has reported that recently.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<super::Expiries>,
 }
 
 /// A node's part in the cluster.
@@ -228,6 +232,7 @@ impl Catalog {
                 .get(&CATALOG)
                 .is_some_and(|log| log.holders.contains(id)),
             disk: None,
+            certificates: None,
         });
         let mut members: Vec<MemberView> = members.collect();
         members

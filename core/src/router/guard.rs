@@ -120,12 +120,19 @@ impl Guard {
         match &remote.credential {
             Credential::Accepted(Principal::Anonymous) => Verdict::Allow,
             _ if is_handshake => self.check_handshake(remote, received),
-            Credential::Accepted(Principal::Node(_)) => Verdict::Allow,
+            Credential::Accepted(node @ Principal::Node(_)) => self.admit(node),
             Credential::Accepted(user) => self.check_request(user, remote.reads_v2, received),
             Credential::Plaintext | Credential::NoCertificate => {
                 self.check_handshake(remote, received)
             }
         }
+    }
+
+    /// Closes the connection of a principal without any right.
+    #[inline]
+    fn admit(&self, principal: &Principal) -> Verdict {
+        let checked = self.policy.check(principal, Need::Status);
+        checked.map_or_else(|it| self.close(&it.to_string()), |()| Verdict::Allow)
     }
 
     /// A peer is checked at both frames of its handshake, since the topology may change in between.
@@ -143,10 +150,7 @@ impl Guard {
             }
             Credential::Plaintext => "plaintext was sent to a port that requires TLS; give the client a certificate".into(),
             Credential::NoCertificate => "the client presented no certificate with a valid common name".into(),
-            Credential::Accepted(principal) if !is_peer => {
-                let checked = self.policy.check(principal, Need::Status);
-                return checked.map_or_else(|it| self.close(&it.to_string()), |()| Verdict::Allow);
-            }
+            Credential::Accepted(principal) if !is_peer => return self.admit(principal),
             Credential::Accepted(principal) => match (principal, self.topology.nodes.get(&remote.claimed)) {
                 (Principal::Node(name), node) if node.is_none_or(|it| it.name == *name) => return Verdict::Allow,
                 _ => format!("the caller claims to be node {}, but its certificate is for {principal}", self.topology.name_of(remote.claimed)),

@@ -1,11 +1,11 @@
-//! The nodes' free space. It is asked for on demand, and kept for a short time.
+//! The nodes' free space and certificate expiry. They are asked for on demand, and kept for a short time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
-use ringwood_core::catalog::{Disk, Obstacle};
+use ringwood_core::catalog::{Disk, Expiries, Obstacle};
 use ringwood_core::id::NodeId;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
@@ -23,17 +23,24 @@ const AGE_PER_NODE: Duration = Duration::from_millis(10);
 /// With less, a disk counts as full, even if no write has failed yet.
 const AVAILABLE_SIZE_MIN: u64 = 1 << 20;
 
+type Vitals = (Option<Disk>, Option<Expiries>);
+
 #[derive(Debug, Default)]
 pub(super) struct Disks {
     /// `None` if the node did not answer, or runs release 0.1.1.
-    answers: Arc<Mutex<BTreeMap<NodeId, Option<Disk>>>>,
+    answers: Arc<Mutex<BTreeMap<NodeId, Option<Vitals>>>>,
     /// Locked while a request waits for the figures.
     asked_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Control {
-    /// Recent figures. This does not wait for nodes that are known to be down.
     pub(super) async fn recent_disks(&self) -> BTreeMap<NodeId, Disk> {
+        let vitals = self.recent_vitals().await.into_iter();
+        vitals.filter_map(|(id, it)| Some((id, it.0?))).collect()
+    }
+
+    /// Recent figures. This does not wait for nodes that are known to be down.
+    pub(super) async fn recent_vitals(&self) -> BTreeMap<NodeId, Vitals> {
         let mut asked_at = self.disks.asked_at.lock().await;
         let (nodes, answers) = (self.all_nodes(), &self.disks.answers);
         let age_max = AGE_MIN.max(AGE_PER_NODE * nodes.len() as u32);
@@ -47,9 +54,8 @@ impl Control {
             });
             let ask = |nodes| {
                 let answers = Arc::clone(answers);
-                spawn_local(self.ask_each(nodes, Local::Disk, move |node, answer| {
-                    let disk = answer.ok().and_then(|(_, disk)| disk);
-                    lock(&answers).insert(node, disk);
+                spawn_local(self.ask_each(nodes, Local::Vitals, move |node, answer| {
+                    lock(&answers).insert(node, answer.ok().map(|(_, vitals)| vitals));
                 }))
             };
             drop(ask(doubtful));

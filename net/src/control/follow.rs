@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::{Local, Request};
 use ringwood_core::catalog::{Applied, Catalog, FollowError, era_of};
 use ringwood_core::id::NodeId;
@@ -134,6 +135,7 @@ impl Control {
     /// be needed for its quorum, and so must be able to catch up without a leader.
     pub(super) async fn compare(&self) {
         let mut cursor = NodeId(clock::random_u64());
+        let mut is_removal_reported = false;
         loop {
             let topology = self.published();
             let nodes = topology
@@ -146,12 +148,20 @@ impl Control {
                 .take(COMPARED_COUNT)
                 .collect();
             cursor = NodeId(nodes.last().map_or(0, |last| last.0.wrapping_add(1)));
-            for (address, revision) in self
-                .ask_all::<Option<u64>>(nodes, self.comparison())
-                .await
-                .into_values()
-                .flatten()
+            let answers = self.ask_all::<Option<u64>>(nodes, self.comparison()).await;
+            // With TLS, a node that was down during its removal cannot read of it in the catalog.
+            let mut errors = answers.values().filter_map(|it| it.as_ref().err());
+            if topology.nodes.contains_key(&self.me())
+                && !self.is_following.get()
+                && errors.any(|it| it.to_string().contains(REMOVED))
+                && !std::mem::replace(&mut is_removal_reported, true)
             {
+                let text = format!(
+                    "another node reports that this node {REMOVED}; if 'ringwood member list' agrees, stop it and delete its directory"
+                );
+                self.setup.notices.report(text);
+            }
+            for (address, revision) in answers.into_values().flatten() {
                 self.pull_if_behind(revision.unwrap_or(0), &address).await;
             }
             let started = Instant::now();

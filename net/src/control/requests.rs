@@ -171,6 +171,7 @@ impl Control {
                 return Ok(encode(&replicas));
             }
             Local::Disk => return Ok(encode(&self.own_disk())),
+            Local::Vitals => return Ok(encode(&(self.own_disk(), self.setup.security.expiries()))),
             Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Snapshot => {
@@ -205,7 +206,7 @@ impl Control {
     }
 
     async fn overview(&self) -> Overview {
-        let (caught_up, disks) = tokio::join!(self.catch_up(), self.recent_disks());
+        let (caught_up, vitals) = tokio::join!(self.catch_up(), self.recent_vitals());
         let catalog = self.catalog();
         let mut overview =
             catalog.overview(&self.setup.addresses.apply(&catalog), &self.gossip_states());
@@ -214,7 +215,8 @@ impl Control {
             _ => self.own_problem(),
         };
         for member in &mut overview.members {
-            member.disk = disks.get(&member.id).copied();
+            (member.disk, member.certificates) =
+                vitals.get(&member.id).copied().unwrap_or_default();
         }
         overview
     }

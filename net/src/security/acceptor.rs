@@ -37,8 +37,6 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// How often the thread checks whether the node has failed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Warnings start this long before a certificate expires, or in the last fifth of a shorter validity.
-const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// A connection on its way from the TLS thread, or to the shard that its hello names.
@@ -201,18 +199,20 @@ async fn reload(security: &Security) {
     let (Some(tls), notices) = (&security.0.tls, &security.0.notices) else {
         return;
     };
-    let (mut failure, mut failure_count, mut warned_at) = (None, 0_u32, None::<Instant>);
+    let (mut failure, mut failure_count, mut warned_at) = (None, 0_u32, [None::<Instant>; 2]);
     loop {
-        let (start, end) = tls.validity();
-        let remaining = end - clock::date().0.cast_signed();
-        if remaining < EXPIRY_WARNING_SECONDS.min((end - start) / 5)
-            && warned_at.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
-        {
-            warned_at = Some(Instant::now());
-            notices.report(format!(
-                "warning: this node's certificate expires on {}; replace its files",
-                explain::date(end)
-            ));
+        let expiries = tls.expiries();
+        let watched = [("certificate", Some(expiries.own)), ("CA", expiries.ca)];
+        for ((what, expiry), warned_at) in watched.into_iter().zip(&mut warned_at) {
+            if let Some(expiry) = expiry.filter(|it| it.is_near(clock::date().0.cast_signed()))
+                && warned_at.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
+            {
+                *warned_at = Some(Instant::now());
+                notices.report(format!(
+                    "warning: this node's {what} expires on {}; replace its files",
+                    explain::date(expiry.at)
+                ));
+            }
         }
         sleep(RELOAD_INTERVAL).await;
         let reloading = tls.clone();
@@ -220,10 +220,10 @@ async fn reload(security: &Security) {
             continue;
         };
         if result == Ok(true) {
-            warned_at = None;
+            warned_at = [None; 2];
             notices.report(format!(
-                "reloaded the TLS files; the certificate expires on {}",
-                explain::date(tls.validity().1)
+                "info: reloaded the TLS files; the certificate expires on {}",
+                explain::date(tls.expiries().own.at)
             ));
         }
         let is_repeated = result.as_ref().err() == failure.as_ref();

@@ -27,6 +27,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringwood_core::catalog::Expiries;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
 use ringwood_core::catalog::access::{Need, Policy};
@@ -99,6 +100,13 @@ impl Security {
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.0.tls.as_ref().map(Tls::listener_config)
+    }
+
+    /// When the node's current certificates expire; `None` on a plaintext node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiries(&self) -> Option<Expiries> {
+        self.0.tls.as_ref().map(Tls::expiries)
     }
 
     /// Whether plaintext clients are served. They are [`Principal::Anonymous`].

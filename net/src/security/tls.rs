@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringwood_core::catalog::Expiries;
 use ringwood_core::catalog::access::Principal;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
@@ -48,7 +49,7 @@ struct Shared {
 struct Loaded {
     contents: [Vec<u8>; 3],
     principal: Principal,
-    validity: (i64, i64),
+    expiries: Expiries,
     /// Whether these CAs accepted the certificate from a caller when it was loaded.
     as_caller: Result<(), TlsError>,
     /// For the node's own port, where a client needs a certificate.
@@ -102,8 +103,11 @@ impl Tls {
         Arc::clone(&self.loaded().listener)
     }
 
-    pub(super) fn validity(&self) -> (i64, i64) {
-        self.loaded().validity
+    /// When the certificate and its CA expire.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiries(&self) -> Expiries {
+        self.loaded().expiries
     }
 
     /// Checks that the trusted CAs had issued the certificate, and that it was current when loaded.
@@ -211,10 +215,11 @@ impl Loaded {
         let validity = certificate::validity(leaf).map_err(at(path))?;
 
         let mut roots = RootCertStore::empty();
-        for root in pem::certificates(&contents[0]).map_err(at(ca_path))? {
-            certificate::check_authority(&root).map_err(at(ca_path))?;
+        let authorities = pem::certificates(&contents[0]).map_err(at(ca_path))?;
+        for root in &authorities {
+            certificate::check_authority(root).map_err(at(ca_path))?;
             roots
-                .add(root)
+                .add(root.clone())
                 .map_err(|error| at(ca_path)(error.to_string()))?;
         }
         let roots = Arc::new(roots);
@@ -266,6 +271,22 @@ impl Loaded {
                 .map_err(invalid)?;
         }
 
+        // While a CA is replaced or renewed, the file also has roots that do not matter.
+        let has_issued = |root: &&CertificateDer<'static>| {
+            let mut only = RootCertStore::empty();
+            only.add_parsable_certificates([(*root).clone()]);
+            WebPkiClientVerifier::builder_with_provider(only.into(), Arc::clone(&provider))
+                .build()
+                .is_ok_and(|it| it.verify_client_cert(leaf, intermediates, now).is_ok())
+        };
+        let validity_of = |it: &CertificateDer<'_>| certificate::validity(it).ok();
+        let issuers = authorities.iter().filter(has_issued);
+        let root = issuers.filter_map(validity_of).max_by_key(|(_, end)| *end);
+        let expiries = Expiries::new(
+            validity,
+            intermediates.iter().filter_map(validity_of).chain(root),
+        );
+
         let [server, listener] = [callers, optional_callers].map(|callers| {
             let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_safe_default_protocol_versions()
@@ -287,7 +308,7 @@ impl Loaded {
         Ok(Self {
             contents,
             principal,
-            validity,
+            expiries,
             as_caller,
             server,
             listener,

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use ringwood_core::catalog::access::Policy;
 use ringwood_net::security::TlsMode;
 use ringwood_net::{Node, NodeBuilder};
 
@@ -87,7 +86,7 @@ pub(super) fn warn_of_plaintext(node: &Node, kafka: Option<SocketAddr>) {
         Some(address) => format!(
             "{address} accepts plaintext, so anyone who can reach it may read, change and delete all data"
         ),
-        None if *security.policy() != Policy::default() => {
+        None if security.policy().has_changed_users() => {
             "this node accepts plaintext, and grants do not apply to plaintext clients".into()
         }
         None => return,

@@ -69,6 +69,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::Local(
             Local::Replicas
             | Local::Disk
+            | Local::Vitals
             | Local::Obstacles
             | Local::Elections
             | Local::Compare { .. }

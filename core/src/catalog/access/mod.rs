@@ -28,6 +28,9 @@ pub const USER_NAME_SIZE_MAX: usize = 128;
 pub const FIRST_ADMIN: &str = "admin";
 /// The log in which the Kafka listeners keep consumer groups.
 pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
+/// Follows the node's name where its certificate is denied.
+#[doc(hidden)]
+pub const REMOVED: &str = "was removed from the cluster";
 /// Marks a node in the history.
 const NODE_PREFIX: &str = "node:";
 
@@ -37,7 +40,7 @@ const NODE_PREFIX: &str = "node:";
 pub enum Principal {
     /// A plaintext connection to a node that accepts those. It may do everything.
     Anonymous,
-    /// The holder of this node's certificate. It may do everything.
+    /// The holder of this node's certificate. It may do everything, unless the node was removed.
     Node(String),
     /// A user, who may do what the grants allow.
     User(String),
@@ -142,18 +145,37 @@ impl From<UserReply> for UserView {
     }
 }
 
-/// All users.
+/// All users, and the nodes whose certificates are revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy(pub(super) BTreeMap<String, User>);
+pub struct Policy {
+    #[serde(rename = "policy", default = "first_users")]
+    #[serde(skip_serializing_if = "are_first_users")]
+    pub(super) users: BTreeMap<String, User>,
+    /// Names, none of which is a member's. Listing the members instead would shut out a new node
+    /// wherever the catalog lags.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) removed_nodes: BTreeSet<String>,
+}
 
 impl Default for Policy {
     fn default() -> Self {
-        let admin = User {
-            grants: [Grant::cluster(Right::Admin)].into(),
-            verifiers: Vec::new(),
-        };
-        Self([(FIRST_ADMIN.to_owned(), admin)].into())
+        Self {
+            users: first_users(),
+            removed_nodes: BTreeSet::new(),
+        }
     }
+}
+
+fn first_users() -> BTreeMap<String, User> {
+    let admin = User {
+        grants: [Grant::cluster(Right::Admin)].into(),
+        verifiers: Vec::new(),
+    };
+    [(FIRST_ADMIN.to_owned(), admin)].into()
+}
+
+fn are_first_users(users: &BTreeMap<String, User>) -> bool {
+    *users == first_users()
 }
 
 /// Whether a user may have this name.
@@ -197,16 +219,31 @@ impl Policy {
     #[must_use]
     pub fn allows(&self, principal: &Principal, need: Need<'_>) -> bool {
         match principal {
-            Principal::Anonymous | Principal::Node(_) => true,
-            Principal::User(name) => self.0.get(name).is_some_and(|user| user.meets(need)),
+            Principal::Anonymous => true,
+            Principal::Node(name) => !self.removed_nodes.contains(name),
+            Principal::User(name) => self.users.get(name).is_some_and(|user| user.meets(need)),
         }
+    }
+
+    /// Whether the users differ from those of a new cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_changed_users(&self) -> bool {
+        !are_first_users(&self.users)
     }
 
     /// Like [`allows`](Self::allows), with an explanation.
     pub fn check(&self, principal: &Principal, need: Need<'_>) -> Result<(), Refusal> {
         let user = match principal {
-            Principal::User(user) if !self.allows(principal, need) => user,
-            _ => return Ok(()),
+            _ if self.allows(principal, need) => return Ok(()),
+            Principal::User(user) => user,
+            node => {
+                return Err(Refusal::new(
+                    Check::Denied,
+                    format!("{DENIED_PREFIX}{node} {REMOVED}"),
+                    "to use the name again, run 'ringwood init --join' with an administrator's certificate",
+                ));
+            }
         };
         let ask = |words: &str| {
             format!("ask an administrator to run 'ringwood user grant {user} {words}'")
@@ -240,7 +277,7 @@ impl Policy {
     /// A user's verifier for a SASL mechanism.
     #[must_use]
     pub fn verifier(&self, user: &str, mechanism: &str) -> Option<&Verifier> {
-        let mut verifiers = self.0.get(user)?.verifiers.iter();
+        let mut verifiers = self.users.get(user)?.verifiers.iter();
         verifiers.find(|it| it.mechanism == mechanism)
     }
 
@@ -250,7 +287,7 @@ impl Policy {
         let sees_all = self.allows(principal, Need::Admin);
         let is_seen =
             |name: &String| sees_all || matches!(principal, Principal::User(own) if own == name);
-        let users = self.0.iter().filter(|(name, _)| is_seen(name));
+        let users = self.users.iter().filter(|(name, _)| is_seen(name));
         users
             .map(|(name, user)| UserView {
                 name: name.clone(),

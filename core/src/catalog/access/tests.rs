@@ -136,6 +136,42 @@ fn passes(guard: &Guard, remote: &mut Remote, is_handshake: bool, frame: &[u8]) 
 }
 
 #[test]
+fn a_removed_node_has_no_rights_until_its_name_is_registered_again() {
+    let register = |id| Change::Register {
+        node: NodeId(id),
+        name: "n3".into(),
+        address: "h:3".into(),
+        rack: String::new(),
+    };
+    let n3 = Principal::Node("n3".into());
+    // Whether a client's handshake, a request on an open connection and a catalog request pass.
+    let rights = |catalog: &Catalog| {
+        let catalog = Catalog::decode(&catalog.encode()).unwrap();
+        let (mut guard, policy) = (Guard::new(tag()), catalog.policy());
+        guard.update(Arc::new(catalog.topology().clone()), policy.clone());
+        let mut remote = Remote::new(Credential::Accepted(n3.clone()));
+        [
+            passes(&guard, &mut remote, true, &frame(&Hello::default())),
+            passes(&guard, &mut remote, false, &frame(&Fetch::default())),
+            policy
+                .authorise(n3.clone(), &Request::Plan(Some(register(9))))
+                .is_ok(),
+        ]
+    };
+    let mut catalog = catalog();
+    assert_eq!(rights(&catalog), [true; 3]);
+    change(&mut catalog, &register(3)).unwrap();
+    let mut old_level = catalog.clone();
+    old_level.topology.level = crate::topology::Level::V1;
+    for (catalog, has_rights) in [(&mut catalog, false), (&mut old_level, true)] {
+        change(catalog, &Change::RemoveMembers(vec!["n3".into()])).unwrap();
+        assert_eq!(rights(catalog), [has_rights; 3]);
+        change(catalog, &register(4)).unwrap();
+        assert_eq!(rights(catalog), [true; 3]);
+    }
+}
+
+#[test]
 fn every_frame_kind_has_a_rule_for_every_role() {
     let append = |group| {
         frame(&Append {
@@ -342,6 +378,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     let locals = [
         (json!("replicas"), "node"),
         (json!("disk"), "node"),
+        (json!("vitals"), "node"),
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),

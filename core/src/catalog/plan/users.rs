@@ -116,7 +116,12 @@ impl Planner<'_> {
                 "see 'ringwood user list'",
             )
         };
-        self.catalog.policy.0.get(name).cloned().ok_or_else(missing)
+        self.catalog
+            .policy
+            .users
+            .get(name)
+            .cloned()
+            .ok_or_else(missing)
     }
 
     fn existing_or_new(&mut self, name: &str) -> Result<User, Refusal> {
@@ -133,7 +138,7 @@ impl Planner<'_> {
                 fix,
             ));
         }
-        if self.catalog.policy.0.len() >= USER_COUNT_MAX {
+        if self.catalog.policy.users.len() >= USER_COUNT_MAX {
             let reason = format!("the cluster has {USER_COUNT_MAX} users, which is the limit");
             return Err(Refusal::new(
                 Check::Limit,
@@ -146,7 +151,12 @@ impl Planner<'_> {
     }
 
     fn set_user(&mut self, name: &str, user: Option<User>) -> Result<Edit, Refusal> {
-        let admins = self.catalog.policy.0.iter().filter(|(_, it)| it.is_admin());
+        let admins = self
+            .catalog
+            .policy
+            .users
+            .iter()
+            .filter(|(_, it)| it.is_admin());
         if admins.map(|(name, _)| name).eq([name]) && !user.as_ref().is_some_and(User::is_admin) {
             let fix = "first run 'ringwood user grant OTHER admin --cluster'";
             return Err(Refusal::new(
