@@ -25,6 +25,8 @@ pub const CATALOG: GroupId = GroupId(0);
 pub const CATALOG_NAME: &str = "@catalog";
 /// Ends the name of a kept log. See [`compaction`](crate::compaction). No user's log can have it.
 pub const KEPT_SUFFIX: &str = "@kept";
+/// Replaces [`KEPT_SUFFIX`] in messages.
+pub const KEPT_LABEL: &str = " (compacted part)";
 
 /// The name of the log that holds the records that compaction has kept of this one.
 #[must_use]
@@ -320,6 +322,12 @@ impl Log {
             voters,
             ..Self::default()
         }
+    }
+
+    /// Its name in messages.
+    #[must_use]
+    pub fn shown_name(&self) -> String {
+        self.name.replace(KEPT_SUFFIX, KEPT_LABEL)
     }
 
     /// Whether it is another log's kept log.

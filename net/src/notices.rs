@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use ringwood_core::id::{NodeId, ShardId};
+use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::Node;
 
 /// Queue limit. Further notices are dropped.
@@ -71,7 +72,8 @@ impl Notices {
 
     /// Reports something to the operator.
     pub(crate) fn report(&self, mut text: String) {
-        text.insert_str(0, &self.prefix);
+        let label = Some(INFO_LABEL).filter(|it| text.starts_with(it));
+        text.insert_str(label.map_or(0, str::len), &self.prefix);
         let _ = self.sender.try_send(text);
     }
 

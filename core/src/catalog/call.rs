@@ -13,6 +13,8 @@ use crate::topology::Level;
 pub enum Request {
     /// [`Overview`](super::Overview). It is answered even if the catalog has no quorum.
     Overview,
+    /// `BTreeMap<String, u64>`: the known sizes of logs, by name. Release 0.1.1 refuses it.
+    Sizes,
     /// `u64`: a revision that includes every change committed before the request.
     Revision,
     /// [`Plan`]. Without a change, the plan only has the failures tolerated.
@@ -85,8 +87,10 @@ impl Request {
 pub enum Local {
     /// `Vec<ReplicaSummary>`.
     Replicas,
-    /// `Option<Disk>`. Release 0.1.1 refuses this request and the next.
+    /// `Option<Disk>`. Release 0.1.1 refuses this request and the next two.
     Disk,
+    /// `Vec<LogSize>`.
+    Sizes,
     /// `Vec<Obstacle>`.
     Obstacles,
     /// `(Option<Disk>, Option<Expiries>)`. Release 0.1.1 refuses it.

@@ -65,7 +65,7 @@ impl Catalog {
             let sets = [self.origin_of(*group), &log.voters, self.target_of(*group)];
             let fails =
                 |set: &&[NodeId]| set.contains(&node) && health.tolerance(*group, set).is_none();
-            Some((*group, log.name.as_str(), sets.into_iter().find(fails)?))
+            Some((*group, log.shown_name(), sets.into_iter().find(fails)?))
         });
         let logs = listed(failing.clone().map(|(_, name, _)| name));
         let Some((group, _, voters)) = failing.next() else {

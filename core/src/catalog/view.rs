@@ -108,9 +108,16 @@ pub struct LogView {
     /// The number of replicas that it should have. `None` from a node of release 0.1.1.
     #[serde(default)]
     pub wanted_replicas: Option<usize>,
+    /// The bytes of its records on one replica. Only `Client::overview_with_sizes` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub compaction: Compaction,
+    /// A Kafka topic's settings, on its first partition.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 impl LogView {
@@ -246,7 +253,9 @@ impl Catalog {
             learners: self.learners_of(group).collect(),
             retention: log.retention,
             wanted_replicas: Some(wanted),
+            size: None,
             compaction: log.compaction,
+            settings: log.settings.clone(),
         });
         Overview {
             revision: self.topology.revision,

@@ -213,12 +213,22 @@ pub struct ReplicaStatus {
     pub node: u64,
     /// The last index known to be durable on the replica.
     pub durable: u64,
-    /// Bytes of blocks that it lacks.
+    /// Bytes of blocks that it lacks. It means nothing if `durable` is 0, unless the replica is catching up.
     pub lag_bytes: u64,
     /// Group.
     pub group: u32,
     /// A `ReplicaState`.
     pub state: u8,
+}
+
+impl ReplicaStatus {
+    /// `None` if the replica has not told this leader what it holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_lag(&self) -> Option<u64> {
+        let is_copying = self.state == super::code::ReplicaState::CatchUp.code();
+        (self.durable > 0 || is_copying).then_some(self.lag_bytes)
+    }
 }
 
 /// Asks a group's leader to transfer leadership.

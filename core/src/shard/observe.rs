@@ -1,14 +1,19 @@
-//! A summary of the shard for metrics and health checks. Its size does not depend on the number of logs.
+//! A summary of the shard for metrics and health checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 pub use super::common::{Counters, Election, ElectionCause, Histogram};
 use super::status::replica_state;
 use super::{Effects, Shard};
 use crate::frame::code::{ReplicaState, Stage, TimeoutReason};
-use crate::id::{Nanos, NodeId};
+use crate::id::{GroupId, Nanos, NodeId};
 use crate::topology::{CATALOG, Topology};
+
+/// Starts a notice of a planned event. Other notices report a fault, or the recovery from one.
+pub const INFO_LABEL: &str = "info: ";
 
 /// What a shard reports about itself.
 #[derive(Clone, Debug)]
@@ -29,6 +34,8 @@ pub struct Observation {
     pub peers: BTreeMap<NodeId, PeerObservation>,
     /// The replicas, without the catalog's.
     pub replicas: ReplicaCounts,
+    /// The size of each user's log that has a replica here.
+    pub log_sizes: Vec<LogSize>,
     /// Whether the catalog has a leader, if this shard holds a replica of it.
     pub catalog_has_leader: Option<bool>,
     /// Bytes that the journal can still take.
@@ -50,8 +57,21 @@ pub struct PeerObservation {
     pub is_connected: bool,
     /// The median round trip; zero if it is not measured.
     pub rtt: Nanos,
-    /// Bytes that it lacks of the logs that this shard leads.
+    /// Bytes that it is known to lack of the logs that this shard leads.
     pub lag_bytes: u64,
+    /// It has been absent since this shard was elected for one of these logs.
+    pub has_unknown_lag: bool,
+}
+
+/// The size of one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSize {
+    /// The log.
+    pub group: GroupId,
+    /// Approximate bytes of its untrimmed records as stored, with those in its kept log.
+    pub bytes: u64,
+    /// The replica leads.
+    pub is_leader: bool,
 }
 
 /// Totals over a shard's replicas.
@@ -90,7 +110,7 @@ impl Shard {
             let link = PeerObservation {
                 is_connected: liveness.stable_since(self.cx.now, *peer).is_some(),
                 rtt: liveness.round_trip(*peer),
-                lag_bytes: 0,
+                ..PeerObservation::default()
             };
             (*peer, link)
         };
@@ -106,6 +126,7 @@ impl Shard {
                 .map(|_| (liveness.timeouts().election, liveness.reason())),
             replicas: self.count_replicas(&mut peers),
             peers,
+            log_sizes: self.log_sizes(),
             catalog_has_leader: (groups.find(CATALOG))
                 .map(|it| groups[it].raft().leader().is_some()),
             journal_free_bytes: self.replicas.journal.pressure().size_free,
@@ -114,6 +135,20 @@ impl Shard {
             corruptions_repaired: repair.damage_healed,
             alarms,
         }
+    }
+
+    fn log_sizes(&self) -> Vec<LogSize> {
+        let groups = &self.replicas.groups;
+        let of_users = (groups.iter()).filter(|it| it.id() != CATALOG && !it.log().is_kept());
+        let sizes = of_users.map(|group| {
+            let kept = group.log().kept.and_then(|id| groups.find(id));
+            LogSize {
+                group: group.id(),
+                bytes: group.untrimmed_size() + kept.map_or(0, |it| groups[it].untrimmed_size()),
+                is_leader: group.raft().is_leader(),
+            }
+        });
+        sizes.collect()
     }
 
     /// Also adds up the lag of each peer.
@@ -134,11 +169,13 @@ impl Shard {
             if raft.is_leader() {
                 let mut is_complete = true;
                 for node in raft.membership().others() {
-                    let (matched, state) = self.follower_state(slot, node);
-                    is_complete &=
-                        state == ReplicaState::Follower || !raft.voters().contains(&node);
+                    let replica = self.replica_status(slot, node);
+                    let is = |state: ReplicaState| replica.state == state.code();
+                    is_complete &= is(ReplicaState::Follower) || !raft.voters().contains(&node);
                     if let Some(peer) = peers.get_mut(&node) {
-                        peer.lag_bytes += group.tail().size_between(matched, raft.last());
+                        let lag = replica.known_lag();
+                        peer.lag_bytes += lag.unwrap_or(0);
+                        peer.has_unknown_lag |= lag.is_none() && is(ReplicaState::Absent);
                     }
                 }
                 counts.under_replicated += u64::from(!is_complete);

@@ -112,29 +112,38 @@ impl Shard {
     fn progress(&self, slot: Slot) -> impl Iterator<Item = ReplicaStatus> {
         let group = &self.replicas.groups[slot];
         let is_leader = group.raft().is_leader();
-        let last = group.tail().last_index();
         let mut members = group.raft().configuration().members().to_vec();
         members.retain(|_| is_leader);
         let founders = &self.cx.config.voters;
         members.sort_by_key(|node| founders.iter().take_while(|it| it.id != *node).count());
-        members.into_iter().map(move |node| {
-            let (durable, state) = if node == self.cx.config.me {
-                (group.raft().durable(), ReplicaState::Leader)
+        (members.into_iter()).map(move |node| self.replica_status(slot, node))
+    }
+
+    /// A member of a group that this node leads.
+    pub(super) fn replica_status(&self, slot: Slot, node: NodeId) -> ReplicaStatus {
+        let group = &self.replicas.groups[slot];
+        let (durable, state) = if node == self.cx.config.me {
+            (group.raft().durable(), ReplicaState::Leader)
+        } else {
+            self.follower_state(slot, node)
+        };
+        // Released clients print the figure even if the lag is unknown.
+        let is_silent = durable == Index(0) && state == ReplicaState::Absent;
+        ReplicaStatus {
+            node: node.0,
+            durable: durable.0,
+            lag_bytes: if is_silent {
+                0
             } else {
-                self.follower_state(slot, node)
-            };
-            ReplicaStatus {
-                node: node.0,
-                durable: durable.0,
-                lag_bytes: group.tail().size_between(durable, last),
-                group: group.id().0,
-                state: state.code(),
-            }
-        })
+                group.size_after(durable)
+            },
+            group: group.id().0,
+            state: state.code(),
+        }
     }
 
     /// A follower's durable index and state, in a group that this node leads.
-    pub(super) fn follower_state(&self, slot: Slot, node: NodeId) -> (Index, ReplicaState) {
+    fn follower_state(&self, slot: Slot, node: NodeId) -> (Index, ReplicaState) {
         let group = &self.replicas.groups[slot];
         let progress = group
             .raft()

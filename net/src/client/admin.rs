@@ -15,6 +15,7 @@
 //! # }
 //! ```
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::UserReply;
@@ -53,6 +54,22 @@ impl Client {
     /// and sets [`Overview::problem`].
     pub async fn overview(&self) -> Result<Overview, CatalogError> {
         self.query(Request::Overview).await
+    }
+
+    /// Like [`overview`](Self::overview), with each [`LogView::size`] that is known.
+    pub async fn overview_with_sizes(&self) -> Result<Overview, CatalogError> {
+        let (overview, sizes) = tokio::join!(self.overview(), self.log_sizes());
+        let (mut overview, sizes) = (overview?, sizes.unwrap_or_default());
+        for log in &mut overview.logs {
+            log.size = sizes.get(&log.name).copied();
+        }
+        Ok(overview)
+    }
+
+    /// The approximate bytes that each log's untrimmed records take on one replica, by name. A log is
+    /// missing if none of its replicas answers. Nodes of release 0.1.1 refuse the request.
+    pub async fn log_sizes(&self) -> Result<BTreeMap<String, u64>, CatalogError> {
+        self.query(Request::Sizes).await
     }
 
     /// All users if this client is an administrator, and otherwise its own user.

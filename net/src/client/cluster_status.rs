@@ -50,7 +50,8 @@ pub struct LogStatus {
     pub end_offset: u64,
     /// The state of each replica.
     pub replicas: BTreeMap<NodeId, ReplicaState>,
-    /// The bytes that each replica lacks, according to the leader.
+    /// The bytes that each replica lacks, according to the leader. A replica is missing if it has not
+    /// answered since the election.
     pub lag_bytes: BTreeMap<NodeId, u64>,
 }
 
@@ -83,8 +84,8 @@ impl Client {
                     .get_mut(&progress.group)
                     .filter(|log| log.leader == Some(NodeId(status.node)));
                 let Some(log) = log else { continue };
-                log.lag_bytes
-                    .insert(NodeId(progress.node), progress.lag_bytes);
+                let lag = progress.known_lag();
+                (log.lag_bytes).extend(lag.map(|lag| (NodeId(progress.node), lag)));
                 // Only the leader knows whether a follower keeps up.
                 let own = log
                     .replicas

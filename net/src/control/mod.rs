@@ -21,6 +21,7 @@ pub(crate) mod leadership;
 mod propose;
 mod publish;
 mod requests;
+mod sizes;
 mod survey;
 mod writes;
 

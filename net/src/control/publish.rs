@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::ShardId;
+use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::{CATALOG, Topology};
 use tokio::time::sleep;
 
@@ -24,10 +25,9 @@ impl Control {
         loop {
             let is_member = self.published().nodes.contains_key(&self.me());
             if std::mem::replace(&mut was_member, is_member) && !is_member {
-                self.setup.notices.report(
-                    "this node was removed from the cluster; stop it and delete its directory"
-                        .into(),
-                );
+                let text =
+                    "this node was removed from the cluster; stop it and delete its directory";
+                self.setup.notices.report(format!("{INFO_LABEL}{text}"));
             }
             self.until(|| key(self.catalog().topology()) != key(&self.published()))
                 .await;

@@ -1,5 +1,6 @@
 //! Answers the requests in `Call` frames.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +97,7 @@ impl Control {
                 policy.redact(&principal, &mut overview);
                 encode(&overview)
             }
+            Request::Sizes => encode(&self.log_sizes().await),
             Request::Users => {
                 self.catch_up().await?;
                 let users = self.catalog().policy().users_seen_by(&principal);
@@ -113,7 +115,15 @@ impl Control {
                 if change != Change::Upgrade {
                     self.catch_up().await?;
                 }
-                encode(&self.plan(&change).await?)
+                let mut plan = self.plan(&change).await?;
+                if let Change::DeleteLogs(names) = change {
+                    let sizes = self.log_sizes().await;
+                    for name in BTreeSet::from_iter(names) {
+                        let size = sizes.get(&name).copied();
+                        plan.log_sizes.push((name, size));
+                    }
+                }
+                encode(&plan)
             }
             Request::Stamp => encode(&self.catalog().stamp(clock::now())),
             Request::Apply {
@@ -172,6 +182,7 @@ impl Control {
             }
             Local::Disk => return Ok(encode(&self.own_disk())),
             Local::Vitals => return Ok(encode(&(self.own_disk(), self.setup.security.expiries()))),
+            Local::Sizes => return Ok(encode(&self.own_sizes().await)),
             Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Snapshot => {

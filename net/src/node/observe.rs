@@ -44,6 +44,16 @@ pub struct NodeObservation {
     pub disk: Option<(u64, u64)>,
 }
 
+impl NodeObservation {
+    /// The name and size of each log that has a replica on this node.
+    pub fn log_sizes(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.shards.iter().flat_map(|shard| {
+            let (sizes, logs) = (&shard.state.log_sizes, &shard.state.topology.logs);
+            (sizes.iter()).filter_map(|it| Some((&*logs.get(&it.group)?.name, it.bytes)))
+        })
+    }
+}
+
 impl Node {
     /// A handle for metrics and health checks.
     #[doc(hidden)]

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::OnceLock;
 
 use clap::ValueEnum;
+use ringwood_core::shard::observe::INFO_LABEL;
 use tracing::level_filters::LevelFilter;
 
 use super::streams;
@@ -97,9 +98,13 @@ pub(super) fn log(message: &str) -> bool {
     true
 }
 
-/// Logs a node's notices. They report faults, and the recovery from them.
+/// Logs a node's notices. Only planned events are not warnings.
 pub(crate) fn log_notices(node: &ringwood_net::Node) {
     for notice in node.take_notices() {
+        if let Some(text) = notice.strip_prefix(INFO_LABEL) {
+            tracing::info!(node = node.name(), "{}", one_line(text));
+            continue;
+        }
         let text = notice.strip_prefix("warning: ").unwrap_or(&notice);
         tracing::warn!(node = node.name(), "{}", one_line(text));
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringwood_core::topology::{CATALOG_NAME, KEPT_SUFFIX, kept_name};
+use ringwood_core::topology::{CATALOG_NAME, KEPT_LABEL, kept_name};
 use ringwood_net::client::{Client, FetchError};
 use serde::Serialize;
 
@@ -144,7 +144,7 @@ async fn accept_for_kept(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let mut alarms = survey.nodes.iter().flat_map(|node| &node.alarms);
-    if !client.has_kept_log(log) || !alarms.any(|it| it.contains(KEPT_SUFFIX)) {
+    if !client.has_kept_log(log) || !alarms.any(|it| it.contains(KEPT_LABEL)) {
         return Ok(());
     }
     let kept = kept_name(log);

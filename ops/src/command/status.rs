@@ -1,5 +1,7 @@
 //! `status`: prints a survey of the cluster. Works without leaders and with nodes down.
 
+mod layout;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant, SystemTime};
@@ -16,6 +18,7 @@ use crate::cli::units::{show_duration, show_size};
 use crate::cli::{refusal, signals};
 use crate::remote::survey::{Capacity, Log, Node, Replica, Retention, Stalls, Survey};
 use crate::remote::{connect, gossip};
+use layout::paragraphs;
 
 /// How long a lagging replica or a missing link is watched before it is reported.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,16 +34,17 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// With more nodes, the log table has one column for all replicas.
-const NODE_COLUMN_COUNT_MAX: usize = 7;
+/// With more nodes, lines count them instead of naming them, and the log table is cut short.
+const NODE_COUNT_SMALL: usize = 7;
 
 /// In a longer table, equal logs share a line even if they are not adjacent.
 const ROW_COUNT_SHORT: usize = 32;
 
-/// Show cluster health, leaders and replica lag
+/// Show cluster health, free disk, leaders, log sizes and replica lag
 ///
-/// Each log's row shows its leader, term, commit index and end offset, then each replica's state,
-/// durable index and lag in bytes. Logs with identical values share a row; JSON lists them all.
+/// Each log's row shows its leader, term, commit index, end offset and size on one replica. A replica
+/// that is not in sync is listed with its state, durable index and lag in bytes. Logs with identical
+/// values share a row; JSON lists them all.
 ///
 /// Exit codes:
 ///   0  healthy
@@ -107,7 +111,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn collect(client: &Client) -> Document {
-    let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview())
+    let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview_with_sizes())
         .await
         .ok()
         .and_then(Result::ok);
@@ -185,21 +189,14 @@ fn page(Document { survey, capacity }: &Document) -> String {
             .iter()
             .map(|it| format!("operation {} ({}): {}\n", it.id, it.summary, progress(it))),
     );
-    page.push('\n');
-    page.push_str(&node_table(survey));
-    page.extend(
-        survey
-            .nodes
-            .iter()
-            .filter_map(scrub_line)
-            .take(ROW_COUNT_SHORT),
-    );
-    page.extend(survey.nodes.iter().filter_map(gossip_line));
-    page.extend(backend_lines(survey));
+    let scrubs = survey.nodes.iter().filter_map(scrub_line);
+    let notes: String = (node_lines(survey))
+        .chain(scrubs.take(ROW_COUNT_SHORT))
+        .chain(survey.nodes.iter().filter_map(gossip_line))
+        .collect();
+    page = paragraphs(&page) + "\n" + &node_table(survey) + &paragraphs(&notes);
     if !survey.logs.is_empty() {
-        page.push('\n');
-        page.push_str(&log_table(survey));
-        page.push_str(&retention_lines(survey));
+        page = page + "\n" + &log_table(survey) + &paragraphs(&retention_lines(survey));
     }
     page
 }
@@ -213,9 +210,10 @@ fn omitted(count: usize, what: &str) -> String {
 }
 
 fn node_table(survey: &Survey) -> String {
-    let mut table = output::table(&[
-        "NODE", "ADDRESS", "STATE", "LEADS", "TIMEOUT", "RTT", "VERSION", "GOSSIP",
-    ]);
+    let heading = [
+        "NODE", "ADDRESS", "STATE", "LEADS", "FREE", "TIMEOUT", "RTT",
+    ];
+    let mut rows = Vec::new();
     let mut nodes: Vec<&Node> = survey.nodes.iter().collect();
     if nodes.len() > ROW_COUNT_SHORT {
         nodes.sort_by_key(|node| {
@@ -233,7 +231,7 @@ fn node_table(survey: &Survey) -> String {
             .iter()
             .filter(|log| log.leader.as_ref() == Some(&node.name));
         let state = if node.reachable { "up" } else { "unreachable" };
-        table.add_row([
+        rows.push(vec![
             node.name.clone(),
             node.address.clone(),
             match node.state {
@@ -241,13 +239,12 @@ fn node_table(survey: &Survey) -> String {
                 Some(member) => format!("{state}, {member}"),
             },
             leads.count().to_string(),
+            size_or_dash(node.disk_available_bytes),
             timeout_cell(node),
             rtt_cell(node),
-            or_dash(node.version.clone()),
-            or_dash(node.gossip.state.map(String::from)),
         ]);
     }
-    output::table_text(&mut table) + &omitted(survey.nodes.len() - nodes.len(), "nodes")
+    layout::table(&heading, &rows) + &omitted(survey.nodes.len() - nodes.len(), "nodes")
 }
 
 fn timeout_cell(node: &Node) -> String {
@@ -260,35 +257,44 @@ fn timeout_cell(node: &Node) -> String {
     }
 }
 
+/// The round trip to the slowest peer.
 fn rtt_cell(node: &Node) -> String {
-    let rtt = |(peer, us): (&String, &u64)| {
-        format!("{peer} {}", show_duration(Duration::from_micros(*us)))
-    };
-    let rtts: Vec<_> = node.rtt_us.iter().map(rtt).collect();
-    if rtts.is_empty() {
-        "-".to_string()
-    } else if rtts.len() >= NODE_COLUMN_COUNT_MAX {
-        let worst = node.rtt_us.iter().max_by_key(|(_, us)| **us).map(rtt);
-        format!("{} peers, slowest {}", rtts.len(), or_dash(worst))
-    } else {
-        rtts.join(", ")
-    }
+    let slowest = node.rtt_us.iter().max_by_key(|(_, us)| **us);
+    or_dash(
+        slowest.map(|(peer, us)| format!("{peer} {}", show_duration(Duration::from_micros(*us)))),
+    )
 }
 
-/// One line per reason for which nodes use epoll, and per set of active parts of polled mode.
-fn backend_lines(survey: &Survey) -> impl Iterator<Item = String> {
-    let mut by_text: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
+/// A line for each version, abnormal gossip state, reason for epoll and form of polled mode.
+fn node_lines(survey: &Survey) -> impl Iterator<Item = String> {
+    let mut by_text: BTreeMap<(usize, &str, String), Vec<&str>> = BTreeMap::new();
     for node in &survey.nodes {
-        let epoll = node.io_backend_reason.iter();
-        let epoll = epoll.map(|reason| ("I/O backend", format!("epoll, {reason}")));
-        let polled = node.polled_mode.iter();
-        for line in epoll.chain(polled.map(|report| ("polled mode", report.to_string()))) {
-            by_text.entry(line).or_default().push(&node.name);
+        let gossip = node.gossip.state.filter(|it| *it != "alive");
+        let epoll = node.io_backend_reason.as_ref();
+        let facts = [
+            ("version", node.version.clone()),
+            ("gossip state", gossip.map(String::from)),
+            (
+                "I/O backend",
+                epoll.map(|reason| format!("epoll, {reason}")),
+            ),
+            (
+                "polled mode",
+                node.polled_mode.as_ref().map(ToString::to_string),
+            ),
+        ];
+        for (at, (subject, text)) in facts.into_iter().enumerate() {
+            if let Some(text) = text {
+                by_text
+                    .entry((at, subject, text))
+                    .or_default()
+                    .push(&node.name);
+            }
         }
     }
-    by_text.into_iter().map(|((subject, text), names)| {
+    by_text.into_iter().map(|((_, subject, text), names)| {
         let nodes = match names.len() {
-            ..=NODE_COLUMN_COUNT_MAX => names.join(", "),
+            ..=NODE_COUNT_SMALL => names.join(", "),
             count => format!("{count} nodes"),
         };
         format!("{subject} of {nodes}: {text}\n")
@@ -322,15 +328,8 @@ pub(super) fn scrub_cell(node: &Node) -> String {
 }
 
 fn log_table(survey: &Survey) -> String {
-    let mut heading = vec!["LOG", "LEADER", "TERM", "COMMIT", "END"];
-    let is_large = survey.nodes.len() > NODE_COLUMN_COUNT_MAX;
-    if is_large {
-        heading.push("REPLICAS");
-    } else {
-        heading.extend(survey.nodes.iter().map(|node| node.name.as_str()));
-    }
-    let log_cells = |log: &Log| log_cells(log, &survey.nodes);
-    let mut table = output::table(&heading);
+    let heading = ["LOG", "LEADER", "TERM", "COMMIT", "END", "SIZE", "REPLICAS"];
+    let is_large = survey.nodes.len() > NODE_COUNT_SMALL;
     let runs: Vec<&[Log]> = survey
         .logs
         .chunk_by(|one, next| log_cells(one) == log_cells(next))
@@ -357,10 +356,8 @@ fn log_table(survey: &Survey) -> String {
             .map(<[Log]>::len)
             .sum();
     }
-    for runs in rows {
-        table.add_row(std::iter::once(log_names(&runs)).chain(log_cells(&runs[0][0])));
-    }
-    output::table_text(&mut table) + &omitted(hidden, "logs")
+    let row = |runs: &Vec<&[Log]>| [vec![log_names(runs)], log_cells(&runs[0][0])].concat();
+    layout::table(&heading, &Vec::from_iter(rows.iter().map(row))) + &omitted(hidden, "logs")
 }
 
 /// Groups runs of adjacent logs by a key, in order of first appearance.
@@ -429,30 +426,30 @@ fn retention_text(log: &Log) -> Option<String> {
 }
 
 /// All cells of a log's line but its name.
-fn log_cells(log: &Log, nodes: &[Node]) -> Vec<String> {
-    let mut cells = vec![
+fn log_cells(log: &Log) -> Vec<String> {
+    vec![
         or_dash(log.leader.clone()),
         number_or_dash(log.term),
         number_or_dash(log.commit),
         number_or_dash(log.end_offset),
-    ];
-    if nodes.len() > NODE_COLUMN_COUNT_MAX {
-        let replicas: Vec<_> = log
-            .replicas
-            .iter()
-            .map(|it| format!("{} {}", it.node, replica_cell(it)))
-            .collect();
-        cells.push(replicas.join(", "));
-    } else {
-        let of_node = |node: &Node| {
-            log.replicas
-                .iter()
-                .find(|it| it.node == node.name)
-                .map(replica_cell)
-        };
-        cells.extend(nodes.iter().map(of_node).map(or_dash));
+        size_or_dash(log.size_bytes),
+        replicas_cell(&log.replicas),
+    ]
+}
+
+/// A line for each replica that is not known to be in sync, or else the count.
+fn replicas_cell(replicas: &[Replica]) -> String {
+    let is_in_sync = |it: &Replica| {
+        let is_current = it.state == "follower" && it.lag_bytes == Some(Wide(0));
+        it.role == "voter" && (it.state == "leader" || is_current)
+    };
+    let others = replicas.iter().filter(|it| !is_in_sync(it));
+    let lines = Vec::from_iter(others.map(|it| format!("{} {}", it.node, replica_cell(it))));
+    match replicas.len() {
+        0 => "-".into(),
+        count if lines.is_empty() => format!("{count} in sync"),
+        _ => lines.join("\n"),
     }
-    cells
 }
 
 fn replica_cell(replica: &Replica) -> String {
@@ -474,6 +471,10 @@ fn replica_cell(replica: &Replica) -> String {
 
 fn number_or_dash(number: Option<Wide>) -> String {
     or_dash(number.map(|Wide(number)| number.to_string()))
+}
+
+fn size_or_dash(size: Option<Wide>) -> String {
+    or_dash(size.map(|Wide(size)| show_size(size)))
 }
 
 fn or_dash(text: Option<String>) -> String {
@@ -504,7 +505,7 @@ mod tests {
             capacity: Capacity::default(),
         });
         assert!(
-            page.lines().count() < 50 && page.lines().all(|line| line.len() < 120),
+            page.lines().count() < 50 && page.lines().all(|line| line.len() <= 80),
             "{page}"
         );
         assert!(

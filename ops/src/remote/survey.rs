@@ -67,6 +67,9 @@ pub(crate) struct Node {
     /// Its state in the catalog.
     pub(crate) state: Option<MemberState>,
     pub(crate) shards: Option<u16>,
+    /// Free space on the file system of its data directory.
+    pub(crate) disk_available_bytes: Option<Wide>,
+    pub(crate) disk_size_bytes: Option<Wide>,
     /// Peers to which it has no working link.
     #[serde(skip)]
     disconnected: Vec<String>,
@@ -132,6 +135,8 @@ pub(crate) struct Log {
     pub(crate) end_offset: Option<Wide>,
     /// Offset of the oldest record kept, from the replica with the highest commit index.
     pub(crate) first_offset: Option<Wide>,
+    /// Its untrimmed records on one replica, as stored.
+    pub(crate) size_bytes: Option<Wide>,
     pub(crate) replicas: Vec<Replica>,
 }
 
@@ -142,7 +147,7 @@ pub(crate) struct Replica {
     pub(crate) state: &'static str,
     /// The last durable index.
     pub(crate) durable: Option<Wide>,
-    /// As reported by the leader.
+    /// As reported by the leader; null if the replica has not answered it.
     pub(crate) lag_bytes: Option<Wide>,
     /// The limits that apply while this replica leads.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -42,6 +42,7 @@ mod service;
 mod shards;
 #[path = "../../../net/tests/it/skip.rs"]
 mod skip;
+mod status;
 mod unsure;
 mod web;
 mod write_paths;

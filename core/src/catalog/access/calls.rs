@@ -53,6 +53,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         // The answers of the last five are filtered.
         Request::Revision
         | Request::Stamp
+        | Request::Sizes
         | Request::Plan(None)
         | Request::SafeToStop(_)
         | Request::Overview
@@ -70,6 +71,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             Local::Replicas
             | Local::Disk
             | Local::Vitals
+            | Local::Sizes
             | Local::Obstacles
             | Local::Elections
             | Local::Compare { .. }

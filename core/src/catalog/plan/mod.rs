@@ -141,7 +141,7 @@ impl Planner<'_> {
         listed(
             groups
                 .into_iter()
-                .map(|group| &self.catalog.topology.logs[&group].name),
+                .map(|group| self.catalog.topology.logs[&group].shown_name()),
         )
     }
 
@@ -219,7 +219,7 @@ impl Planner<'_> {
                 continue;
             }
             if log.is_forced {
-                let reason = format!("log {} is still being recovered", log.name);
+                let reason = format!("log {} is still being recovered", log.shown_name());
                 return Err(Refusal::new(
                     Check::Conflict,
                     reason,

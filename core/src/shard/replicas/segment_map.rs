@@ -4,6 +4,7 @@
 //! one.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::id::{Index, Offset, Term, UnixSeconds};
 use crate::limits::{SECTOR_SIZE, SEGMENT_INDEX_COUNT_MAX};
@@ -210,6 +211,18 @@ impl SegmentMap {
         self.files.iter().map(|file| file.size).sum()
     }
 
+    /// The bytes from the place where `key` reaches `from`. `end` is the key after the last block.
+    /// Beyond the nearest known point, this assumes that the segment's bytes are spread evenly.
+    pub(crate) fn size_from(&self, key: impl Fn(&Point) -> u64, from: u64, end: u64) -> u64 {
+        let Some(point) = self.last_where(|point| key(point) <= from) else {
+            return self.size();
+        };
+        let mut files = (self.files.iter()).skip_while(|it| it.header.segment < point.number);
+        let rest = (files.next()).map_or(0, |it| it.size.saturating_sub(point.position));
+        let end = files.clone().next().map_or(end, |next| key(&next.begin()));
+        share_from(rest, key(&point)..end, from) + files.map(|it| it.size).sum::<u64>()
+    }
+
     /// Whether a segment was rebuilt since it had this layout.
     pub(crate) fn is_replaced(&self, number: u32, layout: u32) -> bool {
         self.file(number).is_some_and(|file| file.layout != layout)
@@ -374,6 +387,13 @@ impl SegmentMap {
     }
 }
 
+/// The part of `size` that falls on `from` and later, if it is spread evenly over `range`.
+pub(super) fn share_from(size: u64, range: Range<u64>, from: u64) -> u64 {
+    let count = range.end.saturating_sub(range.start);
+    let later = range.end.saturating_sub(from).min(count);
+    (u128::from(size) * u128::from(later) / u128::from(count.max(1))) as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -425,6 +445,18 @@ mod tests {
     fn map(count: u32) -> SegmentMap {
         let headers: Vec<SegmentHeader> = (0..count).map(|number| file(number).header).collect();
         SegmentMap::recovered(&headers, FILE_SIZE, 0, count)
+    }
+
+    #[test]
+    fn the_size_from_an_offset_falls_with_each_record() {
+        let mut map = map(3);
+        map.put_index(1, vec![point(1, 4)]);
+        let size = |map: &SegmentMap, from| map.size_from(|it| it.next_offset.0, from, 48);
+        assert!((0..48).all(|from| size(&map, from) > size(&map, from + 1)));
+        assert_eq!(size(&map, 24), 8_192 - 4_000 + FILE_SIZE);
+        assert_eq!([40, 48].map(|from| size(&map, from)), [4_096, 0]);
+        map.release_below(2);
+        assert_eq!(size(&map, 0), FILE_SIZE);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, overview, parse_optional, print, wait_until};
+use super::{Ask, Flags, overview_with_sizes, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Wide};
@@ -28,9 +28,9 @@ Examples:
   ringwood log create prices --compact
   ringwood log create events-{0..99} --replicas 5")]
     Create(Settings),
-    /// List the logs and their nodes
+    /// List the logs, their sizes on one replica and their nodes
     List,
-    /// Show a log's settings, offsets and replicas
+    /// Show a log's settings, size, offsets and replicas
     Describe {
         /// The log
         #[arg(value_parser = parse_log_name)]
@@ -75,7 +75,7 @@ pub(crate) struct Settings {
     /// Compact records of this age, however few they are, or 'off'
     #[arg(long, value_name = "AGE", value_parser = |text: &str| parse_optional(text, parse_age))]
     max_compaction_lag: Option<Limit<Duration>>,
-    /// Compact once this share of the log is new, 0 to 1 [default: 0.5]
+    /// Compact once this share of the log is new, 0 to 1 or a percentage [default: 0.5]
     #[arg(long, value_name = "RATIO", value_parser = parse_ratio)]
     min_dirty_ratio: Option<f64>,
     #[command(flatten)]
@@ -83,11 +83,11 @@ pub(crate) struct Settings {
 }
 
 fn parse_ratio(text: &str) -> Result<f64, &'static str> {
-    let ratio = text
-        .parse::<f64>()
-        .ok()
-        .filter(|it| (0.0..=1.0).contains(it));
-    ratio.ok_or("expected a number from 0 to 1, such as 0.5")
+    let text = text.trim();
+    let (number, whole) = text.strip_suffix('%').map_or((text, 1.0), |it| (it, 100.0));
+    let ratio = number.trim_end().parse::<f64>().ok().map(|it| it / whole);
+    let ratio = ratio.filter(|it| (0.0..=1.0).contains(it));
+    ratio.ok_or("expected a number from 0 to 1 or a percentage, such as 0.5 or 50%")
 }
 
 impl Settings {
@@ -182,7 +182,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 .run(&client, Change::DeleteLogs(names), Ask::Always, global)
                 .await
         }
-        Subcommand::List => list(&overview(&client).await?, global),
+        Subcommand::List => list(&overview_with_sizes(&client).await?, global),
         Subcommand::Describe { name } => describe(&client, &name, global).await,
     }
 }
@@ -234,7 +234,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
         names
     };
     let (mut table, mut logs) = (
-        output::table(&["LOG", "SHARD", "RETENTION", "REPLICAS", "NODES"]),
+        output::table(&["LOG", "SIZE", "SHARD", "RETENTION", "REPLICAS", "NODES"]),
         Vec::new(),
     );
     for log in &overview.logs {
@@ -244,6 +244,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
         nodes.extend(learners.iter().map(|name| format!(", {name} (learner)")));
         table.add_row([
             log.name.clone(),
+            log.size.map_or("-".into(), show_size),
             log.shard.to_string(),
             match retention.map_or("-".into(), Retention::text) {
                 text if !log.is_compacted() => text,
@@ -253,7 +254,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
             replica_count(log),
             nodes,
         ]);
-        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "retention": retention, "compaction": compaction_json(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "size_bytes": log.size.map(Wide), "retention": retention, "compaction": compaction_json(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
     }
     print(
         global,
@@ -263,7 +264,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
-    let overview = overview(client).await?;
+    let overview = overview_with_sizes(client).await?;
     let mut survey = connect::survey_with(client, Some(&overview)).await;
     let is_sparse = |log: &&mut Log| log.name == name && client.has_kept_log(name);
     if let Some(log) = survey.logs.iter_mut().find(is_sparse)
@@ -280,17 +281,23 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         .fix("see 'ringwood log list'"));
     };
     let number = |it: Option<Wide>| it.map_or("-".into(), |it| it.0.to_string());
-    let mut table = output::table(&["NODE", "ROLE", "STATE", "LAG"]);
+    let size = |it: Option<Wide>| it.map_or("unknown".into(), |it| show_size(it.0));
+    let mut table = output::table(&["NODE", "ROLE", "STATE", "DURABLE", "LAG", "DISK FREE"]);
     for it in &log.replicas {
+        let node = survey.nodes.iter().find(|node| node.name == it.node);
         table.add_row([
             &it.node,
             it.role,
             it.state,
-            &it.lag_bytes.map_or("-".into(), |lag| show_size(lag.0)),
+            &number(it.durable),
+            &size(it.lag_bytes),
+            &size(node.and_then(|node| node.disk_available_bytes)),
         ]);
     }
     let text = format!(
-        "log: {name}\nshard: {}\nretention: {}\n{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        size(log.size_bytes),
+        log.size_bytes.map_or("", |_| " on one replica"),
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
         placed.and_then(compaction_line).unwrap_or_default(),

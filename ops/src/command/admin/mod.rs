@@ -60,7 +60,15 @@ pub(crate) fn failure(error: CatalogError) -> Failure {
 
 /// The overview, with a warning if it may be out of date.
 async fn overview(client: &Client) -> Result<Overview, Failure> {
-    let overview = client.overview().await.map_err(failure)?;
+    warn_if_stale(client.overview().await)
+}
+
+async fn overview_with_sizes(client: &Client) -> Result<Overview, Failure> {
+    warn_if_stale(client.overview_with_sizes().await)
+}
+
+fn warn_if_stale(overview: Result<Overview, CatalogError>) -> Result<Overview, Failure> {
+    let overview = overview.map_err(failure)?;
     if let Some(problem) = &overview.problem {
         output::message(format!("warning: this may be out of date: {problem}"));
     }
@@ -118,6 +126,7 @@ fn plan_text(plan: &Plan) -> String {
         after,
         ..
     } = plan.failures_tolerated;
+    text += &deleted_text(&plan.log_sizes);
     text += &format!("  bytes to move: {}\n", show_size(plan.bytes));
     text += &format!("  failures tolerated: {before} before, {during} during, {after} after\n");
     text.extend(
@@ -128,8 +137,33 @@ fn plan_text(plan: &Plan) -> String {
     text
 }
 
+/// The sizes of the logs to delete: their total, and the largest.
+fn deleted_text(logs: &[(String, Option<u64>)]) -> String {
+    const LISTED_COUNT_MAX: usize = 10;
+    let total = show_size(logs.iter().filter_map(|(_, size)| *size).sum());
+    let mut text = match logs.iter().filter(|(_, size)| size.is_none()).count() {
+        _ if logs.is_empty() => return String::new(),
+        0 => format!("  bytes to delete: {total} on one replica\n"),
+        count if count == logs.len() => return "  bytes to delete: unknown\n".into(),
+        _ => format!("  bytes to delete: at least {total} on one replica\n"),
+    };
+    if logs.len() > 1 {
+        let mut logs = Vec::from_iter(logs);
+        logs.sort_by_key(|(_, size)| size.map(std::cmp::Reverse));
+        for (name, size) in logs.iter().take(LISTED_COUNT_MAX) {
+            text += &format!("    {name}: {}\n", size.map_or("unknown".into(), show_size));
+        }
+        if logs.len() > LISTED_COUNT_MAX {
+            text += &format!("    and {} more\n", logs.len() - LISTED_COUNT_MAX);
+        }
+    }
+    text
+}
+
 /// The document of every change.
 fn change_json(plan: &Plan, state: &str, operation: Option<u64>) -> Value {
+    let deleted = plan.log_sizes.iter();
+    let deleted = deleted.map(|(name, size)| json!({ "name": name, "size_bytes": size.map(Wide) }));
     json!({
         "schema": "ringwood.change/v1",
         "state": state,
@@ -140,6 +174,7 @@ fn change_json(plan: &Plan, state: &str, operation: Option<u64>) -> Value {
             "warnings": plan.warnings,
             "logs_moved": plan.logs_moved,
             "bytes": Wide(plan.bytes),
+            "deleted_logs": Vec::from_iter(deleted),
             "failures_tolerated": plan.failures_tolerated,
         },
     })

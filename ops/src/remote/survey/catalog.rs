@@ -1,4 +1,4 @@
-//! Adds the catalog's view to a survey: member states, replica placement and the running operation.
+//! Adds the catalog's view to a survey: member states, disks, replica placement, sizes and the running operation.
 
 use std::collections::HashMap;
 
@@ -6,16 +6,17 @@ use ringwood_core::id::NodeId;
 use ringwood_net::client::admin::{OperationState, Overview};
 
 use super::{Replica, Survey};
+use crate::cli::output::Wide;
 
 impl Survey {
     pub(crate) fn add_catalog(&mut self, overview: &Overview) {
-        let states: HashMap<_, _> = overview
-            .members
-            .iter()
-            .map(|it| (it.id.0, it.state))
-            .collect();
+        let members: HashMap<_, _> = overview.members.iter().map(|it| (it.id.0, it)).collect();
         for node in &mut self.nodes {
-            node.state = states.get(&node.id.0).copied();
+            let member = members.get(&node.id.0);
+            node.state = member.map(|it| it.state);
+            let disk = member.and_then(|it| it.disk).filter(|_| node.reachable);
+            node.disk_available_bytes = disk.map(|it| Wide(it.available));
+            node.disk_size_bytes = disk.map(|it| Wide(it.size));
         }
         let names: HashMap<_, _> = self
             .nodes
@@ -54,6 +55,7 @@ impl Survey {
                 log.replicas.push(Replica { role, ..replica });
             }
             log.shard = placed.shard;
+            log.size_bytes = placed.size.map(Wide);
             log.retention = placed.retention.map(Into::into).or(log.retention);
         }
         self.operation = overview

@@ -55,6 +55,8 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         version: status.map(|status| text(&status.version)),
         reachable: status.is_some(),
         shards: None,
+        disk_available_bytes: None,
+        disk_size_bytes: None,
         state: None,
         gossip: gossip::NodeGossip::default(),
         disconnected: status
@@ -142,6 +144,7 @@ fn log(group: u32, name: &str, views: &[View<'_>], index: &Index<'_>) -> Log {
         commit: most_committed.map(|view| Wide(view.own.commit)),
         end_offset: most_committed.map(|view| Wide(view.own.end_offset)),
         first_offset: most_committed.map(|view| Wide(view.own.first_offset)),
+        size_bytes: None,
         replicas: positions.into_iter().map(replica).collect(),
     }
 }
@@ -205,7 +208,7 @@ fn replica(
         (None, reported) => reported.unwrap_or(ReplicaState::Absent),
     };
     let lag = reported
-        .map(|reported| reported.lag_bytes)
+        .and_then(ReplicaStatus::known_lag)
         .or(is_leader.then_some(0));
     Replica {
         node: answer.name.clone(),

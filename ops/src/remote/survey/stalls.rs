@@ -9,8 +9,8 @@ use crate::cli::units::show_size;
 /// The problems that were present in every survey so far.
 #[derive(Debug)]
 pub(crate) struct Stalls {
-    /// Followers that are behind, by node, log and durable index, with their lag in bytes.
-    replicas: BTreeMap<(String, String, u64), u64>,
+    /// Followers that are behind, by node, log and durable index, with their lag in bytes if known.
+    replicas: BTreeMap<(String, String, u64), Option<u64>>,
     /// Pairs of running nodes of which the first has no working link to the second.
     links: BTreeSet<(String, String)>,
 }
@@ -27,11 +27,11 @@ impl Stalls {
                 .iter()
                 .filter(|it| it.state == "follower" && is_up(&it.node))
             {
-                let (durable, lag) = (
-                    replica.durable.unwrap_or_default().0,
-                    replica.lag_bytes.unwrap_or_default().0,
-                );
-                if lag > 0 {
+                let durable = replica.durable.unwrap_or_default().0;
+                let lag = replica.lag_bytes.map(|it| it.0);
+                // A leader knows no lag of a follower that has acknowledged nothing to it.
+                let is_led = || log.replicas.iter().any(|it| it.state == "leader");
+                if lag.map_or_else(is_led, |lag| lag > 0) {
                     replicas.insert((replica.node.clone(), log.name.clone(), durable), lag);
                 }
             }
@@ -78,13 +78,14 @@ impl Stalls {
                 .filter(|((node, ..), _)| node == name)
                 .collect();
             if let [((_, log, _), _), others @ ..] = &logs[..] {
-                let lag = show_size(logs.iter().map(|(_, lag)| **lag).sum());
+                let lag: Option<u64> = logs.iter().map(|(_, lag)| **lag).sum();
+                let lag = lag.map_or(String::new(), |lag| show_size(lag) + " ");
                 let more = match others.len() {
                     0 => String::new(),
                     count => format!(" and {count} more"),
                 };
                 survey.reasons.push(format!(
-                    "{name} is {lag} behind in {log}{more}, and is not advancing"
+                    "{name} is {lag}behind in {log}{more}, and is not advancing"
                 ));
             }
         }

@@ -1,4 +1,4 @@
-//! A node's Prometheus metrics. No label names a log, and peers and consumer groups are limited, so
+//! A node's Prometheus metrics. The logs, peers and consumer groups in labels are limited, so
 //! the number of series stays below 500.
 
 mod writer;
@@ -26,6 +26,8 @@ use writer::{Writer, seconds};
 const PEER_COUNT_MAX: usize = 32;
 /// Consumer groups with a series of their own: those that lag most.
 const GROUP_COUNT_MAX: usize = 100;
+/// Logs with a series of their own: the largest on the node.
+const LOG_COUNT_MAX: usize = 50;
 
 /// The data of one scrape.
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl Scrape {
                     peer.is_connected &= link.is_connected;
                     peer.rtt = peer.rtt.max(link.rtt);
                     peer.lag_bytes += link.lag_bytes;
+                    peer.has_unknown_lag |= link.has_unknown_lag;
                 };
                 peers.entry(shard.topology.name_of(*id)).and_modify(merge).or_insert(*link);
             }
@@ -153,7 +156,7 @@ impl Scrape {
         let states = [("connected", connected), ("disconnected", peers.len() - connected)];
         out.gauges("peers", "Nodes that share a log with this one.", "state", states)?;
         let lag: u64 = peers.iter().map(|(_, it)| it.lag_bytes).sum();
-        out.gauge("replication_lag_bytes", "Bytes that all followers lack of the logs led here.", lag)?;
+        out.gauge("replication_lag_bytes", "Bytes that all followers are known to lack of the logs led here.", lag)?;
         if peers.len() > PEER_COUNT_MAX {
             peers.sort_by_key(|(_, it)| (it.is_connected, Reverse(it.lag_bytes)));
             peers.truncate(PEER_COUNT_MAX);
@@ -162,7 +165,8 @@ impl Scrape {
         out.gauges("peer_connected", "Whether the peer answers heartbeats.", "peer", links)?;
         let measured = peers.iter().filter(|(_, it)| it.is_connected && it.rtt.0 > 0);
         out.gauges("peer_rtt_seconds", "Median heartbeat round trip.", "peer", measured.map(|(name, it)| (*name, seconds(it.rtt))))?;
-        out.gauges("peer_lag_bytes", "Bytes that the peer lacks of the logs led here.", "peer", peers.iter().map(|(name, it)| (*name, it.lag_bytes)))
+        let known = peers.iter().filter(|(_, it)| !it.has_unknown_lag);
+        out.gauges("peer_lag_bytes", "Bytes that the peer lacks of the logs led here, if known.", "peer", known.map(|(name, it)| (*name, it.lag_bytes)))
     }
 
     fn storage(&self, out: &mut Writer<'_>) -> fmt::Result {
@@ -172,6 +176,10 @@ impl Scrape {
         }
         let least = |value: fn(&Observation) -> u64| self.shards().map(value).min().unwrap_or(0);
         out.gauge("stored_bytes", "Approximate size of the node's replicas.", self.sum(|it| it.replicas.stored_bytes))?;
+        let mut logs = Vec::from_iter(self.node.log_sizes());
+        logs.sort_unstable_by_key(|(name, size)| (Reverse(*size), *name));
+        logs.truncate(LOG_COUNT_MAX);
+        out.gauges("log_size_bytes", "Untrimmed records of the node's replica, for its largest logs.", "log", logs)?;
         out.gauge("journal_available_bytes", "Free space in the fullest shard's journal.", least(|it| it.journal_free_bytes))?;
         out.counter("journal_writes", "Durable journal writes.", self.sum(|it| it.counters.journal_writes))?;
         out.counter("journal_written_bytes", "Bytes written to the journals.", self.sum(|it| it.counters.journal_bytes))?;
@@ -210,8 +218,9 @@ impl Scrape {
 mod tests {
     use std::sync::Arc;
 
-    use ringwood_core::id::{GroupId, Nanos};
-    use ringwood_core::topology::{Node, Topology};
+    use ringwood_core::id::{GroupId, Nanos, ShardId};
+    use ringwood_core::shard::observe::LogSize;
+    use ringwood_core::topology::{Log, Node, Topology};
     use ringwood_net::node::observe::ShardObservation;
 
     use super::*;
@@ -227,6 +236,7 @@ mod tests {
             is_connected: true,
             rtt: Nanos(1_000),
             lag_bytes: id,
+            has_unknown_lag: false,
         };
         let state = Observation {
             topology: Arc::new(Topology {
@@ -238,7 +248,12 @@ mod tests {
                     .map(|id| (NodeId(id), node(id).into()))
                     .collect(),
                 logs: (0..=10_000)
-                    .map(|id| (GroupId(id), Arc::default()))
+                    .map(|id| {
+                        (
+                            GroupId(id),
+                            Log::new(&format!("l{id}"), ShardId(0), Vec::new()).into(),
+                        )
+                    })
                     .collect(),
                 next_group: GroupId(10_001),
             }),
@@ -249,6 +264,7 @@ mod tests {
             timeout: Some((Nanos(1), TimeoutReason::Floor)),
             peers: (2..=1_000).map(|id| (NodeId(id), link(id))).collect(),
             replicas: Default::default(),
+            log_sizes: Vec::new(),
             catalog_has_leader: Some(true),
             journal_free_bytes: 0,
             scrub_passes: 0,
@@ -256,7 +272,7 @@ mod tests {
             corruptions_repaired: 0,
             alarms: Vec::new(),
         };
-        let scrape = Scrape {
+        let mut scrape = Scrape {
             id: NodeId(1),
             name: "n1".into(),
             started_at: UNIX_EPOCH,
@@ -274,6 +290,11 @@ mod tests {
             },
             consumers: Some((0..5_000).rev().map(|it| (format!("g{it}"), it)).collect()),
         };
+        scrape.node.shards[3].state.log_sizes = Vec::from_iter((1..=10_000).map(|id| LogSize {
+            group: GroupId(id),
+            bytes: id.into(),
+            is_leader: false,
+        }));
         let text = scrape.text();
         let series = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
         assert!(series.len() <= 500, "{} series", series.len());
@@ -283,6 +304,7 @@ mod tests {
             "ringwood_peers{state=\"connected\"} 999",
             "ringwood_consumer_lag_records{group=\"g4999\"} 4999",
             "ringwood_cluster_logs 10000",
+            "ringwood_log_size_bytes{log=\"l10000\"} 10000",
         ] {
             assert!(series.contains(&expected), "{expected}");
         }

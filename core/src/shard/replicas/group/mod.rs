@@ -3,6 +3,7 @@
 
 mod changes;
 pub(super) mod extent;
+mod size;
 
 use std::sync::Arc;
 
@@ -80,7 +81,7 @@ impl Group {
         let floor = JournalFloor::recovered(raft.tail());
         Self {
             id,
-            name: log.name.clone(),
+            name: log.shown_name(),
             is_unsettled: log.settled.epoch < log.epoch,
             log,
             reported_epoch: 0,
@@ -114,6 +115,7 @@ impl Group {
         self.id
     }
 
+    /// The log's name in messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }

@@ -1,0 +1,52 @@
+//! The sizes of all logs, from one request to each node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ringwood_core::catalog::call::Local;
+use ringwood_core::id::GroupId;
+use ringwood_core::shard::observe::LogSize;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::Control;
+use crate::gossip::MemberState;
+
+/// How long a request waits for a node that leads a log.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+impl Control {
+    /// Each log's size on its leader, or else on its largest replica that answers.
+    pub(super) async fn log_sizes(&self) -> BTreeMap<String, u64> {
+        let (mut nodes, states) = (self.all_nodes(), self.gossip_states());
+        nodes.retain(|it| !matches!(states.get(it), Some(MemberState::Dead | MemberState::Left)));
+        let topology = self.published();
+        let logs = topology.logs.range(GroupId(1)..);
+        let mut awaited =
+            BTreeSet::from_iter(logs.filter(|(_, log)| !log.is_kept()).map(|(id, _)| *id));
+        let (mut best, complete) = (BTreeMap::<GroupId, (bool, u64)>::new(), Notify::new());
+        let asking = self.ask_each::<Vec<LogSize>, _>(nodes, Local::Sizes, |_, answer| {
+            for it in answer.into_iter().flat_map(|(_, sizes)| sizes) {
+                let known = best.entry(it.group).or_default();
+                *known = (it.is_leader, it.bytes).max(*known);
+                if it.is_leader {
+                    awaited.remove(&it.group);
+                }
+            }
+            if awaited.is_empty() {
+                complete.notify_one();
+            }
+        });
+        tokio::select! {
+            _ = timeout(WAIT_MAX, asking) => {}
+            () = complete.notified() => {}
+        }
+        let named = |(id, (_, bytes))| Some((topology.logs.get(&id)?.name.clone(), bytes));
+        best.into_iter().filter_map(named).collect()
+    }
+
+    pub(super) async fn own_sizes(&self) -> Vec<LogSize> {
+        let shards = self.setup.shards.observations().await;
+        (shards.into_iter().flat_map(|it| it.state.log_sizes)).collect()
+    }
+}
