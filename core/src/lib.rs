@@ -2,6 +2,8 @@
 //!
 //! This crate uses no sockets, files, clocks, threads, environment or system randomness. Time, bytes and I/O
 //! completions are passed in as arguments, and the actions to perform are returned as values.
+//!
+//! Programs use `ringwood-net`, which re-exports the types that they need from here.
 
 #[cfg(not(feature = "bugs"))]
 mod bugs;
@@ -17,19 +19,23 @@ pub mod catalog;
 pub mod client;
 #[doc(hidden)]
 pub mod compaction;
+#[doc(hidden)]
 pub mod frame;
 #[doc(hidden)]
 pub mod gossip;
 #[doc(hidden)]
 pub mod lease;
+#[doc(hidden)]
 pub mod log;
 #[doc(hidden)]
 pub mod pack;
 #[doc(hidden)]
 pub mod placement;
+#[doc(hidden)]
 pub mod raft;
 #[doc(hidden)]
 pub mod router;
+#[doc(hidden)]
 pub mod shard;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -6,8 +6,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use ringwood_net::client::admin::LogOptions;
-use ringwood_net::client::{Batch, Client};
+use ringwood_net::{Client, Record};
 use tokio::task::JoinSet;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
@@ -17,33 +16,26 @@ async fn host(client: Client, name: &str) -> Result<()> {
     let lease = client
         .campaign("cron", name, Duration::from_secs(30))
         .await?;
-    let fenced = client.with_token(lease.token());
+    let runs = client.with_token(lease.token()).log("cron-runs");
     for _ in 0..2 {
         tokio::select! {
             () = lease.lost() => return Err("lost the election".into()),
             () = tokio::time::sleep(Duration::from_millis(100)) => {}
         }
-        let run = fenced
-            .append_batch("cron-runs", Batch::new([name.to_owned()]))
-            .await?
-            .offset;
+        let run = runs.append(name.to_owned()).await?;
         println!("run {run} on {name}, with token {}", lease.token());
     }
     Ok(lease.release().await?)
 }
 
-/// Returns the host of each run.
-pub(crate) async fn run(client: Client) -> Result<Vec<bytes::Bytes>> {
-    client
-        .create_logs(["cron-runs"], LogOptions::default())
-        .await?;
+/// Returns a record of each run, with its host.
+pub(crate) async fn run(client: Client) -> Result<Vec<Record>> {
+    let log = client.log("cron-runs");
+    log.create_if_missing().await?;
     let hosts =
         JoinSet::from_iter(["host-a", "host-b", "host-c"].map(|name| host(client.clone(), name)));
     hosts.join_all().await.into_iter().collect::<Result<()>>()?;
-    let (mut tail, mut runs) = (client.tail("cron-runs", 0), Vec::new());
-    for _ in 0..client.end_offset("cron-runs").await? {
-        runs.push(tail.next().await?.bytes);
-    }
+    let runs = log.read(..).await?.collect().await?;
     client.delete_logs(["cron-runs"]).await?;
     Ok(runs)
 }

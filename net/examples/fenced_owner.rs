@@ -6,8 +6,7 @@ use std::error::Error;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use ringwood_net::client::admin::LogOptions;
-use ringwood_net::client::{AppendError, Batch, Client};
+use ringwood_net::client::{AppendError, Client};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -18,23 +17,18 @@ const LOG: &str = "owned-partition";
 async fn old_owner(endpoint: String, thawed: Receiver<()>) -> Result<Option<AppendError>> {
     let client = Client::builder().endpoints([endpoint]).connect().await?;
     let lease = client.campaign(LOG, "old", Duration::from_secs(2)).await?;
-    let writer = client.with_token(lease.token());
-    writer
-        .append_batch(LOG, Batch::new(["from the old owner"]))
-        .await?;
+    let log = client.with_token(lease.token()).log(LOG);
+    log.append("from the old owner").await?;
     println!("the old owner has token {}, and freezes", lease.token());
     // Blocking the thread stops the renewals too, as a paused virtual machine would.
     thawed.recv()?;
-    Ok(writer
-        .append_batch(LOG, Batch::new(["too late"]))
-        .await
-        .err())
+    Ok(log.append("too late").await.err())
 }
 
 /// Returns why the old owner's last write failed, and how many records the log has.
 pub(crate) async fn run(endpoint: String) -> Result<(Option<AppendError>, u64)> {
     let client = Client::builder().endpoints([&endpoint]).connect().await?;
-    client.create_logs([LOG], LogOptions::default()).await?;
+    client.log(LOG).create_if_missing().await?;
     let (thaw, thawed) = channel();
     let old = std::thread::spawn(|| old_owner(endpoint, thawed));
     client.tail(LOG, 0).next().await?;
@@ -43,10 +37,8 @@ pub(crate) async fn run(endpoint: String) -> Result<(Option<AppendError>, u64)> 
     // Fence before reading the log's state, so that it cannot change afterwards.
     client.fence(LOG, lease.token()).await?;
     println!("the new owner has token {}", lease.token());
-    client
-        .with_token(lease.token())
-        .append_batch(LOG, Batch::new(["from the new owner"]))
-        .await?;
+    let log = client.with_token(lease.token()).log(LOG);
+    log.append("from the new owner").await?;
 
     thaw.send(())?;
     let refusal = old.join().map_err(|_| "the old owner panicked")??;

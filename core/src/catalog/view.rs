@@ -131,6 +131,7 @@ impl LogView {
 /// A change to the members, the settings or the replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[must_use = "the operation may have been cancelled"]
 pub struct Operation {
     /// Counts from 1.
     pub id: u64,

@@ -99,8 +99,14 @@ impl AppendError {
         }
     }
 
-    /// The nearest outcome of a plain append.
+    /// Whether the records may be in the log, so that appending them again could store them twice. After any
+    /// other error they are not stored and never will be.
     #[must_use]
+    pub fn may_be_stored(&self) -> bool {
+        matches!(self, Self::Unknown(_))
+    }
+
+    /// The nearest outcome of a plain append.
     pub fn outcome(&self) -> Outcome {
         self.reason()
             .map_or(Outcome::Unknown, Outcome::NotCommitted)

@@ -6,6 +6,7 @@ use crate::frame::code::{Durability, NotCommittedReason};
 
 /// The result of an append. Every accepted append gets exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the record may not be stored"]
 pub enum Outcome {
     /// The record is durably stored, exactly once.
     Committed {
@@ -58,7 +59,6 @@ impl Outcome {
     }
 
     /// The outcome of the record `count` places further on in the same append.
-    #[must_use]
     pub fn further(self, count: u64) -> Self {
         match self {
             Self::Committed {

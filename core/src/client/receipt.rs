@@ -25,6 +25,7 @@ pub struct Receipt {
 
 /// What became of the records of a [`Receipt`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the records may not be stored"]
 pub enum Resolution {
     /// They are stored.
     Committed {

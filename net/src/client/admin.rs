@@ -9,7 +9,7 @@
 //! let change = Change::ReplaceMember { old: "node-1".into(), new: "node-4".into() };
 //! println!("{} bytes to copy", client.plan(&change).await?.bytes);
 //! if let Some(id) = client.apply(&change).await?.operation {
-//!     client.wait_for_operation(id).await?;
+//!     println!("{:?}", client.wait_for_operation(id).await?.state);
 //! }
 //! # Ok(())
 //! # }

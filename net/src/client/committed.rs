@@ -49,6 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`FetchError`].
+    #[doc(hidden)]
     pub fn fetch_committed(
         &self,
         log: &str,

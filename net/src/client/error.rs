@@ -1,4 +1,4 @@
-//! Client errors, one enum per kind of request. Appends return an `Outcome` instead.
+//! Client errors, one enum per kind of request. Those of appends are in `ringwood_core`.
 
 use ringwood_core::client::{AskError, BadBlocks, LinkFault};
 use thiserror::Error;

@@ -92,6 +92,7 @@ impl FetchSet {
     /// advance. A log leaves the set after an error that is not retryable.
     ///
     /// The result is empty after `wait`, which includes the round trip. Cancel safe.
+    #[must_use = "the positions advance past these records and errors"]
     pub async fn fetch(&mut self, wait: Duration) -> Vec<(String, Result<Messages, FetchError>)> {
         let any = poll_fn(|cx| {
             let mut results = Vec::new();

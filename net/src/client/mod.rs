@@ -4,19 +4,8 @@
 //! duplicating records. Records submitted while earlier appends are in flight form the next batch,
 //! so there is no linger time to tune.
 //!
-//! ```no_run
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! use ringwood_net::client::{Client, Outcome};
-//!
-//! let client = Client::builder().endpoints(["127.0.0.1:7401"]).connect().await?;
-//! match client.append("log-0", "hello").await {
-//!     Outcome::Committed { offset, .. } => println!("committed at offset {offset}"),
-//!     Outcome::NotCommitted(reason) => println!("not committed: {reason}"),
-//!     Outcome::Unknown => println!("may or may not be committed"),
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! Most programs need only [`Client::log`]; see the [`log`] module. The client's own methods add read modes,
+//! atomic and conditional batches, [leases](lease) and [administration](admin).
 
 pub mod admin;
 mod batch;
@@ -32,6 +21,7 @@ mod error;
 mod fetch_set;
 pub mod lease;
 mod link;
+pub mod log;
 pub(crate) mod loopback;
 mod pending;
 mod queue;
@@ -57,19 +47,23 @@ pub use batch::{Batch, Committed, PendingBatch};
 pub use builder::ClientBuilder;
 pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
+#[doc(hidden)]
 pub use committed::CommittedMessages;
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
 pub use fetch_set::FetchSet;
 pub use pending::Pending;
+#[doc(inline)]
 pub use ringwood_core::client::{
     AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
 };
 pub use ringwood_core::client::{
     Cluster as ClusterInfo, LinkFault, LogInfo, NodeInfo, NodeReport, Outcome,
 };
+#[doc(hidden)]
 pub use ringwood_core::frame::client::Status;
+#[doc(inline)]
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
 #[doc(hidden)]
 pub use ringwood_core::log::transactions::{OpenTransaction, Ticket};
@@ -85,7 +79,7 @@ use queue::{Command, Shared};
 /// How long `status` waits for a node.
 const STATUS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
-/// A record that was read.
+/// A value from [`Client::fetch`] or [`Client::tail`]. A [`log::Record`] also has the key and the headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The record's offset. Offsets are consecutive from 0, except that compaction leaves gaps.
@@ -180,6 +174,15 @@ impl Client {
     ///
     /// A client's records are stored in each log in submission order, though one can fail while
     /// later ones succeed. [`ClientBuilder::stop_on_failure`] prevents that.
+    ///
+    /// [`Log::append`](log::Log::append) returns a `Result` instead. Ignoring the outcome is a warning:
+    ///
+    /// ```compile_fail
+    /// #![deny(unused_must_use)]
+    /// async fn run(client: ringwood_net::Client) {
+    ///     client.append("orders", "paid").await;
+    /// }
+    /// ```
     pub async fn append(&self, log: &str, record: impl Into<Bytes>) -> Outcome {
         self.enqueue(log, record).await.await
     }
@@ -257,7 +260,7 @@ impl Client {
         })
     }
 
-    /// Follows a log from an offset on.
+    /// Follows a log from an offset on, including the records of open and aborted Kafka transactions.
     #[must_use]
     pub fn tail(&self, log: &str, from: u64) -> Tail {
         Tail::new(self.clone(), log.to_owned(), from)
@@ -280,6 +283,7 @@ impl Client {
     // ---- operating
 
     /// Gets every node's status. Waits about a second for a node that does not respond.
+    /// [`cluster_status`](Self::cluster_status) gives the same as typed values.
     pub async fn status(&self) -> Vec<NodeReport> {
         self.survey(Wish::Status).await
     }
@@ -298,6 +302,7 @@ impl Client {
 
     /// Starts a scrub on every node and returns their statuses. Each node verifies its stored data
     /// and repairs corruption from its peers. [`status`](Self::status) shows the progress.
+    #[must_use = "a node that does not answer may not start its scrub"]
     pub async fn scrub(&self) -> Vec<NodeReport> {
         self.survey(Wish::Scrub).await
     }

@@ -95,8 +95,8 @@ impl Tail {
         }
     }
 
-    /// Reads as [`Client::fetch_committed`] does: only the records that are outside Kafka transactions or
-    /// in committed ones. Their offsets have gaps. Call it before the first read.
+    /// Reads only the records that are outside Kafka transactions or in committed ones. Their offsets have
+    /// gaps. Call it before the first read.
     #[must_use]
     pub fn committed_only(mut self) -> Self {
         self.isolation = Isolation::Committed;
@@ -115,6 +115,11 @@ impl Tail {
     #[must_use]
     pub fn cleaned_end(&self) -> u64 {
         self.cleaned_end
+    }
+
+    /// Whether a request is outstanding between two reads.
+    pub(super) fn is_reading_ahead(&self) -> bool {
+        self.request.is_some()
     }
 
     /// Waits for the next committed record, retrying transient errors. Cancel safe.

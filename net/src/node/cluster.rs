@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringwood_core::limits::VOTER_COUNT_MAX;
 
+use crate::client::{Client, ConnectError};
 use crate::config::{
     self, ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, Layout, VoterAddress,
 };
@@ -48,6 +49,7 @@ pub fn default_logs() -> Vec<String> {
 
 /// An embedded cluster. Dropping it stops its nodes.
 #[derive(Debug)]
+#[must_use = "dropping a cluster stops it, and discards its failures"]
 pub struct Cluster {
     dir: PathBuf,
     options: ClusterOptions,
@@ -160,6 +162,15 @@ impl Cluster {
             .iter()
             .map(|voter| voter.address.clone())
             .collect()
+    }
+
+    /// Connects a client with the default settings. For others, such as TLS, use [`Client::builder`].
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn connect(&self) -> Result<Client, ConnectError> {
+        let builder = Client::builder().cluster(&self.options.cluster);
+        builder.endpoints(self.endpoints()).connect().await
     }
 
     /// The nodes; `None` for a stopped one.

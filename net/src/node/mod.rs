@@ -81,7 +81,28 @@ pub struct NodeBuilder {
 }
 
 /// A running node. Dropping it stops it and waits.
+///
+/// ```no_run
+/// # fn run(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+/// use ringwood_net::{Layout, Node, VoterAddress};
+///
+/// let voters = (1..=3).map(|n| VoterAddress {
+///     name: format!("node-{n}"),
+///     address: format!("10.0.0.{n}:7401"),
+/// });
+/// let layout = Layout {
+///     cluster: "orders".into(),
+///     node: "node-1".into(),
+///     voters: voters.collect(),
+///     logs: vec!["orders".into()],
+/// };
+/// ringwood_net::init(dir, &layout)?; // first run only
+/// Node::builder(dir).start()?.wait()?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
+#[must_use = "dropping a node stops it, and discards its failure"]
 pub struct Node {
     id: NodeId,
     address: SocketAddr,
@@ -252,6 +273,7 @@ impl NodeBuilder {
     }
 
     /// Uses an already bound listener, so that its port can be shared before startup.
+    #[doc(hidden)]
     #[must_use]
     pub fn listener(mut self, listener: Socket) -> Self {
         self.listener = Some(listener);
@@ -301,6 +323,7 @@ impl NodeBuilder {
     }
 
     /// Sets the io_uring options.
+    #[doc(hidden)]
     #[must_use]
     pub fn ring(mut self, options: RingOptions) -> Self {
         self.ring = options;
@@ -318,7 +341,7 @@ impl NodeBuilder {
     /// Enables polled mode: a shard under steady load makes no system call, and occupies two cores,
     /// one of them for a kernel thread. Parts that the kernel refuses are left out, with a notice.
     ///
-    /// The shard sleeps 10 ms after its last load, unless [`RingOptions::spin`] is `Always`.
+    /// The shard sleeps 10 ms after its last load.
     #[must_use]
     pub fn poll(mut self, enabled: bool) -> Self {
         self.is_polled = enabled;

@@ -242,7 +242,7 @@ async fn the_examples_run_on_one_host_at_a_time_and_fence_a_frozen_owner() {
     assert_eq!(count, 2);
     let runs = cron::run(fleet.client().await).await.unwrap();
     assert!(
-        runs.chunk_by(|one, next| one == next)
+        runs.chunk_by(|one, next| one.value == next.value)
             .map(<[_]>::len)
             .eq([2, 2, 2]),
         "{runs:?}"

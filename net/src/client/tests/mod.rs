@@ -99,6 +99,8 @@ async fn requests_to_a_silent_node_time_out() {
     assert_eq!(error, FetchError::TimedOut);
     assert!(error.is_retryable());
     assert!(begin.elapsed() >= ms(400));
+    let unconfirmed = client.log("log-0").append("c").await.unwrap_err();
+    assert!(unconfirmed.may_be_stored());
     // After an abandoned append, the next one uses a new epoch.
     cluster.behave(0, Behaviour::Leads);
     assert_eq!(offset(client.append("log-0", "c").await), 1);
@@ -270,7 +272,8 @@ async fn a_tail_returns_stored_records_and_then_new_ones() {
     let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
     for number in 0..3 {
-        client.append("log-0", format!("{number}")).await;
+        let outcome = client.append("log-0", format!("{number}")).await;
+        assert_eq!(outcome.offset(), Some(number));
     }
     let mut tail = client.tail("log-0", 1);
     assert_eq!(tail.next().await.unwrap().offset, 1);

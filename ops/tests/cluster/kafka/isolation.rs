@@ -2,7 +2,6 @@
 
 use std::io::BufReader;
 use std::process::Stdio;
-use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -10,7 +9,7 @@ use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
 use kafka_protocol::records::Record;
 use ringwood_core::log::block::batch::Batch as KafkaBatch;
 use ringwood_net::client::TransactionStep::{self, Abort, Begin, Commit};
-use ringwood_net::client::{Batch, Client, ReadMode, Ticket};
+use ringwood_net::client::{Batch, Client, Ticket};
 use tokio::runtime::Runtime;
 
 use super::Brokers;
@@ -52,6 +51,13 @@ impl Writer {
                 .transact(log, step, producer, 3, Ticket { token, counter });
             self.runtime.block_on(call).is_ok()
         });
+    }
+
+    /// The offsets that a log handle reads.
+    fn read(&self, from: u64) -> Vec<u64> {
+        let read = async { self.client.log("t-0").read(from..).await?.collect().await };
+        let records = self.runtime.block_on(read).unwrap();
+        records.iter().map(|it| it.offset).collect()
     }
 
     fn write(&mut self, producer: u64, value: &str) {
@@ -192,6 +198,7 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     );
     assert!(stderr(&output).contains("a transaction is open from offset 2"));
     assert_eq!(fleet.run("read t-0 --from 3"), "");
+    assert_eq!((writer.read(0), writer.read(3)), (vec![0], vec![]));
 
     writer.step(Commit, 2);
     for line in ["first", "committed", "last"] {
@@ -203,16 +210,9 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
         fleet.json("read t-0 --from 1 --count 1")["text"],
         "committed"
     );
-    let mode = ReadMode::Linearizable;
-    let read = writer
-        .client
-        .fetch_committed("t-0", 1, 1 << 20, Duration::ZERO, mode);
-    let read = writer.runtime.block_on(read).unwrap();
-    let offsets = Vec::from_iter(read.messages.iter().map(|it| it.offset));
-    assert_eq!(
-        (offsets, read.next_offset, read.stable_end),
-        (vec![2, 3], 6, 6)
-    );
+    assert_eq!(writer.read(1), [2, 3]);
+    let mut tail = writer.client.log("t-0").tail(1);
+    assert_eq!(writer.runtime.block_on(tail.next()).unwrap().offset, 2);
 
     let all = "first\naborted\ncommitted\nlast\n\n\n";
     assert_eq!(fleet.run("read t-0 --uncommitted"), all);

@@ -226,7 +226,8 @@ fn each_role_may_do_only_what_its_grants_allow() {
         let client = fleet.client().await;
         let append = async |log| {
             let mut pending = client.enqueue(log, "record").await;
-            (&mut pending).await;
+            let outcome = (&mut pending).await;
+            assert_eq!(outcome.offset().is_some(), pending.error().is_none());
             pending.error()
         };
         assert_eq!(append("app-0").await, None);

@@ -1,0 +1,184 @@
+//! One log: append, read, follow and trim it. Start with [`Client::log`].
+//!
+//! ```no_run
+//! # async fn run(client: ringwood_net::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use ringwood_net::Record;
+//!
+//! let orders = client.log("orders");
+//! orders.create_if_missing().await?;
+//! orders.append(Record::new("paid").with_key("order-1")).await?;
+//!
+//! let mut records = orders.read(..).await?;
+//! while let Some(record) = records.next().await? {
+//!     println!("{}: {:?}", record.offset, record.text());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Reads leave out the records of open and aborted Kafka transactions, their markers, and the records that
+//! compaction has removed. Offsets can therefore have gaps.
+
+mod read;
+mod record;
+
+use std::ops::RangeBounds;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+pub use self::read::{Reader, Tail};
+pub use self::record::Record;
+use super::admin::{Check, LogOptions};
+use super::{AppendError, CatalogError, Client, FetchError, PendingBatch};
+
+/// A handle to the log of one name, cheap to clone. See the [module](self) for an example.
+///
+/// It shares its client's connections, settings and [fencing token](Client::with_token).
+#[derive(Clone, Debug)]
+pub struct Log {
+    client: Client,
+    name: Arc<str>,
+}
+
+impl Client {
+    /// A handle to the log of this name, which need not exist yet. Sends no request.
+    #[must_use]
+    pub fn log(&self, name: &str) -> Log {
+        Log {
+            client: self.clone(),
+            name: name.into(),
+        }
+    }
+}
+
+impl Log {
+    /// The log's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Creates the log with the default settings, unless it exists. Returns whether this call created it.
+    ///
+    /// Any number of programs may call it at once: one creates the log, and all can use it when the call
+    /// returns. An existing log needs no grant.
+    ///
+    /// # Errors
+    /// See [`CatalogError`]. The call can be repeated after any error.
+    pub async fn create_if_missing(&self) -> Result<bool, CatalogError> {
+        self.create_if_missing_with(LogOptions::default()).await
+    }
+
+    /// Like [`create_if_missing`](Self::create_if_missing), with settings for a new log. An existing log
+    /// keeps its own.
+    ///
+    /// # Errors
+    /// See [`CatalogError`]. The call can be repeated after any error.
+    pub async fn create_if_missing_with(&self, options: LogOptions) -> Result<bool, CatalogError> {
+        // Logs keep working while the catalog has no quorum, so a program must be able to start then.
+        let _ = self.client.refresh().await;
+        let cluster = self.client.cluster();
+        if cluster.logs.iter().any(|it| it.name == self.name()) {
+            return Ok(false);
+        }
+        match self.client.create_logs([self.name()], options).await {
+            Err(CatalogError::Refused(it)) if it.check == Check::Duplicate => {
+                self.client.refresh().await.map(|()| false)
+            }
+            created => created.map(|()| true),
+        }
+    }
+
+    /// Appends a [`Record`] or a plain value, and returns its offset once a majority of the replicas has
+    /// it on disk. If the future is dropped, the record may still be stored.
+    ///
+    /// # Errors
+    /// The record is not stored, unless [`AppendError::may_be_stored`]. Retries until the append timeout,
+    /// without storing the record twice.
+    pub async fn append(&self, record: impl Into<Record>) -> Result<u64, AppendError> {
+        self.enqueue(record).await.await
+    }
+
+    /// Queues a record, waiting only for [queue space](super::ClientBuilder::queue_bytes), so that many can
+    /// be in flight. Cancel safe: nothing is appended if this future is dropped.
+    ///
+    /// Records are stored in the order in which they were queued. One can fail while later ones succeed,
+    /// unless the client has [`stop_on_failure`](super::ClientBuilder::stop_on_failure).
+    ///
+    /// ```no_run
+    /// # async fn run(orders: ringwood_net::Log) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut appends = Vec::new();
+    /// for number in 0..10_000 {
+    ///     appends.push(orders.enqueue(format!("order {number}")).await);
+    /// }
+    /// for append in appends {
+    ///     println!("stored at offset {}", append.await?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn enqueue(&self, record: impl Into<Record>) -> PendingAppend {
+        let message = record.into().into_message();
+        self.discover().await;
+        let first = self.client.enqueue_message(&self.name, message).await;
+        PendingAppend(PendingBatch { first, count: 1 })
+    }
+
+    /// Reads the records in a range of offsets, such as `5..10`, `5..` or `..`. A range without a start
+    /// begins at the oldest record kept.
+    ///
+    /// The reader includes every append acknowledged before this call, and does not wait for later ones. It
+    /// stops before the oldest open Kafka transaction.
+    ///
+    /// # Errors
+    /// [`FetchError::BeyondEnd`] if the range starts past the log's end. Retries until the request timeout.
+    pub async fn read(&self, offsets: impl RangeBounds<u64>) -> Result<Reader, FetchError> {
+        let bounds = (offsets.start_bound().cloned(), offsets.end_bound().cloned());
+        Reader::open(self.clone(), bounds).await
+    }
+
+    /// Follows the log from an offset on. To get only new records, pass [`end_offset`](Self::end_offset).
+    pub fn tail(&self, from: u64) -> Tail {
+        Tail::new(self.clone(), from)
+    }
+
+    /// The offset after the last record. Includes every append acknowledged before this call.
+    ///
+    /// # Errors
+    /// See [`FetchError`]. Retries until the request timeout.
+    pub async fn end_offset(&self) -> Result<u64, FetchError> {
+        self.discover().await;
+        self.client.end_offset(&self.name).await
+    }
+
+    /// Discards the records before an offset, and returns the log's start offset. Idempotent.
+    ///
+    /// # Errors
+    /// As for [`Client::trim`].
+    pub async fn trim(&self, before: u64) -> Result<u64, FetchError> {
+        self.discover().await;
+        self.client.trim(&self.name, before).await
+    }
+
+    /// Asks the catalog about an unknown name, because another client may just have created the log.
+    async fn discover(&self) {
+        if self.client.group(&self.name).is_none() {
+            // If this fails, the caller's request reports an unknown log.
+            let _ = Box::pin(self.client.refresh()).await;
+        }
+    }
+}
+
+/// A future for a queued record's offset. See [`Log::enqueue`]. Dropping it does not cancel the append.
+#[derive(Debug)]
+#[must_use = "the append may fail; await this to find out"]
+pub struct PendingAppend(PendingBatch);
+
+impl Future for PendingAppend {
+    type Output = Result<u64, AppendError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map_ok(|it| it.offset)
+    }
+}

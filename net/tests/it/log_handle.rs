@@ -1,0 +1,142 @@
+//! `Client::log`, against a real node. `kafka::isolation` in `ops` covers transactions.
+
+use std::time::{Duration, Instant};
+
+use ringwood_net::client::admin::{Check, LogOptions};
+use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason};
+use ringwood_net::{Client, Cluster, ClusterOptions, Log, Record};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::support::{TIMEOUT, tempdir};
+
+fn start() -> (Cluster, TempDir) {
+    let dir = tempdir();
+    let options = ClusterOptions {
+        node_count: 1,
+        logs: vec!["a".into()],
+        ..Default::default()
+    };
+    (Cluster::start(dir.path(), options).unwrap(), dir)
+}
+
+async fn offsets(
+    log: &Log,
+    range: impl std::ops::RangeBounds<u64>,
+) -> Result<Vec<u64>, FetchError> {
+    let records = log.read(range).await?.collect().await?;
+    Ok(records.iter().map(|it| it.offset).collect())
+}
+
+#[tokio::test]
+async fn records_keep_their_fields_and_order_and_are_read_by_range() {
+    let (cluster, _dir) = start();
+    let log = cluster.connect().await.unwrap().log("a");
+    assert_eq!(offsets(&log, ..).await, Ok(vec![]));
+    let full = Record::new("v").with_key("k").with_header("h", "x");
+    let mut written = vec![full.with_timestamp(-5), Record::tombstone("k"), "".into()];
+    // More than one fetch returns.
+    written.extend((3..600).map(|it| Record::new(vec![it as u8; 20_000])));
+    let mut appends = Vec::new();
+    for (offset, record) in (0..).zip(&mut written) {
+        appends.push(log.enqueue(record.clone()).await);
+        record.offset = offset;
+    }
+    for (offset, append) in (0..).zip(appends) {
+        assert_eq!(append.await, Ok(offset));
+    }
+
+    let reader = log.read(..).await.unwrap();
+    let mut tail = log.tail(log.end_offset().await.unwrap());
+    let (followed, appended) = tokio::join!(tail.next(), log.append("later"));
+    assert_eq!(followed.unwrap().text(), Some("later"));
+    assert_eq!((appended, tail.offset()), (Ok(600), 601));
+    assert!(reader.collect().await.unwrap() == written);
+
+    assert_eq!(offsets(&log, 1..3).await, Ok(vec![1, 2]));
+    assert_eq!(offsets(&log, 599..=u64::MAX).await, Ok(vec![599, 600]));
+    assert_eq!(offsets(&log, 601..).await, Ok(vec![]));
+    let beyond = FetchError::BeyondEnd { end_offset: 601 };
+    assert_eq!(offsets(&log, 602..).await, Err(beyond));
+    let mut reader = log.read(..=0).await.unwrap();
+    assert!(reader.next().await.unwrap().is_some());
+    assert_eq!((reader.next().await, reader.offset()), (Ok(None), 1));
+
+    assert_eq!(log.trim(599).await, Ok(599));
+    assert_eq!(offsets(&log, ..).await, Ok(vec![599, 600]));
+    assert_eq!(offsets(&log, ..5).await, Ok(vec![]));
+    let trimmed = FetchError::Trimmed { first_offset: 599 };
+    assert_eq!(offsets(&log, 0..).await, Err(trimmed));
+    assert_eq!(log.tail(0).next().await, Err(trimmed));
+}
+
+#[tokio::test]
+async fn one_of_many_racing_clients_creates_a_log_and_all_use_it() {
+    let (cluster, _dir) = start();
+    let (watcher, mut racers) = (cluster.connect().await.unwrap(), JoinSet::new());
+    let mut logs = Vec::new();
+    for number in 0..16 {
+        let client = cluster.connect().await.unwrap();
+        logs.push(client.log(["x", "y"][number % 2]));
+    }
+    for log in logs {
+        racers.spawn(async move {
+            let is_creator = log.create_if_missing().await.unwrap();
+            log.append("here").await.unwrap();
+            is_creator
+        });
+    }
+    let creators = racers.join_all().await.into_iter().filter(|it| *it);
+    assert_eq!(creators.count(), 2);
+    let log = watcher.log("x");
+    assert_eq!(offsets(&log, ..).await.unwrap().len(), 8);
+
+    let other = cluster.connect().await.unwrap();
+    other.delete_logs(["x"]).await.unwrap();
+    assert_eq!(log.create_if_missing().await, Ok(true));
+    let refused = watcher.log("no spaces").create_if_missing().await;
+    assert!(matches!(refused, Err(CatalogError::Refused(it)) if it.check == Check::Invalid));
+}
+
+#[tokio::test]
+async fn reads_of_a_compacted_log_return_the_latest_record_of_each_key() {
+    let (cluster, _dir) = start();
+    let log = cluster.connect().await.unwrap().log("c");
+    let options = LogOptions::default().compact(true);
+    let options = options.max_compaction_lag(Some(Duration::from_millis(1)));
+    assert_eq!(log.create_if_missing_with(options).await, Ok(true));
+    for key in ["a", "b", "a", "c", "c"] {
+        log.append(Record::new("v").with_key(key)).await.unwrap();
+    }
+    let started = Instant::now();
+    while offsets(&log, ..).await.unwrap() != [1, 2, 4] {
+        assert!(started.elapsed() < TIMEOUT, "the log is not compacted");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(offsets(&log, 0..4).await, Ok(vec![1, 2]));
+    let record = log.tail(3).next().await.unwrap();
+    assert_eq!((record.offset, record.key), (4, Some("c".into())));
+}
+
+#[tokio::test]
+async fn an_error_says_whether_the_record_may_be_stored() {
+    let (cluster, _dir) = start();
+    let client = cluster.connect().await.unwrap();
+    let missing = client.log("missing");
+    let unknown_log = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
+    assert_eq!(missing.append("x").await, Err(unknown_log));
+    assert_eq!(offsets(&missing, ..).await, Err(FetchError::UnknownLog));
+    assert_eq!(missing.tail(0).next().await, Err(FetchError::UnknownLog));
+    client.with_token(2).log("a").append("x").await.unwrap();
+    let stale = client.with_token(1).log("a").append("y").await.unwrap_err();
+    assert_eq!(stale, AppendError::StaleToken { current: 2 });
+    assert!(!stale.may_be_stored() && !unknown_log.may_be_stored());
+
+    // A reader gives up on a cluster that is gone.
+    let builder = Client::builder().endpoints(cluster.endpoints());
+    let builder = builder.request_timeout(Duration::from_secs(2));
+    let log = builder.connect().await.unwrap().log("a");
+    let mut reader = log.read(..).await.unwrap();
+    cluster.stop().unwrap();
+    assert!(reader.next().await.unwrap_err().is_retryable());
+}
