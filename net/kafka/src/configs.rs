@@ -7,14 +7,12 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult as Entry, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
-use ringwood_core::topology::Level;
-use ringwood_net::client::admin::Change;
 use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
 use crate::group::SESSION_TIMEOUTS;
-use crate::settings::{self, BATCH_SIZE_MAX, Kind, MIN_INSYNC_REPLICAS, Rules, Settings};
+use crate::settings::{self, BATCH_SIZE_MAX, Kind, Rules, Settings};
 use crate::survey::broker_id;
 use crate::wire::request::{Edit, Resource};
 use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
@@ -34,13 +32,11 @@ fn entry(name: &str, value: &str, kind: Kind) -> Entry {
 
 /// All settings of a topic with this many replicas.
 pub(crate) fn topic_entries(set: &Settings, replicas: usize) -> Vec<Entry> {
-    let quorum = (replicas / 2 + 1).to_string();
-    let entries = settings::ALL.iter().filter_map(|&(name, default, kind)| {
-        Some(match set.get(name) {
-            Some(value) => entry(name, value, kind).with_config_source(SOURCE_TOPIC),
-            None if name == MIN_INSYNC_REPLICAS => entry(name, &quorum, kind),
-            None => entry(name, default?, kind),
-        })
+    let entries = settings::with_defaults(set, replicas).map(|(name, value, kind)| {
+        match set.contains_key(name) {
+            true => entry(name, &value, kind).with_config_source(SOURCE_TOPIC),
+            false => entry(name, &value, kind),
+        }
     });
     entries.collect()
 }
@@ -50,36 +46,8 @@ impl Broker {
     pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
         match self.partition(topic, 0).await {
             Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
-            first => Ok(Rules::of(&*first?)),
+            first => first.map(|it| Rules::new(&it.settings, it.compaction)),
         }
-    }
-
-    /// Whether the cluster stores only what release 0.1.1 does. A new cluster is at level 0 until its
-    /// catalog starts, so that level says nothing.
-    pub(crate) fn is_at_level_1(&self) -> bool {
-        self.topology().level == Level::V1
-    }
-
-    /// Applies edits to `base`, and keeps what this cluster can store.
-    pub(crate) fn edit_settings(&self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
-        let mut new = settings::edit(base, edits)?;
-        if self.is_at_level_1() {
-            settings::drop_unstorable(&mut new);
-        }
-        Ok(new)
-    }
-
-    /// Adds the difference between two sets of settings to a change.
-    pub(crate) fn with_settings(&self, change: Change, old: &Settings, new: &Settings) -> Change {
-        let stores_all = !self.is_at_level_1();
-        let changed = old.keys().chain(new.keys()).filter(|name| {
-            old.get(*name) != new.get(*name) && (stores_all || !settings::is_retention(name))
-        });
-        change.with_settings(
-            changed
-                .map(|name| (name.clone(), new.get(name).cloned()))
-                .collect(),
-        )
     }
 
     pub(crate) async fn describe_configs(
@@ -161,7 +129,7 @@ impl Broker {
             ("broker.id", id.clone(), int),
             (
                 "default.replication.factor",
-                self.default_replicas().to_string(),
+                self.planner().default_replicas().to_string(),
                 int,
             ),
             ("delete.topic.enable", "true".into(), Kind::Boolean),
@@ -236,14 +204,13 @@ impl Broker {
                 } else {
                     old.clone()
                 };
-                let new = self.edit_settings(base, &edits)?;
+                let planner = self.planner();
+                let new = planner.edit(base, &edits)?;
                 if new == old {
                     return Ok(());
                 }
-                let options = settings::log_options(&old, &new);
-                let change = Change::AlterLogs(self.logs_of(&name)?, options);
-                self.change(user, &self.with_settings(change, &old, &new), is_dry_run)
-                    .await
+                let change = planner.alter(self.logs_of(&name)?, None, &old, &new);
+                self.change(user, &change, is_dry_run).await
             };
             let mut result = AlterConfigsResourceResponse::default();
             (result.error_code, result.error_message) = status(&altered.await);

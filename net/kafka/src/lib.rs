@@ -21,6 +21,7 @@
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
+//! | `topic` | the rules for topics that the command line shares |
 //! | `topics`, `settings`, `configs`, `replicas` | administration |
 //! | `group` | consumer groups, their offsets, and transactions |
 
@@ -42,6 +43,8 @@ mod settings;
 mod survey;
 mod tails;
 mod threads;
+#[doc(hidden)]
+pub mod topic;
 mod topics;
 mod wire;
 
@@ -54,6 +57,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringwood_core::id::{ClusterId, NodeId};
+use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::Topology;
 use ringwood_net::Node;
 use ringwood_net::client::Client;
@@ -61,6 +65,8 @@ use ringwood_net::node::Notifier;
 use ringwood_net::security::Security;
 use tokio::sync::{mpsc, watch};
 
+#[doc(hidden)]
+pub use self::group::edit::{EditError, GroupEdit, Seek, edit_group};
 pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
 pub use self::scram::set_password;
 pub use self::survey::brokers;
@@ -169,6 +175,11 @@ impl Broker {
     /// Adds a line to the server log.
     fn log(&self, line: impl std::fmt::Display) {
         self.notifier.notify(format!("kafka: {line}"));
+    }
+
+    /// Adds a line that reports a planned event, and so is not a warning.
+    fn inform(&self, line: impl std::fmt::Display) {
+        self.notifier.notify(format!("{INFO_LABEL}kafka: {line}"));
     }
 
     /// Logs what a client did not get, unless that was logged recently.

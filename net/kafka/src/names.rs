@@ -18,7 +18,8 @@ use crate::{Broker, CATALOG_TIMEOUT};
 const TOPIC_SIZE_MAX: usize = 249;
 
 /// The log of a partition. An impossible one gets the empty name, which no log has.
-pub(crate) fn log_name(topic: &str, partition: i32) -> String {
+#[must_use]
+pub fn log_name(topic: &str, partition: i32) -> String {
     if partition < 0 || topic.len() > TOPIC_SIZE_MAX {
         String::new()
     } else {
@@ -27,13 +28,15 @@ pub(crate) fn log_name(topic: &str, partition: i32) -> String {
 }
 
 /// The inverse of [`log_name`].
-pub(crate) fn partition_of(log: &str) -> Option<(&str, i32)> {
+#[must_use]
+pub fn partition_of(log: &str) -> Option<(&str, i32)> {
     let (topic, index) = log.rsplit_once('-')?;
     let index = index.parse().ok()?;
     (log_name(topic, index) == log).then_some((topic, index))
 }
 
-pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
+/// Checks the name of a topic.
+pub fn check_topic(name: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=TOPIC_SIZE_MAX).contains(&name.len())
         && name.bytes().all(is_plain)

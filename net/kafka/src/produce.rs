@@ -114,7 +114,7 @@ fn to_append(
         max_time = max_time.max(record.timestamp.unwrap_or(NO_TIMESTAMP));
         is_numbered &= record.offset_delta == count;
         count += 1;
-        if let Err(error) = rules.check_record(&record, now) {
+        if let Err(error) = rules.check_record(record.key.is_some(), record.timestamp, now) {
             checked = Err(error);
         }
     })?;

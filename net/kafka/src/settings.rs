@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringwood_core::log::block::batch::Record;
-use ringwood_core::topology::{Log, Retention};
+use ringwood_core::topology::{Compaction, Log, Retention};
+use ringwood_net::client::Message;
 use ringwood_net::client::admin::LogOptions;
 
 use self::Kind::{Boolean, Choice, Int, Long, Policy, Ratio, Replicas, Text};
@@ -24,7 +24,7 @@ const LAG_MAX_MS: &str = "max.compaction.lag.ms";
 const LAG_MIN_MS: &str = "min.compaction.lag.ms";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
-pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 /// Kafka's default limit for a batch, which is also the largest that a log takes.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_048_588;
 const NEVER: &str = "9223372036854775807";
@@ -48,7 +48,7 @@ pub(crate) enum Kind {
 
 /// The name, the default and the values of each setting. Those without a default were removed in
 /// Kafka 4, and are described only if they are set.
-pub(crate) const ALL: &[(&str, Option<&str>, Kind)] = &[
+const ALL: &[(&str, Option<&str>, Kind)] = &[
     (CLEANUP_POLICY, Some("delete"), Policy),
     ("compression.gzip.level", Some("-1"), Int(-1, 9)),
     ("compression.lz4.level", Some("9"), Int(1, 17)),
@@ -192,13 +192,34 @@ pub(crate) fn only_compacts(settings: &Settings) -> bool {
     policy(settings) == (true, false)
 }
 
+/// The name, value and kind of all settings of a topic with this many replicas.
+pub(crate) fn with_defaults(
+    set: &Settings,
+    replicas: usize,
+) -> impl Iterator<Item = (&'static str, String, Kind)> {
+    ALL.iter().filter_map(move |&(name, default, kind)| {
+        let value = match set.get(name) {
+            Some(value) => value.clone(),
+            None if name == MIN_INSYNC_REPLICAS => (replicas / 2 + 1).to_string(),
+            None => default?.into(),
+        };
+        Some((name, value, kind))
+    })
+}
+
 /// The settings of the topic whose first partition this is.
 pub(crate) fn of(log: &Log) -> Settings {
-    let (mut settings, limits) = (
-        Settings::clone(&log.settings),
-        log.retention.unwrap_or_default(),
-    );
-    let (compaction, stored) = (log.compaction, policy(&settings));
+    reconcile(&log.settings, log.retention, log.compaction)
+}
+
+/// Corrects stored settings where a log's retention or compaction differs from them.
+pub(crate) fn reconcile(
+    settings: &Settings,
+    retention: Option<Retention>,
+    compaction: Compaction,
+) -> Settings {
+    let (mut settings, limits) = (settings.clone(), retention.unwrap_or_default());
+    let stored = policy(&settings);
     let compacts = compaction.is_on();
     let deletes = limits != Retention::default()
         || if compacts == stored.0 {
@@ -348,8 +369,8 @@ pub(crate) fn is_retention(name: &str) -> bool {
 }
 
 /// The settings that apply to each batch.
-#[derive(Default)]
-pub(crate) struct Rules {
+#[derive(Debug, Default)]
+pub struct Rules {
     size_max: Option<u64>,
     pub(crate) has_append_times: bool,
     pub(crate) is_uncompressed: bool,
@@ -360,8 +381,8 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    pub(crate) fn of(first: &Log) -> Self {
-        let settings = &first.settings;
+    /// The arguments are those of the topic's first partition.
+    pub(crate) fn new(settings: &Settings, compaction: Compaction) -> Self {
         let difference = number(settings, "message.timestamp.difference.max.ms");
         Self {
             size_max: number(settings, "max.message.bytes"),
@@ -371,10 +392,19 @@ impl Rules {
             is_uncompressed: settings
                 .get("compression.type")
                 .is_some_and(|it| it == "uncompressed"),
-            needs_keys: first.compaction.is_on(),
+            needs_keys: compaction.is_on(),
             before_max: number(settings, "message.timestamp.before.max.ms").or(difference),
             after_max: number(settings, "message.timestamp.after.max.ms").or(difference),
         }
+    }
+
+    /// Checks a native record as a batch of its own, and gives it the timestamp that is due.
+    pub fn admit(&self, message: &mut Message, now: i64) -> Result<(), Error> {
+        self.check_size(message.size())?;
+        self.check_record(message.key.is_some(), message.timestamp, now)?;
+        let own = message.timestamp.filter(|_| !self.has_append_times);
+        message.timestamp = own.or(Some(now));
+        Ok(())
     }
 
     /// Checks the size of a batch as it was sent.
@@ -390,12 +420,17 @@ impl Rules {
 
     /// Checks a record as its producer sent it.
     #[inline]
-    pub(crate) fn check_record(&self, record: &Record<'_>, now: i64) -> Result<(), Error> {
-        if self.needs_keys && record.key.is_none() {
+    pub(crate) fn check_record(
+        &self,
+        has_key: bool,
+        timestamp: Option<i64>,
+        now: i64,
+    ) -> Result<(), Error> {
+        if self.needs_keys && !has_key {
             let cause = "a compacted topic takes only records with a key";
             return Err(Error::new(Code::InvalidRecord, cause));
         }
-        let time = record.timestamp.filter(|_| !self.has_append_times);
+        let time = timestamp.filter(|_| !self.has_append_times);
         let time = time.unwrap_or(now);
         let limit = if time < now {
             self.before_max

@@ -1,7 +1,6 @@
 //! Creates, grows and deletes topics. Each change to a topic is atomic.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_response::{
@@ -11,7 +10,6 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
-use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::security::Right;
@@ -19,21 +17,16 @@ use tokio::time::timeout;
 
 use crate::access::User;
 use crate::configs::topic_entries;
-use crate::names::{check_topic, log_name};
+use crate::names::check_topic;
 use crate::settings::{self, Settings};
 use crate::survey::broker_id;
+use crate::topic::Planner;
 use crate::wire::request::{NewTopic, TopicRef};
 use crate::wire::{Code, Error, status, text};
 use crate::{Broker, CATALOG_TIMEOUT};
 
 /// In requests: use the broker's default.
 const DEFAULT: i16 = -1;
-/// The names of all partitions of a topic must fit in one catalog request, with an index and
-/// punctuation each.
-const NAMES_SIZE_MAX: usize = 1_000_000;
-const NAME_OVERHEAD: usize = 36;
-/// The fewest replicas that survive the loss of one.
-const FAULT_TOLERANT_COUNT: usize = 3;
 
 impl From<CatalogError> for Error {
     fn from(error: CatalogError) -> Self {
@@ -50,21 +43,6 @@ impl From<CatalogError> for Error {
         };
         Self::new(code, format!("{}; {}", refusal.reason, refusal.fix))
     }
-}
-
-/// The logs of these new partitions of a topic.
-fn new_logs(topic: &NewTopic, partitions: Range<i32>) -> Result<Vec<String>, Error> {
-    let count_max = GROUP_COUNT_MAX.min(NAMES_SIZE_MAX / (topic.name.len() + NAME_OVERHEAD));
-    if partitions.is_empty() || partitions.end as usize > count_max {
-        let rule = format!(
-            "the partition count must be {} to {count_max}",
-            partitions.start + 1
-        );
-        return Err(Error::new(Code::InvalidPartitions, rule));
-    }
-    Ok(partitions
-        .map(|index| log_name(&topic.name, index))
-        .collect())
 }
 
 /// Keeps one entry per topic, and says whether the request repeats it.
@@ -125,8 +103,8 @@ impl Broker {
         }
     }
 
-    pub(crate) fn default_replicas(&self) -> usize {
-        self.topology().nodes.len().min(FAULT_TOLERANT_COUNT)
+    pub(crate) fn planner(&self) -> Planner {
+        Planner::of(&self.topology())
     }
 
     pub(crate) async fn create_topics(
@@ -171,24 +149,11 @@ impl Broker {
             }
             None => (topic.partitions, topic.replicas),
         };
-        let logs = new_logs(topic, 0..count)?;
-        if self.is_at_level_1() && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
-            let cause = "a name of this length needs `ringwood cluster upgrade`";
-            return Err(Error::new(Code::InvalidTopicException, cause));
-        }
-        let (none, settings) = (
-            Settings::new(),
-            self.edit_settings(Settings::new(), &topic.settings)?,
-        );
-        let (options, replicas) = (
-            settings::log_options(&none, &settings),
-            self.replicas(factor)?,
-        );
-        let change = Change::CreateLogs(
-            logs,
-            replicas.map_or(options, |count| options.replicas(count)),
-        );
-        let change = self.with_settings(change, &none, &settings);
+        let planner = self.planner();
+        let settings = planner.edit(Settings::new(), &topic.settings)?;
+        let replicas = (factor != DEFAULT).then(|| planner.replicas(factor));
+        let replicas = replicas.transpose()?;
+        let change = planner.create(&topic.name, count, replicas, &settings)?;
         self.change(user, &change, is_dry_run).await?;
 
         let created = self
@@ -199,7 +164,7 @@ impl Broker {
         let replicas = created
             .map(|it| it.voters.len())
             .or(replicas)
-            .unwrap_or(self.default_replicas());
+            .unwrap_or(planner.default_replicas());
         let configs = topic_entries(&settings, replicas).into_iter().map(|it| {
             CreatableTopicConfigs::default()
                 .with_name(it.name)
@@ -226,20 +191,6 @@ impl Broker {
         Ok(topic.assignments.first().map(Vec::len))
     }
 
-    /// The replicas for a replication factor; `None` for the default. In Raft, two replicas need both
-    /// nodes, so they become three where there are three nodes.
-    fn replicas(&self, factor: i16) -> Result<Option<usize>, Error> {
-        match usize::try_from(factor) {
-            Err(_) if factor == DEFAULT => Ok(None),
-            Ok(2) => Ok(Some(self.default_replicas().max(2))),
-            Ok(count @ 1..=VOTER_COUNT_MAX) => Ok(Some(count)),
-            _ => Err(Error::new(
-                Code::InvalidReplicationFactor,
-                format!("the replication factor must be 1 to {VOTER_COUNT_MAX}"),
-            )),
-        }
-    }
-
     pub(crate) async fn create_partitions(
         &self,
         user: &User,
@@ -254,23 +205,17 @@ impl Broker {
                 user.check_topic(Right::Admin, &topic.name)?;
                 caught_up.clone()?;
                 let first = self.partition(&topic.name, 0).await?;
-                let logs = new_logs(
-                    &topic,
-                    self.logs_of(&topic.name)?.len() as i32..topic.partitions,
-                )?;
+                let added = self.logs_of(&topic.name)?.len() as i32..topic.partitions;
+                let (voters, wanted) = (first.voters.len(), first.wanted.map(usize::from));
+                let settings = settings::of(&first);
+                let change = Planner::grow(&topic.name, added.clone(), &settings, voters, wanted)?;
                 if let Some(factor) = self.assigned_factor(&topic)?
-                    && (factor, topic.assignments.len()) != (first.voters.len(), logs.len())
+                    && (factor, topic.assignments.len()) != (voters, added.len())
                 {
                     let cause = "the assignment does not match the new partitions, or the topic's replication factor";
                     return Err(Error::new(Code::InvalidReplicaAssignment, cause));
                 }
-                let mut options = settings::log_options(&Settings::new(), &settings::of(&first));
-                // Otherwise the new partitions would not grow with the cluster, as the first will.
-                if first.wanted.map(usize::from) <= Some(first.voters.len()) {
-                    options = options.replicas(first.voters.len());
-                }
-                self.change(user, &Change::CreateLogs(logs, options), is_dry_run)
-                    .await
+                self.change(user, &change, is_dry_run).await
             };
             let mut result = CreatePartitionsTopicResult::default().with_name(text(&topic.name));
             (result.error_code, result.error_message) = status(&grown.await);

@@ -8,6 +8,7 @@ use ringwood_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::{timeout, timeout_at};
 
+use super::edit::await_editor;
 use super::election::COORDINATOR_TTL;
 use super::quota::GROUP_STATE_MAX;
 use super::store::{self, LOG, Writer};
@@ -141,6 +142,7 @@ impl Broker {
             let _ = client.create_logs([LOG], LogOptions::default()).await;
             client.refresh().await.ok()?;
         }
+        await_editor(client, |editor| editor.is_none()).await;
         client.fence(LOG, token).await.ok()?;
         let (groups, writer) = store::load(client).await.ok()?;
         self.coordinator.groups.replace(groups);

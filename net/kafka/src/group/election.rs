@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringwood_net::client::lease::Lease;
 use tokio::time::sleep;
 
+use super::edit::await_editor;
 use super::store::LOG;
 use crate::{Broker, RETRY_PAUSE};
 
@@ -49,15 +50,21 @@ impl Broker {
     async fn compete(&self) {
         loop {
             if let Some(lease) = self.win_lease().await {
-                let cause = tokio::select! {
-                    biased;
-                    () = lease.lost() => "its lease was not renewed in time".into(),
-                    () = self.await_reason_to_resign() => "it is drained or removed".into(),
-                    _ = self.run_coordinator(lease.token()) => format!("it cannot read or write {LOG}"),
+                let stops = |cause: &str| {
+                    format!("this node stops coordinating groups and transactions: {cause}")
                 };
-                self.log(format_args!(
-                    "this node stops coordinating groups and transactions: {cause}"
-                ));
+                let is_edited = |editor| editor > Some(lease.token());
+                tokio::select! {
+                    biased;
+                    () = lease.lost() => self.log(stops("its lease was not renewed in time")),
+                    () = self.await_reason_to_resign() => self.inform(stops("it is drained or removed")),
+                    () = await_editor(&self.client, is_edited) => {
+                        self.inform(stops("an administrator changes a group"));
+                    }
+                    _ = self.run_coordinator(lease.token()) => {
+                        self.log(stops(&format!("it cannot read or write {LOG}")));
+                    }
+                }
                 self.coordinator.stop();
             }
             sleep(RETRY_PAUSE).await;

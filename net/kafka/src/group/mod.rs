@@ -13,9 +13,11 @@
 //! | `backlog`, `record`, `store` | the log |
 //! | `transaction` | transactions, which share the coordinator, its log and its memory |
 //! | `report` | offsets and lag for the command line and metrics |
+//! | `edit` | changes that the command line makes |
 
 mod backlog;
 mod coordinator;
+pub(crate) mod edit;
 mod election;
 mod member;
 mod membership;

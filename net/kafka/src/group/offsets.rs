@@ -32,6 +32,13 @@ pub(super) struct Offsets {
     size: usize,
 }
 
+impl Committed {
+    /// The offset, if it is valid and applies to this log.
+    pub(super) fn offset_in(&self, log: Option<GroupId>) -> Option<u64> {
+        (u64::try_from(self.offset).ok()).filter(|_| log == Some(self.log))
+    }
+}
+
 impl Partition {
     pub(super) fn new(topic: &str, index: i32) -> Self {
         let topic = topic.to_owned();

@@ -67,9 +67,7 @@ fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<Par
     }
     let partitions = readers.into_iter().filter_map(|(partition, member)| {
         let name = log_name(&partition.topic, partition.index);
-        let committed = (offsets.get(&partition))
-            .filter(|it| client.log_id(&name) == Some(it.log))
-            .and_then(|it| u64::try_from(it.offset).ok());
+        let committed = (offsets.get(&partition)).and_then(|it| it.offset_in(client.log_id(&name)));
         let log = status.logs.get(&name).filter(|it| !it.replicas.is_empty());
         let unread_from = |first_offset: u64| first_offset.max(committed.unwrap_or(0));
         (member.is_some() || committed.is_some()).then(|| PartitionOffset {

@@ -18,11 +18,17 @@ pub(crate) const SOURCE_DEFAULT: i8 = 5;
 
 /// An error code, and an explanation for the API versions that carry one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Error(pub(crate) Code, pub(crate) String);
+pub struct Error(pub(crate) Code, pub(crate) String);
 
 impl Error {
     pub(crate) fn new(code: Code, message: impl ToString) -> Self {
         Self(code, message.to_string())
+    }
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.1)
     }
 }
 

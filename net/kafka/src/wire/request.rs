@@ -190,12 +190,25 @@ pub(crate) struct Resource<T> {
 }
 
 /// A change to one setting.
-#[derive(Debug)]
-pub(crate) struct Edit {
-    pub(crate) name: String,
+#[derive(Clone, Debug)]
+pub struct Edit {
+    /// The setting.
+    pub name: String,
     /// 0 sets, 1 resets, 2 appends to a list and 3 removes from one.
     pub(crate) operation: i8,
     pub(crate) value: Option<String>,
+}
+
+impl Edit {
+    /// Sets a value, or with `None` resets it.
+    #[must_use]
+    pub fn new(name: &str, value: Option<&str>) -> Self {
+        Self {
+            name: name.into(),
+            operation: 0,
+            value: value.map(String::from),
+        }
+    }
 }
 
 /// Returns a reader of the body, or says why the request is not served. An ApiVersions request that

@@ -119,7 +119,7 @@ impl Broker {
             self.client.abort_transaction(log, open).await.ok()?;
             format!("producer {producer}")
         };
-        self.log(format_args!(
+        self.inform(format_args!(
             "an administrator aborts the transaction of {subject}"
         ));
         Some(())

@@ -125,7 +125,7 @@ impl Broker {
     ) -> Result<(GroupId, Vec<OpenTransaction>), Code> {
         let name = log_name(topic, index);
         let log = (self.client.log_id(&name)).ok_or(Code::UnknownTopicOrPartition)?;
-        if self.is_at_level_1() {
+        if self.planner().is_at_level_1 {
             return Ok((log, Vec::new()));
         }
         let read = self.client.transactions(log);

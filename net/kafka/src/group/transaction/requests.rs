@@ -88,7 +88,7 @@ impl Broker {
     /// Clients treat this error as final, and retry most others forever.
     pub(crate) fn check_transactions_enabled(&self, peer: IpAddr) -> Result<(), Error> {
         const CAUSE: &str = "transactions need feature level 2; run `ringwood cluster upgrade`";
-        if !self.is_at_level_1() {
+        if !self.planner().is_at_level_1 {
             return Ok(());
         }
         self.report(peer, &format!("refused a request: {CAUSE}"));

@@ -1,0 +1,74 @@
+//! Topics as the catalog stores them, for the listener and for tools that use the native client.
+
+mod partitioner;
+mod planner;
+
+use std::collections::BTreeMap;
+
+use ringwood_net::client::admin::{LogView, Overview};
+
+pub use self::partitioner::partition_for_key;
+pub use self::planner::Planner;
+pub use crate::names::{check_topic, log_name, partition_of};
+pub use crate::settings::Rules;
+use crate::settings::{self, Settings};
+pub use crate::wire::Error;
+pub use crate::wire::request::Edit;
+
+/// The logs `NAME-0`, `NAME-1` and so on, as far as their numbers are consecutive.
+#[derive(Clone, Debug)]
+pub struct Topic<'a> {
+    pub name: &'a str,
+    /// By number. There is at least one.
+    pub partitions: Vec<&'a LogView>,
+}
+
+/// All topics, by name.
+#[must_use]
+pub fn all(overview: &Overview) -> Vec<Topic<'_>> {
+    let mut logs: BTreeMap<&str, BTreeMap<i32, &LogView>> = BTreeMap::new();
+    for log in &overview.logs {
+        if let Some((topic, index)) = partition_of(&log.name) {
+            logs.entry(topic).or_default().insert(index, log);
+        }
+    }
+    let topics = logs.into_iter().map(|(name, logs)| {
+        let partitions = (0..).map_while(|index| logs.get(&index).copied()).collect();
+        Topic { name, partitions }
+    });
+    (topics.filter(|it| !it.partitions.is_empty() && check_topic(it.name).is_ok())).collect()
+}
+
+#[must_use]
+pub fn find<'a>(overview: &'a Overview, name: &str) -> Option<Topic<'a>> {
+    all(overview).into_iter().find(|it| it.name == name)
+}
+
+impl Topic<'_> {
+    /// The names of its logs.
+    #[must_use]
+    pub fn logs(&self) -> Vec<String> {
+        self.partitions.iter().map(|it| it.name.clone()).collect()
+    }
+
+    /// The settings that are set, under Kafka's names.
+    #[must_use]
+    pub fn settings(&self) -> Settings {
+        let first = self.partitions[0];
+        settings::reconcile(&first.settings, first.retention, first.compaction)
+    }
+
+    /// The same with the defaults of the others.
+    #[must_use]
+    pub fn all_settings(&self) -> Settings {
+        let (set, replicas) = (self.settings(), self.partitions[0].voters.len());
+        let all = settings::with_defaults(&set, replicas);
+        all.map(|(name, value, _)| (name.into(), value)).collect()
+    }
+
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        let first = self.partitions[0];
+        Rules::new(&first.settings, first.compaction)
+    }
+}

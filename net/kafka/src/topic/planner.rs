@@ -1,0 +1,143 @@
+//! Validates requests to create, alter and grow a topic, and turns them into catalog changes.
+
+use std::ops::Range;
+
+use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
+use ringwood_core::topology::{Level, Topology};
+use ringwood_net::client::admin::{Change, LogOptions, Overview};
+
+use crate::names::{check_topic, log_name};
+use crate::settings::{self, Settings};
+use crate::wire::request::Edit;
+use crate::wire::{Code, Error};
+
+/// The names of all partitions of a topic must fit in one catalog request, with an index and
+/// punctuation each.
+const NAMES_SIZE_MAX: usize = 1_000_000;
+const NAME_OVERHEAD: usize = 36;
+/// The fewest replicas that survive the loss of one.
+const FAULT_TOLERANT_COUNT: usize = 3;
+
+/// Builds the changes that one cluster can store.
+#[derive(Clone, Copy, Debug)]
+pub struct Planner {
+    /// The cluster stores only what release 0.1.1 does. A new cluster is at level 0 until its catalog
+    /// starts, so that level says nothing.
+    pub(crate) is_at_level_1: bool,
+    node_count: usize,
+}
+
+impl Planner {
+    #[must_use]
+    pub fn new(overview: &Overview) -> Self {
+        Self {
+            is_at_level_1: overview.level == Level::V1.0,
+            node_count: overview.members.len(),
+        }
+    }
+
+    pub(crate) fn of(topology: &Topology) -> Self {
+        Self {
+            is_at_level_1: topology.level == Level::V1,
+            node_count: topology.nodes.len(),
+        }
+    }
+
+    pub(crate) fn default_replicas(self) -> usize {
+        self.node_count.min(FAULT_TOLERANT_COUNT)
+    }
+
+    /// The replicas for a replication factor. In Raft, two replicas need both nodes, so they become
+    /// three where there are three nodes.
+    pub fn replicas(self, factor: i16) -> Result<usize, Error> {
+        match usize::try_from(factor) {
+            Ok(2) => Ok(self.default_replicas().max(2)),
+            Ok(count @ 1..=VOTER_COUNT_MAX) => Ok(count),
+            _ => Err(Error::new(
+                Code::InvalidReplicationFactor,
+                format!("the replication factor must be 1 to {VOTER_COUNT_MAX}"),
+            )),
+        }
+    }
+
+    /// Applies edits to `base`, and keeps what the cluster can store.
+    pub fn edit(self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
+        let mut new = settings::edit(base, edits)?;
+        if self.is_at_level_1 {
+            settings::drop_unstorable(&mut new);
+        }
+        Ok(new)
+    }
+
+    /// Creates a topic. `settings` come from [`Self::edit`].
+    pub fn create(
+        self,
+        topic: &str,
+        partitions: i32,
+        replicas: Option<usize>,
+        settings: &Settings,
+    ) -> Result<Change, Error> {
+        check_topic(topic)?;
+        let (logs, none) = (new_logs(topic, 0..partitions)?, Settings::new());
+        if self.is_at_level_1 && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
+            let cause = "a name of this length needs `ringwood cluster upgrade`";
+            return Err(Error::new(Code::InvalidTopicException, cause));
+        }
+        let change = Change::CreateLogs(logs, options(&none, settings, replicas));
+        Ok(self.with_settings(change, &none, settings))
+    }
+
+    /// Changes the settings of the topic with these logs, and their replicas if a count is given.
+    #[must_use]
+    pub fn alter(
+        self,
+        logs: Vec<String>,
+        replicas: Option<usize>,
+        old: &Settings,
+        new: &Settings,
+    ) -> Change {
+        let change = Change::AlterLogs(logs, options(old, new, replicas));
+        self.with_settings(change, old, new)
+    }
+
+    /// Adds partitions that are like the first, which has `voters` of its `wanted` replicas.
+    pub fn grow(
+        topic: &str,
+        partitions: Range<i32>,
+        settings: &Settings,
+        voters: usize,
+        wanted: Option<usize>,
+    ) -> Result<Change, Error> {
+        // If the first will grow with the cluster, the new partitions must do so too.
+        let replicas = (wanted <= Some(voters)).then_some(voters);
+        let options = options(&Settings::new(), settings, replicas);
+        Ok(Change::CreateLogs(new_logs(topic, partitions)?, options))
+    }
+
+    /// Adds the difference between two sets of settings to a change.
+    fn with_settings(self, change: Change, old: &Settings, new: &Settings) -> Change {
+        let changed = old.keys().chain(new.keys()).filter(|name| {
+            old.get(*name) != new.get(*name)
+                && !(self.is_at_level_1 && settings::is_retention(name))
+        });
+        let changed = changed.map(|name| (name.clone(), new.get(name).cloned()));
+        change.with_settings(changed.collect())
+    }
+}
+
+fn options(old: &Settings, new: &Settings, replicas: Option<usize>) -> LogOptions {
+    (replicas.into_iter()).fold(settings::log_options(old, new), LogOptions::replicas)
+}
+
+/// The logs of these new partitions of a topic.
+fn new_logs(topic: &str, partitions: Range<i32>) -> Result<Vec<String>, Error> {
+    let count_max = GROUP_COUNT_MAX.min(NAMES_SIZE_MAX / (topic.len() + NAME_OVERHEAD));
+    if partitions.is_empty() || partitions.end as usize > count_max {
+        let rule = format!(
+            "the partition count must be {} to {count_max}",
+            partitions.start + 1
+        );
+        return Err(Error::new(Code::InvalidPartitions, rule));
+    }
+    Ok(partitions.map(|index| log_name(topic, index)).collect())
+}
