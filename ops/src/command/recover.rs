@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use ringwood_core::id::GroupId;
+use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX};
 use ringwood_net::node::recover::PlannedRecovery;
 
 use super::admin::prompt;
@@ -96,17 +97,18 @@ fn end_offsets(dir: &Path) -> Result<BTreeMap<GroupId, u64>, Failure> {
 
 fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     let (me, recovery) = (&planned.identity.node_name, &planned.recovery);
+    let shown = |log: &str| log.replace(KEPT_SUFFIX, KEPT_LABEL);
     let mut table = output::table(&["LOG", "CONTINUES ON", "MAY BE LOST"]);
     for (group, log, node) in &recovery.forced {
         let lost = match node == me {
             true => format!("records from offset {} on", ends.get(group).unwrap_or(&0)),
             false => format!("records that {node} lacks"),
         };
-        table.add_row([log, node, &lost]);
+        table.add_row([&shown(log), node, &lost]);
     }
     for log in &recovery.lost {
         table.add_row([
-            log,
+            &*shown(log),
             "-",
             "everything: no kept node has it, so it is deleted",
         ]);

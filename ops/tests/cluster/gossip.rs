@@ -38,7 +38,7 @@ fn await_states(nodes: &Nodes, expected: &str) {
 fn await_healthy_with(nodes: &Nodes, text: &str) {
     eventually(&format!("a healthy status says: {text}"), || {
         let status = feed(&mut nodes.client(CURRENT, "status"), b"");
-        status.status.success() && String::from_utf8_lossy(&status.stdout).contains(text)
+        status.status.success() && crate::status::unwrapped(&status).contains(text)
     });
 }
 

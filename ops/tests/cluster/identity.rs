@@ -190,7 +190,7 @@ fn a_started_backup_raises_an_alarm_only_while_it_runs() {
     let drill = crate::nodes::start(command(CURRENT, &drill).arg(&backup));
     eventually("n2 refuses the copy", || {
         let status = feed(&mut nodes.client(CURRENT, "status"), b"");
-        String::from_utf8_lossy(&status.stdout).contains("this node refuses n1")
+        crate::status::unwrapped(&status).contains("this node refuses n1")
     });
     drop(drill);
     nodes.await_health(CURRENT);

@@ -14,7 +14,7 @@ use crate::{Served, feed, json, stderr, tempdir};
 fn await_reason(nodes: &Nodes, reason: &str) {
     eventually(&format!("status says: {reason}"), || {
         let status = feed(&mut nodes.client(CURRENT, "status"), b"");
-        !status.status.success() && String::from_utf8_lossy(&status.stdout).contains(reason)
+        !status.status.success() && crate::status::unwrapped(&status).contains(reason)
     });
 }
 

@@ -1,5 +1,7 @@
 //! What operators see: sizes, free disk, lag, the width of `status`, and the levels of the server log.
 
+use std::process::Output;
+
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -8,6 +10,11 @@ use crate::fleet::Fleet;
 use crate::nodes::eventually;
 
 const LONG_NAME: &str = "payments.transactions.settled.eu-west-1-12";
+
+/// The text of `status`, with each wrapped sentence on one line.
+pub(crate) fn unwrapped(status: &Output) -> String {
+    String::from_utf8_lossy(&status.stdout).replace("\n    ", " ")
+}
 
 fn number(value: &Value) -> Option<u64> {
     value.as_str()?.parse().ok()

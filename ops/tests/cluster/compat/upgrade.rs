@@ -120,6 +120,10 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
         elect
     });
     let leases = nodes.run(old, "lease list", "");
+    for args in ["log describe a", "log delete a --dry-run"] {
+        let text = nodes.run(CURRENT, args, "");
+        assert!(text.contains(": unknown\n"), "the size in {text}");
+    }
     let mut created = Vec::new();
     let restarts = [
         (0, CURRENT),

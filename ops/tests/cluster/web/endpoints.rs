@@ -40,10 +40,12 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     cluster.fleet.run("append a --count 100 --size 1000");
     eventually("the failure shows", || {
         cluster.sum("under_replicated_logs") == 3.0
-            && cluster.sum("peer_lag_bytes{peer=\"n3\"}") >= 100_000.0
+            && cluster.sum("log_size_bytes{log=\"a\"}") >= 300_000.0
             && cluster.sum("peer_connected{peer=\"n3\"}") == 0.0
             && cluster.sum("gossip_members{state=\"dead\"}") == 2.0
     });
+    // n3 lacks only the second append, which a leader that has never heard from it cannot know.
+    assert!(cluster.sum("replication_lag_bytes") < 150_000.0);
     let causes = ["leader_down", "timeout", "higher_term"];
     let won = causes.map(|cause| cluster.sum(&format!("elections_won_total{{cause=\"{cause}\"}}")));
     assert!(won.iter().sum::<f64>() >= 1.0);
