@@ -51,6 +51,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Read(args) => read::run(args, &global).await,
             Verb::Tail(args) => tail::run(args, &global).await,
             Verb::Log(args) => log::run(args, &global).await,
+            Verb::Topic(args) => command::topic::run(args, &global).await,
             Verb::Status(args) => status::run(args, &global).await,
             Verb::Member(args) => admin::member::run(args, &global).await,
             Verb::Node(args) => admin::node::run(args, &global).await,

@@ -46,6 +46,7 @@ pub(crate) enum Verb {
     Read(command::read::Args),
     Tail(command::tail::Args),
     Log(command::log::Args),
+    Topic(command::topic::Args),
     Status(command::status::Args),
     Member(command::admin::member::Args),
     Node(command::admin::node::Args),

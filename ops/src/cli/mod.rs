@@ -10,6 +10,7 @@ pub(crate) mod panics;
 pub(crate) mod refusal;
 pub(crate) mod signals;
 pub(crate) mod streams;
+pub(crate) mod template;
 pub(crate) mod time;
 pub(crate) mod tls;
 pub(crate) mod units;

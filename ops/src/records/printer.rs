@@ -1,14 +1,15 @@
-//! Prints records for `read` and `tail`.
+//! Prints records for `read`, `tail` and `topic consume`.
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal};
 
-use ringwood_net::client::Record;
-use ringwood_net::client::{Message, Tail};
+use ringwood_kafka::topic::partition_of;
+use ringwood_net::client::{Message, Record, Tail};
 
 use super::json;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Reader, RecordWriter};
+use crate::cli::template::Template;
 
 /// Writes records to stdout in the requested form.
 #[derive(Debug)]
@@ -17,6 +18,8 @@ pub(crate) struct Printer {
     output: Output,
     /// Escape control characters, so that a record cannot send commands to the terminal.
     escapes: bool,
+    /// Set if the logs are partitions of a topic.
+    template: Option<Template>,
 }
 
 impl Printer {
@@ -32,23 +35,55 @@ impl Printer {
             out: RecordWriter::new(raw),
             output,
             escapes: !raw && io::stdout().is_terminal(),
+            template: None,
         })
     }
 
+    /// A printer for partitions. JSON gets their topic and number, and text follows the template.
+    pub(crate) fn for_topic(output: Output, template: Template) -> Self {
+        Self {
+            out: RecordWriter::new(output == Output::Table),
+            output,
+            escapes: io::stdout().is_terminal(),
+            template: Some(template),
+        }
+    }
+
     /// Writes and flushes records of the tail's last batch. Blocks for as long as stdout is full.
-    pub(crate) fn print(&mut self, tail: &Tail, records: &[Record]) -> Result<Reader, Failure> {
-        let messages = if self.output == Output::Json {
+    pub(crate) fn print(
+        &mut self,
+        log: &str,
+        tail: &Tail,
+        records: &[Record],
+    ) -> Result<Reader, Failure> {
+        let topic = self.template.as_ref().zip(partition_of(log));
+        let messages = if self.output == Output::Json || topic.is_some() {
             tail.messages_of(records)
         } else {
             Vec::new()
         };
+        let copy = |out: &mut Vec<u8>, bytes: &[u8]| match self.escapes {
+            true => out.extend(render_escaped(bytes).bytes()),
+            false => out.extend_from_slice(bytes),
+        };
         for (at, record) in records.iter().enumerate() {
-            let line = match messages.get(at) {
-                Some(stored) => Cow::Owned(
-                    render_json(stored.offset, &stored.message, self.escapes).into_bytes(),
-                ),
-                None if self.escapes => Cow::Owned(render_escaped(&record.bytes).into_bytes()),
-                None => Cow::Borrowed(&record.bytes[..]),
+            let line = match (messages.get(at), topic) {
+                (Some(stored), Some((template, partition))) if self.output == Output::Table => {
+                    let mut line = Vec::new();
+                    template.render(partition, stored, copy, &mut line);
+                    Cow::Owned(line)
+                }
+                (Some(stored), _) => {
+                    let mut line = render_json(stored.offset, &stored.message, self.escapes);
+                    if let Some((_, (topic, index))) = topic {
+                        // A log's name needs no escapes.
+                        line.pop();
+                        line += &format!(r#","topic":"{topic}","partition":{index}}}"#);
+                    }
+                    Cow::Owned(line.into_bytes())
+                }
+                _ if self.escapes => Cow::Owned(render_escaped(&record.bytes).into_bytes()),
+                _ => Cow::Borrowed(&record.bytes[..]),
             };
             if self.out.write(&line)? == Reader::Gone {
                 return Ok(Reader::Gone);

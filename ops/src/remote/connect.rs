@@ -13,6 +13,7 @@ use crate::cli::flags::Global;
 use crate::cli::output::Wide;
 use crate::cli::refusal;
 use crate::remote::survey::{Answer, Cluster, Survey};
+use crate::remote::topic::refuse_topics;
 
 /// Connects to the cluster at `--endpoints`.
 pub(crate) async fn open(global: &Global) -> Result<Client, Failure> {
@@ -134,6 +135,7 @@ pub(crate) fn require_logs<'a>(
     let Some(log) = logs.into_iter().find(|log| !names.contains(log)) else {
         return Ok(());
     };
+    refuse_topics(client, [log])?;
     let fix = match &known[..] {
         [] => "create it with 'ringwood log create'".to_string(),
         [only] => format!("check the name and --endpoints; its only log is {only}"),

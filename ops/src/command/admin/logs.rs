@@ -15,6 +15,7 @@ use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_size, show_size};
 use crate::remote::connect;
 use crate::remote::survey::{Log, Retention};
+use crate::remote::topic::refuse_topics;
 
 /// One value to clap, which gives nested options another meaning.
 type Limit<T> = Option<T>;
@@ -142,16 +143,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 let why = "the compaction settings would have no effect";
                 return Err(Failure::new(Exit::Usage, why).fix("add --compact"));
             }
-            let names: HashSet<&String> = it.names.iter().collect();
-            let elected = wait_until(global, async || {
-                let logs = client.cluster_status().await.logs;
-                let led = logs
-                    .iter()
-                    .filter(|(name, log)| log.leader.is_some() && names.contains(name))
-                    .count();
-                (led < names.len())
-                    .then(|| format!("{} logs have no leader yet", names.len() - led))
-            });
+            let elected = await_leaders(&client, &it.names, global);
             it.flags
                 .run_then(
                     &client,
@@ -163,6 +155,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 .await
         }
         Subcommand::Alter(it) => {
+            refuse_topics(&client, &it.names)?;
             let options = it.options()?;
             if options == LogOptions::default() {
                 return Err(Failure::new(Exit::Usage, "no setting was given")
@@ -178,6 +171,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 .await
         }
         Subcommand::Delete { names, flags } => {
+            refuse_topics(&client, &names)?;
             flags
                 .run(&client, Change::DeleteLogs(names), Ask::Always, global)
                 .await
@@ -187,8 +181,25 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
     }
 }
 
+pub(super) async fn await_leaders(
+    client: &Client,
+    names: &[String],
+    global: &Global,
+) -> Result<(), Failure> {
+    let names: HashSet<&String> = names.iter().collect();
+    let remaining = async || {
+        let logs = client.cluster_status().await.logs;
+        let led = logs
+            .iter()
+            .filter(|(name, log)| log.leader.is_some() && names.contains(name))
+            .count();
+        (led < names.len()).then(|| format!("{} logs have no leader yet", names.len() - led))
+    };
+    wait_until(global, remaining).await
+}
+
 /// Such as "3", or "1 of 3" if the log has fewer than it should.
-fn replica_count(log: &LogView) -> String {
+pub(super) fn replica_count(log: &LogView) -> String {
     match (log.voters.len(), log.wanted_replicas) {
         (count, Some(wanted)) if count < wanted => format!("{count} of {wanted}"),
         (count, _) => count.to_string(),
@@ -264,6 +275,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
+    refuse_topics(client, [name])?;
     let overview = overview_with_sizes(client).await?;
     let mut survey = connect::survey_with(client, Some(&overview)).await;
     let is_sparse = |log: &&mut Log| log.name == name && client.has_kept_log(name);

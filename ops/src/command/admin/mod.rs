@@ -7,6 +7,7 @@ pub(crate) mod logs;
 pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod op;
+pub(crate) mod topics;
 pub(crate) mod user;
 
 use std::io::{IsTerminal, Write};
@@ -39,7 +40,7 @@ pub(crate) struct Flags {
 
 /// When a change needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ask {
+pub(crate) enum Ask {
     Never,
     OnTerminal,
     /// Without a terminal, it needs `--yes`.
@@ -59,7 +60,7 @@ pub(crate) fn failure(error: CatalogError) -> Failure {
 }
 
 /// The overview, with a warning if it may be out of date.
-async fn overview(client: &Client) -> Result<Overview, Failure> {
+pub(crate) async fn overview(client: &Client) -> Result<Overview, Failure> {
     warn_if_stale(client.overview().await)
 }
 
@@ -187,17 +188,30 @@ impl Flags {
 
     /// Shows the plan. Returns false after a dry run.
     async fn confirm(self, plan: &Plan, ask: Ask, global: &Global) -> Result<bool, Failure> {
+        let document = change_json(plan, "planned", None);
+        self.confirm_text(&document, &plan_text(plan), ask, global)
+            .await
+    }
+
+    /// As `confirm`, for a plan in both output formats.
+    pub(crate) async fn confirm_text(
+        self,
+        document: &Value,
+        text: &str,
+        ask: Ask,
+        global: &Global,
+    ) -> Result<bool, Failure> {
         if self.dry_run {
             print(
                 global,
-                &change_json(plan, "planned", None),
-                &(plan_text(plan) + "dry run: nothing was changed\n"),
+                document,
+                &format!("{text}dry run: nothing was changed\n"),
             )?;
             return Ok(false);
         }
         match global.output {
-            Output::Table => drop(output::print(&plan_text(plan))?),
-            Output::Json => output::message(plan_text(plan).trim_end()),
+            Output::Table => drop(output::print(text)?),
+            Output::Json => output::message(text.trim_end()),
         }
         if self.prompts(ask) {
             if !["y", "yes"].contains(&prompt("Continue? [y/N]").await.to_lowercase().as_str()) {
@@ -248,6 +262,20 @@ impl Flags {
             }
             error => failure(error),
         })?;
+        self.commit(client, change, plan, ask, global, completion)
+            .await
+    }
+
+    /// As `run_then`, for a change that is planned already.
+    async fn commit(
+        self,
+        client: &Client,
+        change: Change,
+        plan: Plan,
+        ask: Ask,
+        global: &Global,
+        completion: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<Exit, Failure> {
         if !self.confirm(&plan, ask, global).await? {
             return Ok(Exit::Ok);
         }

@@ -1,5 +1,7 @@
 //! `consumer`: Kafka consumer groups and their lag.
 
+mod edit;
+
 use ringwood_kafka::ConsumerGroup;
 use ringwood_net::client::FetchError;
 use serde_json::{Value, json};
@@ -11,7 +13,10 @@ use crate::cli::output::{self, Wide};
 use crate::cli::signals;
 use crate::remote::connect;
 
-/// Show Kafka consumer groups and their lag
+/// How errors name `__kafka_groups`.
+const GROUPS_LOG: &str = "the log of consumer groups";
+
+/// Show Kafka consumer groups and their lag, move their offsets, or delete them
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -27,6 +32,8 @@ enum Subcommand {
         /// The group
         group: String,
     },
+    Seek(edit::SeekArgs),
+    Delete(edit::DeleteArgs),
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
@@ -36,35 +43,48 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let groups = groups.map_err(|error| match error {
         FetchError::Denied => Failure::new(
             Exit::Auth,
-            "not authorised: only administrators of the cluster may read all groups",
+            "not authorised: only administrators of the cluster may read or change all groups",
         )
-        .fix("describe your own groups with a Kafka client"),
-        error => connect::fetch_failure("the log of consumer groups", 0, error),
+        .fix("use a Kafka client for your own groups"),
+        error => connect::fetch_failure(GROUPS_LOG, 0, error),
     })?;
-    let Subcommand::Describe { group: name } = args.subcommand else {
-        let mut table = output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"]);
-        for it in &groups {
-            table.add_row([
-                it.name.escape_debug().to_string(),
-                it.members.len().to_string(),
-                it.partitions.len().to_string(),
-                number(lag(it)),
-            ]);
-        }
-        let groups: Vec<Value> = groups.iter().map(document).collect();
-        return print(
-            global,
-            &json!({ "schema": "ringwood.consumers/v1", "groups": groups }),
-            &output::table_text(&mut table),
-        );
-    };
-    let Some(group) = groups.iter().find(|group| group.name == name) else {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("there is no consumer group {name:?}"),
-        )
-        .fix("see 'ringwood consumer list'"));
-    };
+    match args.subcommand {
+        Subcommand::List => list(&groups, global),
+        Subcommand::Describe { group } => describe(&groups, &group, global),
+        Subcommand::Seek(args) => edit::seek(&client, &groups, args, global).await,
+        Subcommand::Delete(args) => edit::delete(&client, &groups, args, global).await,
+    }
+}
+
+fn unknown_group(name: &str) -> Failure {
+    Failure::new(
+        Exit::Refused,
+        format!("there is no consumer group {name:?}"),
+    )
+    .fix("see 'ringwood consumer list'")
+}
+
+fn list(groups: &[ConsumerGroup], global: &Global) -> Result<Exit, Failure> {
+    let mut table = output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"]);
+    for it in groups {
+        table.add_row([
+            it.name.escape_debug().to_string(),
+            it.members.len().to_string(),
+            it.partitions.len().to_string(),
+            number(lag(it)),
+        ]);
+    }
+    let groups: Vec<Value> = groups.iter().map(document).collect();
+    print(
+        global,
+        &json!({ "schema": "ringwood.consumers/v1", "groups": groups }),
+        &output::table_text(&mut table),
+    )
+}
+
+fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exit, Failure> {
+    let group = groups.iter().find(|group| group.name == name);
+    let group = group.ok_or_else(|| unknown_group(name))?;
     let mut table = output::table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]);
     for it in &group.partitions {
         let member = it

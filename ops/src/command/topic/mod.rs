@@ -1,0 +1,33 @@
+//! `topic`: Kafka topics through the native client, so that no listener is needed.
+
+mod consume;
+mod produce;
+
+use super::admin::topics;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+
+/// Create, list, change and delete Kafka topics, and write and read their records
+///
+/// Partition N of topic T is the log T-N. These commands use --endpoints, and need no Kafka listener.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    #[command(flatten)]
+    Catalog(topics::Subcommand),
+    Produce(produce::Args),
+    Consume(consume::Args),
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    match args.subcommand {
+        Subcommand::Catalog(subcommand) => topics::run(subcommand, global).await,
+        Subcommand::Produce(args) => produce::run(args, global).await,
+        Subcommand::Consume(args) => consume::run(args, global).await,
+    }
+}
