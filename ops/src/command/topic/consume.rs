@@ -24,6 +24,7 @@ const GROWTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts at the oldest records, and runs until Ctrl-C, --count or --exit. It prints the stored
 /// records one partition after another, then new ones as they are committed. --from, --since and
 /// --last apply to each partition, and --count to all together. It joins no consumer group.
+/// What kcat and rpk call -o is --from here.
 ///
 /// The fields of --format:
 ///   %t topic    %p partition   %o offset   %T timestamp in ms   %h headers
