@@ -6,7 +6,7 @@ use ringwood_net::Node;
 
 use super::serve::parse_listen;
 use crate::cli::exit::{Exit, Failure};
-use crate::web::{self, Server};
+use crate::web::{self, Audience, Server};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "http_flags")]
@@ -18,6 +18,15 @@ pub(crate) struct Flags {
     /// Domain names by which the listener is reached, besides the node's own; others are refused
     #[arg(long, requires = "http", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]
     http_host: Vec<String>,
+    /// Who may see records, consumer groups and leases on the live page without a client certificate
+    #[arg(
+        long,
+        requires = "http",
+        value_name = "WHO",
+        value_enum,
+        default_value_t
+    )]
+    http_records: Audience,
 }
 
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
@@ -36,6 +45,7 @@ impl Flags {
         let bound = self.http.map(bind).transpose()?;
         Ok(bound.map(|bound| Bound {
             hosts: self.http_host,
+            audience: self.http_records,
             ..bound
         }))
     }
@@ -45,6 +55,7 @@ impl Flags {
 pub(super) struct Bound {
     pub(super) socket: TcpListener,
     hosts: Vec<String>,
+    audience: Audience,
 }
 
 pub(super) fn bind(address: SocketAddr) -> Result<Bound, Failure> {
@@ -58,6 +69,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<Bound, Failure> {
     Ok(Bound {
         socket,
         hosts: Vec::new(),
+        audience: Audience::default(),
     })
 }
 
@@ -70,6 +82,6 @@ pub(super) fn start_failure(error: std::io::Error) -> Failure {
 
 impl Bound {
     pub(super) fn start(self, node: &Node) -> Result<Server, Failure> {
-        web::node::start(self.socket, node, self.hosts).map_err(start_failure)
+        web::node::start(self.socket, node, self.hosts, self.audience).map_err(start_failure)
     }
 }

@@ -12,7 +12,19 @@ macro_rules! files {
 }
 
 const COMMON: Files = files!["common.css", "common.js", "icon.svg"];
-pub(super) const LIVE: Files = files!["live.html", "live.css", "live.js", "chart.js"];
+pub(super) const LIVE: Files = files![
+    "live.html",
+    "live.css",
+    "live.js",
+    "route.js",
+    "format.js",
+    "table.js",
+    "overview.js",
+    "chart.js",
+    "details.js",
+    "records.js",
+    "value.js"
+];
 pub(super) const SIMULATOR: Files = files!["sim.html", "sim.css", "sim.js", "board.js"];
 
 /// Serves the page at `/`, and its other files beside it.

@@ -5,16 +5,19 @@
 //! | `server` | the thread and its connections |
 //! | `guard` | keeps other web sites out |
 //! | `access` | client certificates and grants |
+//! | `audience` | who may see records without a certificate |
 //! | `assets` | the embedded pages |
 //! | `node` | a node's routes |
 //! | `simulator`, `stories` | the routes of `sim --web` |
 
 mod access;
 mod assets;
+mod audience;
 mod guard;
 pub(crate) mod node;
 mod server;
 pub(crate) mod simulator;
 mod stories;
 
+pub(crate) use audience::Audience;
 pub(crate) use server::{Server, THREAD_NAME};

@@ -1,5 +1,6 @@
 //! Metrics, health checks and the two pages. `.ci/run` installs Prometheus, Chromium and Node.js.
 
+mod console;
 mod endpoints;
 mod pages;
 mod prometheus;

@@ -14,9 +14,9 @@ const FLAGS = [
 ];
 
 /** Opens `url` and runs `test`. Script errors, policy violations and requests to other hosts fail it. */
-export async function withPage(url, test) {
+export async function withPage(url, test, options = {}) {
   const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: FLAGS });
-  const page = await browser.newPage({ viewport: { width: 1360, height: 900 }, locale: "en-GB" });
+  const page = await browser.newPage({ viewport: { width: 1360, height: 900 }, locale: "en-GB", ...options });
   page.setDefaultTimeout(TIMEOUT_MS);
   const problems = [];
   page.on("pageerror", (error) => problems.push(error.stack));
@@ -43,6 +43,16 @@ export async function screenshot(page, name) {
     await page.emulateMedia({ colorScheme });
     await page.screenshot({ path: `${process.env.RINGWOOD_SCREENSHOTS}/${name}-${colorScheme}.png`, fullPage: true });
   }
+}
+
+/** The page must not scroll sideways on a phone. */
+export async function checkPhone(page, name) {
+  const before = page.viewportSize();
+  await page.setViewportSize({ width: 360, height: 740 });
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, name);
+  await screenshot(page, `${name}-phone`);
+  await page.setViewportSize(before);
+  await screenshot(page, name);
 }
 
 /** The theme follows the system, and then the button. */

@@ -8,6 +8,19 @@ await withPage(process.argv[2], async (page) => {
   await page.fill("#logs-search", "log-9998");
   await see(page, "#logs-count", "1 matching");
   await see(page, "#logs tr", /^log-9998n1/);
+
+  // The back button returns to the search. These logs also form a topic.
+  await page.click("#logs a");
+  await see(page, "#notes", "There are no records.");
+  await page.click(".heading a");
+  await see(page, "#partitions-count", "1–25 of 10,000");
+  await page.click("#partitions-next");
+  await see(page, "#partitions tr", /^log-25n1/);
+  assert.ok((await page.locator("*").count()) < 1000);
+  await screenshot(page, "topic-large");
+  await page.evaluate(() => history.go(-3));
+  await see(page, "#logs-count", "1 matching");
+  assert.equal(await page.inputValue("#logs-search"), "log-9998");
   await page.fill("#logs-search", "");
 
   // No test can run 1,000 nodes. A unit test in page.rs covers the server's half.

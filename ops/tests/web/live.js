@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { checkThemes, screenshot, see, withPage } from "./browser.js";
+import { checkPhone, checkThemes, screenshot, see, withPage } from "./browser.js";
 
 const [url, binary, ...pids] = process.argv.slice(2);
 const ringwood = (args) => execFileSync(binary, args.split(" "), { encoding: "utf8" });
@@ -12,7 +12,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 
 await withPage(url, async (page) => {
   await see(page, "#verdict", /^Healthy$/);
-  await see(page, "#nodes tr", /^n2.*up.*alive.*(µs|ms) to n\d/);
+  await see(page, "#nodes tr", /^n2.*up.*alive.*iB of .*(µs|ms) to n\d/);
 
   // The charts show real traffic.
   const load = spawn(binary, ["append", "orders"], { stdio: ["pipe", "ignore", "inherit"] });
@@ -22,7 +22,7 @@ await withPage(url, async (page) => {
     await see(page, "#p99", /\d (µs|ms|s)/);
     assert.equal((await page.locator(".chart .curve").count()) >= 3, true);
     if (process.env.RINGWOOD_SCREENSHOTS) await page.waitForTimeout(60_000);
-    await screenshot(page, "live");
+    await checkPhone(page, "live");
   } finally {
     clearInterval(feeder);
     load.stdin.end();
@@ -35,7 +35,7 @@ await withPage(url, async (page) => {
   await page.keyboard.press("/");
   await page.keyboard.type("ORD");
   await see(page, "#logs-count", "1 matching");
-  await see(page, "#logs tr", /^ordersn\d/);
+  await see(page, "#logs tr", /^ordersn\d.*\d [KM]iB/);
   await page.fill("#logs-search", MARKUP);
   await see(page, "#logs", `No logs match “${MARKUP}”`);
   await page.fill("#logs-search", "");
@@ -43,14 +43,13 @@ await withPage(url, async (page) => {
   // Text from the cluster stays text.
   await page.route("**/api/cluster*", async (route) => {
     const json = await (await route.fetch()).json();
-    json.summary = { ...json.summary, cluster: MARKUP, healthy: false, reasons: [MARKUP] };
+    json.summary = { ...json.summary, healthy: false, reasons: [MARKUP] };
     json.nodes.rows[0].rack = json.logs.rows[0].name = json.elections[0].leader = MARKUP;
     const progress = { logs_done: 3, logs_total: 12, bytes_done: 1024, bytes_total: 4096 };
     json.operations = [{ id: 9, summary: MARKUP, state: "running", started_at: 0, ...progress }];
     await route.fulfill({ json });
   });
-  for (const id of ["#cluster", "#reasons", "#nodes", "#logs", "#operations", "#elections"])
-    await see(page, id, MARKUP);
+  for (const id of ["#reasons", "#nodes", "#logs", "#operations", "#elections"]) await see(page, id, MARKUP);
   assert.equal(await page.locator("progress").evaluate((bar) => bar.position), 0.25);
   assert.equal(await page.locator("img[src=x]").count(), 0);
   await page.unrouteAll({ behavior: "wait" });

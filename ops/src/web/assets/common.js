@@ -63,7 +63,16 @@ export function onClick(id, action) {
 }
 
 /** An error reply, as opposed to no reply. */
-export class Refused extends Error {}
+export class Refused extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status
+   */
+  constructor(message, status) {
+    super(message);
+    this.status = status;
+  }
+}
 
 /**
  * @param {string} url
@@ -73,7 +82,7 @@ export class Refused extends Error {}
 export async function request(url, timeoutMs, body) {
   const post = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
   const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs), ...(body ? post : {}) });
-  if (!response.ok) throw new Refused((await response.text()).trim());
+  if (!response.ok) throw new Refused((await response.text()).trim(), response.status);
   return response.json();
 }
 

@@ -6,6 +6,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+/// How long a request waits for new data from other nodes before it uses the previous data.
+pub(super) const REFRESH_WAIT: Duration = Duration::from_millis(500);
+/// The same wait, if there is no previous data.
+const FIRST_WAIT: Duration = Duration::from_secs(8);
+
 #[derive(Debug)]
 struct Entry<T> {
     value: Arc<T>,
@@ -48,6 +53,13 @@ impl<T> Cached<T> {
         self.requested.notify_one();
         timeout(wait, changes.changed()).await.ok()?.ok()?;
         self.latest()
+    }
+
+    /// Like `get`, but falls back on the expired value, and waits longer if there is none.
+    pub(super) async fn recent(&self) -> Option<Arc<T>> {
+        let previous = self.latest();
+        let wait = previous.as_ref().map_or(FIRST_WAIT, |_| REFRESH_WAIT);
+        self.get(wait).await.or(previous)
     }
 
     /// For the computing task: waits until a request has found the value expired.

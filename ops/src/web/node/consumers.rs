@@ -1,57 +1,152 @@
-//! The lag of Kafka consumer groups. Only the leader of their log computes it, because that takes a
-//! survey of the cluster, and so that each group has one series.
+//! Kafka consumer groups and their lag, for the metrics and the live page.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
+use ringwood_kafka::{ConsumerGroup, PartitionOffset};
+use ringwood_net::client::Client;
+use ringwood_net::security::{Principal, Resource, Right};
+use serde_json::{Value, json};
 
-use super::{Context, REFRESH_WAIT};
+use super::page::Listing;
+use super::remote::IDLE_TIMEOUT;
+use super::{Context, Reply, not_found};
+use crate::cli::output::Wide;
 
-const GROUPS_LOG: &str = "__kafka_groups";
-const LIFETIME: Duration = Duration::from_secs(10);
+const LAGS_LIFETIME: Duration = Duration::from_secs(10);
 /// After this long without a scrape, the connections close and the figures are dropped.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
+const SCRAPE_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
+/// The topics that a group's row names.
+const TOPIC_COUNT_MAX: usize = 5;
 
 /// Group names and their lag in records, largest first.
 pub(super) type Lags = Vec<(String, u64)>;
 
-/// `None` on other nodes, and if the groups cannot be read.
+/// Only the leader of the groups' log has these, because they take a survey of the cluster, and so that
+/// each group has one series. `None` on other nodes, and if the groups cannot be read.
 pub(super) async fn lags(context: &Context) -> Option<Lags> {
-    if !context.observer.leads(GROUPS_LOG) {
+    if !context.observer.leads(KAFKA_GROUPS_LOG) {
         return None;
     }
-    let lags = context.consumers.get(REFRESH_WAIT).await;
-    Option::clone(&*lags.or_else(|| context.consumers.latest())?)
+    context.lags.value_if_ready().await.as_deref().cloned()
 }
 
 pub(super) async fn run(context: Arc<Context>) {
-    let cached = &context.consumers;
-    loop {
-        cached.wanted().await;
-        let Ok(client) = context.client.clone().connect().await else {
-            cached.set(None, LIFETIME);
-            continue;
-        };
+    let for_metrics = async {
         loop {
-            // The log may be newer than this client's list.
-            let _ = client.refresh().await;
-            let groups = ringwood_kafka::consumer_groups(&client).await.ok();
-            let lags = groups.map(|groups| {
-                let lags = groups.into_iter().filter_map(|group| {
-                    let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
-                    Some((group.name, lag?))
-                });
-                let mut lags: Lags = lags.collect();
-                lags.sort_by_key(|(_, lag)| Reverse(*lag));
-                lags
-            });
-            cached.set(lags, LIFETIME);
-            if timeout(IDLE_TIMEOUT, cached.wanted()).await.is_err() {
-                break;
+            let mut session = context
+                .lags
+                .open(&context.client, SCRAPE_IDLE_TIMEOUT)
+                .await;
+            while session.is_wanted().await {
+                session.set(load(&session.client).await.map(lags_of), LAGS_LIFETIME);
             }
         }
-        cached.clear();
+    };
+    let for_pages = async {
+        loop {
+            let mut session = context.groups.open(&context.client, IDLE_TIMEOUT).await;
+            while session.is_wanted().await {
+                session.set_by_cost(load(&session.client).await);
+            }
+        }
+    };
+    tokio::join!(for_metrics, for_pages);
+}
+
+async fn load(client: &Client) -> Result<Vec<ConsumerGroup>, String> {
+    // The log may be newer than this client's list.
+    let _ = client.refresh().await;
+    let groups = ringwood_kafka::consumer_groups(client).await;
+    groups.map_err(|error| format!("cannot read the consumer groups: {error}"))
+}
+
+fn lags_of(groups: Vec<ConsumerGroup>) -> Lags {
+    let lags = (groups.iter()).filter_map(|it| Some((it.name.clone(), total_lag(&it.partitions)?)));
+    let mut lags: Lags = lags.collect();
+    lags.sort_by_key(|(_, lag)| Reverse(*lag));
+    lags
+}
+
+/// `None` if any partition's is unknown.
+fn total_lag<'a>(partitions: impl IntoIterator<Item = &'a PartitionOffset>) -> Option<u64> {
+    (partitions.into_iter()).try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)))
+}
+
+/// A group as one user sees it. As on the Kafka port, offsets need `read` on their topic.
+struct Visible<'a> {
+    group: &'a ConsumerGroup,
+    topics: BTreeSet<&'a String>,
+}
+
+impl<'a> Visible<'a> {
+    fn new(context: &Context, principal: &Principal, group: &'a ConsumerGroup) -> Self {
+        let mut topics = BTreeSet::from_iter(group.partitions.iter().map(|it| &it.topic));
+        topics.retain(|it| context.allows_topic(principal, Right::Read, it));
+        Self { group, topics }
     }
+
+    fn partitions(&self) -> impl Iterator<Item = &'a PartitionOffset> {
+        (self.group.partitions.iter()).filter(|it| self.topics.contains(&it.topic))
+    }
+
+    fn row(&self) -> Value {
+        json!({
+            "name": self.group.name,
+            "members": self.group.members.len(),
+            "topics": Vec::from_iter(self.topics.iter().take(TOPIC_COUNT_MAX)),
+            "topic_count": self.topics.len(),
+            "partition_count": self.partitions().count(),
+            "lag": total_lag(self.partitions()).map(Wide),
+        })
+    }
+}
+
+pub(super) async fn list(
+    State(context): State<Arc<Context>>,
+    Extension(principal): Extension<Principal>,
+    Query(listing): Query<Listing>,
+) -> Reply {
+    let (groups, security) = (context.groups.value().await?, &context.security);
+    let groups = (groups.iter())
+        .filter(|it| security.allows(&principal, Right::Read, Resource::Group, &it.name))
+        .map(|it| Visible::new(&context, &principal, it));
+    Ok(Json(listing.select(
+        groups,
+        |it| Vec::from_iter(it.topics.iter().copied().chain([&it.group.name])),
+        |it| it.row(),
+    )))
+}
+
+pub(super) async fn describe(
+    State(context): State<Arc<Context>>,
+    Extension(principal): Extension<Principal>,
+    Query(listing): Query<Listing>,
+) -> Reply {
+    context.require(&principal, Resource::Group, &listing.name)?;
+    let groups = context.groups.value().await?;
+    let group = groups.iter().find(|it| it.name == listing.name);
+    let group = group.ok_or_else(|| not_found("consumer group", &listing.name))?;
+    let group = Visible::new(&context, &principal, group);
+    let mut reply = group.row();
+    reply["partitions"] = listing.select(
+        group.partitions(),
+        |&it| [&it.topic].into_iter().chain(&it.member),
+        |it| {
+            json!({
+                "topic": it.topic,
+                "partition": it.partition,
+                "member": it.member,
+                "committed": it.committed.map(Wide),
+                "end_offset": it.end_offset.map(Wide),
+                "lag": it.lag.map(Wide),
+            })
+        },
+    );
+    Ok(Json(reply))
 }

@@ -1,17 +1,24 @@
-//! A node's routes. They only read, and each is served from a value that is computed on demand.
+//! A node's routes. They only read, and most are served from a value that is computed on demand.
 //!
 //! | route | source |
 //! | --- | --- |
 //! | `/livez`, `/readyz` | the node's own shards (`readiness`) |
 //! | `/metrics` | the same, and `consumers` |
 //! | `/api/cluster` | a survey of all nodes (`watch`), cut to the visible rows (`page`) |
+//! | `/api/log`, `/api/topics`, `/api/topic` | the same survey (`logs`) |
+//! | `/api/groups`, `/api/group`, `/api/leases` | the log of groups (`consumers`), and the catalog (`leases`) |
+//! | `/api/records` | the log's leader, for each request (`records`) |
 
 mod cached;
 mod consumers;
 mod elections;
+mod leases;
+mod logs;
 mod metrics;
 mod page;
 mod readiness;
+mod records;
+mod remote;
 mod watch;
 
 use std::io;
@@ -26,25 +33,28 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
+use ringwood_core::catalog::access::Need;
+use ringwood_kafka::ConsumerGroup;
 use ringwood_net::Node;
-use ringwood_net::client::ClientBuilder;
+use ringwood_net::client::lease::LeaseInfo;
+use ringwood_net::client::{Client, ClientBuilder};
 use ringwood_net::node::observe::{NodeObservation, Observer};
 use ringwood_net::security::{Principal, Resource, Right, Security};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
-use super::{Server, access, assets, guard};
+use super::{Audience, Server, access, assets, guard};
 use cached::Cached;
+use remote::Remote;
 
 /// Requests within this time share one report from the shards.
 const OBSERVATION_LIFETIME: Duration = Duration::from_millis(200);
 /// A shard that takes longer to report is stuck.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits for new data from other nodes before it uses the previous data.
-const REFRESH_WAIT: Duration = Duration::from_millis(500);
-/// The same wait, if there is no previous data.
-const FIRST_SURVEY_WAIT: Duration = Duration::from_secs(8);
 
 /// An error status and its cause.
 type Refusal = (StatusCode, String);
+type Reply = Result<Json<Value>, Refusal>;
 
 struct Context {
     observer: Observer,
@@ -54,8 +64,14 @@ struct Context {
     started_at: SystemTime,
     /// `None` once the node has stopped.
     observation: Cached<Option<NodeObservation>>,
-    consumers: Cached<Option<consumers::Lags>>,
-    cluster: Cached<Result<page::Snapshot, String>>,
+    lags: Remote<consumers::Lags>,
+    cluster: Remote<page::Snapshot>,
+    groups: Remote<Vec<ConsumerGroup>>,
+    leases: Remote<Vec<LeaseInfo>>,
+    /// Reads records.
+    reader: Remote<Client>,
+    /// One for each request that is reading records.
+    read_permits: Semaphore,
 }
 
 /// `hosts` are the DNS names that lead to the listener, besides those of the node and the machine.
@@ -63,7 +79,9 @@ pub(crate) fn start(
     socket: TcpListener,
     node: &Node,
     mut hosts: Vec<String>,
+    audience: Audience,
 ) -> io::Result<Server> {
+    let address = socket.local_addr()?.ip();
     hosts.extend(node.observer().host());
     hosts.push(
         rustix::system::uname()
@@ -77,16 +95,32 @@ pub(crate) fn start(
         security: node.security(),
         started_at: SystemTime::now(),
         observation: Cached::default(),
-        consumers: Cached::default(),
-        cluster: Cached::default(),
+        lags: Remote::default(),
+        cluster: Remote::default(),
+        groups: Remote::default(),
+        leases: Remote::default(),
+        reader: Remote::default(),
+        read_permits: Semaphore::new(records::READ_COUNT_MAX),
     });
     Server::start(socket, Some(node.security()), move || {
         tokio::spawn(observe(Arc::clone(&context)));
         tokio::spawn(consumers::run(Arc::clone(&context)));
+        tokio::spawn(leases::run(Arc::clone(&context)));
+        tokio::spawn(records::run(Arc::clone(&context)));
         tokio::spawn(watch::run(Arc::clone(&context)));
-        let data = Router::new()
+        let contents = Router::new()
+            .route("/api/records", get(records::page))
+            .route("/api/groups", get(consumers::list))
+            .route("/api/group", get(consumers::describe))
+            .route("/api/leases", get(leases::list));
+        let data = audience
+            .restrict(contents, address)
             .route("/metrics", get(metrics))
             .route("/api/cluster", get(cluster))
+            .route("/api/node", get(identity))
+            .route("/api/log", get(logs::log))
+            .route("/api/topics", get(logs::topics))
+            .route("/api/topic", get(logs::topic))
             .with_state(Arc::clone(&context));
         let data = access::restrict(
             data.merge(assets::routes(assets::LIVE)),
@@ -116,7 +150,36 @@ fn unavailable(cause: &str) -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{cause}\n"))
 }
 
+fn not_found(kind: &str, name: &str) -> Refusal {
+    (
+        StatusCode::NOT_FOUND,
+        format!("there is no {kind} {name:?}\n"),
+    )
+}
+
 impl Context {
+    /// Refuses with the explanation that the node's own port gives.
+    fn require(
+        &self,
+        principal: &Principal,
+        resource: Resource,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        let need = Need::On(Right::Read, resource, name);
+        let checked = self.security.policy().check(principal, need);
+        checked.map_err(|it| {
+            (
+                StatusCode::FORBIDDEN,
+                format!("{}; {}\n", it.reason, it.fix),
+            )
+        })
+    }
+
+    /// As on the Kafka port, a grant covers a topic if it covers all possible partitions.
+    fn allows_topic(&self, principal: &Principal, right: Right, topic: &str) -> bool {
+        (self.security).allows(principal, right, Resource::Log, &format!("{topic}-"))
+    }
+
     async fn observation(&self) -> Result<NodeObservation, Refusal> {
         let observation = self.observation.get(SHARD_TIMEOUT).await;
         let observation = observation.ok_or_else(|| unavailable("a shard does not respond"))?;
@@ -167,19 +230,13 @@ async fn cluster(
     Query(selection): Query<page::Selection>,
 ) -> Result<Response, Refusal> {
     let is_admin = context.security.is_admin(&principal);
-    let previous = context.cluster.latest();
-    let wait = if previous.is_some() {
-        REFRESH_WAIT
-    } else {
-        FIRST_SURVEY_WAIT
-    };
-    match context.cluster.get(wait).await.or(previous).as_deref() {
-        Some(Ok(snapshot)) => {
-            Ok(Json(snapshot.page(&context.observer.name, &selection, is_admin)).into_response())
-        }
-        Some(Err(cause)) => Err(unavailable(cause)),
-        None => Err(unavailable(
-            "the first survey of the cluster is still running",
-        )),
-    }
+    let snapshot = context.cluster.value().await?;
+    Ok(Json(snapshot.page(&context.observer.name, &selection, is_admin)).into_response())
+}
+
+async fn identity(State(context): State<Arc<Context>>) -> Reply {
+    let cluster = context.observation().await?.cluster;
+    Ok(Json(
+        json!({ "cluster": *cluster, "name": context.observer.name }),
+    ))
 }

@@ -2,19 +2,22 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::convert::identity;
 use std::time::{Duration, Instant};
 
-use ringwood_net::client::admin::{MemberState, Operation, OperationState, Overview};
+use ringwood_net::client::admin::{Disk, MemberState, Operation, OperationState, Overview};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::elections::ElectionRow;
+use super::logs::Logs;
 use super::watch::{Sample, unix_ms};
 use crate::cli::output::Wide;
-use crate::remote::survey::{Capacity, Survey};
+use crate::remote::survey::{Capacity, Log, Survey};
 
 const NODES_PER_PAGE: usize = 10;
 const LOGS_PER_PAGE: usize = 16;
+const ROWS_PER_PAGE: usize = 25;
 const REASON_COUNT_MAX: usize = 8;
 const OPERATION_COUNT_MAX: usize = 5;
 
@@ -26,6 +29,30 @@ pub(super) struct Selection {
     nodes_page: usize,
     logs: String,
     logs_page: usize,
+}
+
+/// The rows that a list on a page of its own shows.
+#[derive(Debug, Deserialize)]
+pub(super) struct Listing {
+    /// The log, topic or group that the page is about.
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(default)]
+    search: String,
+    #[serde(default)]
+    page: usize,
+}
+
+impl Listing {
+    /// See [`select`].
+    pub(super) fn select<T, F: IntoIterator<Item: AsRef<str>>, R: Serialize>(
+        &self,
+        rows: impl IntoIterator<Item = T>,
+        fields: impl Fn(&T) -> F,
+        show: impl Fn(T) -> R,
+    ) -> Value {
+        select(rows, &self.search, self.page, ROWS_PER_PAGE, fields, show)
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -44,14 +71,17 @@ struct NodeRow {
     timeout_us: Option<u64>,
     timeout_reason: Option<&'static str>,
     version: Option<String>,
+    disk: Option<Disk>,
+    is_nearly_full: bool,
 }
 
 #[derive(Debug, Serialize)]
-struct LogRow {
+pub(super) struct LogRow {
     name: String,
     leader: Option<String>,
     term: Option<Wide>,
     end_offset: Option<Wide>,
+    size_bytes: Option<Wide>,
     /// Of the replica that is furthest behind.
     lag_bytes: Option<u64>,
     /// Nodes and their states.
@@ -65,15 +95,16 @@ pub(super) struct Snapshot {
     pub(super) interval: Duration,
     summary: Value,
     nodes: Vec<NodeRow>,
-    logs: Vec<LogRow>,
+    log_rows: Vec<LogRow>,
+    pub(super) logs: Logs,
     operations: Vec<Operation>,
     pub(super) samples: Vec<Sample>,
     pub(super) elections: Vec<ElectionRow>,
 }
 
 impl Snapshot {
-    pub(super) fn new(survey: &Survey, overview: Option<Overview>, interval: Duration) -> Self {
-        let overview = overview.unwrap_or_default();
+    pub(super) fn new(survey: Survey, overview: Option<Overview>, interval: Duration) -> Self {
+        let mut overview = overview.unwrap_or_default();
         Self {
             taken_at: Instant::now(),
             interval,
@@ -86,9 +117,10 @@ impl Snapshot {
                 "reachable": survey.reachable_count(),
                 "led": survey.led_count(),
             }),
-            nodes: node_rows(survey, &overview),
-            logs: log_rows(survey),
-            operations: recent(overview.operations),
+            nodes: node_rows(&survey, &overview),
+            log_rows: log_rows(&survey),
+            operations: recent(std::mem::take(&mut overview.operations)),
+            logs: Logs::new(survey.logs, overview),
             samples: Vec::new(),
             elections: Vec::new(),
         }
@@ -100,14 +132,16 @@ impl Snapshot {
             &selection.nodes,
             selection.nodes_page,
             NODES_PER_PAGE,
-            |it| [Some(&it.name), Some(&it.address), it.rack.as_ref()],
+            |&it| [&it.name, &it.address].into_iter().chain(&it.rack),
+            identity,
         );
         let logs = select(
-            &self.logs,
+            &self.log_rows,
             &selection.logs,
             selection.logs_page,
             LOGS_PER_PAGE,
-            |it| [Some(&it.name), it.leader.as_ref()],
+            |&it| [&it.name].into_iter().chain(&it.leader),
+            identity,
         );
         let mut operations = self.operations.clone();
         if !is_admin {
@@ -131,28 +165,31 @@ impl Snapshot {
 }
 
 /// One page of the rows in which a field contains the query. A page beyond the end gives the last.
-fn select<T: Serialize, const N: usize>(
-    rows: &[T],
+fn select<T, F: IntoIterator<Item: AsRef<str>>, R: Serialize>(
+    rows: impl IntoIterator<Item = T>,
     query: &str,
     page: usize,
     size: usize,
-    fields: impl Fn(&T) -> [Option<&String>; N],
+    fields: impl Fn(&T) -> F,
+    show: impl Fn(T) -> R,
 ) -> Value {
     let query = query.trim().as_bytes();
-    let contains = |text: &String| {
-        text.as_bytes()
+    let contains = |text: F::Item| {
+        text.as_ref()
+            .as_bytes()
             .windows(query.len())
             .any(|it| it.eq_ignore_ascii_case(query))
     };
-    let matches = |row: &&T| query.is_empty() || fields(row).into_iter().flatten().any(contains);
-    let matching = Vec::from_iter(rows.iter().filter(matches));
+    let mut matching = Vec::from_iter(rows);
+    let total = matching.len();
+    matching.retain(|row| query.is_empty() || fields(row).into_iter().any(contains));
     let page = page.min(matching.len().saturating_sub(1) / size);
     json!({
-        "total": rows.len(),
+        "total": total,
         "matching": matching.len(),
         "page": page,
         "first": page * size,
-        "rows": matching.chunks(size).nth(page).unwrap_or_default(),
+        "rows": Vec::from_iter(matching.into_iter().skip(page * size).take(size).map(show)),
     })
 }
 
@@ -172,6 +209,7 @@ fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
     let rows = survey.nodes.iter().map(|node| {
         let member = members.get(&node.id.0);
         let slowest = node.rtt_us.iter().max_by_key(|(_, rtt)| **rtt);
+        let disk = member.and_then(|it| it.disk);
         NodeRow {
             name: node.name.clone(),
             address: node.address.clone(),
@@ -186,6 +224,8 @@ fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
             timeout_us: node.timeout_us,
             timeout_reason: node.timeout_reason,
             version: node.version.clone(),
+            disk,
+            is_nearly_full: disk.is_some_and(Disk::is_nearly_full),
         }
     });
     let mut rows: Vec<NodeRow> = rows.collect();
@@ -202,8 +242,8 @@ fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
     rows
 }
 
-fn log_rows(survey: &Survey) -> Vec<LogRow> {
-    let rows = survey.logs.iter().map(|log| {
+impl LogRow {
+    pub(super) fn of(log: &Log) -> Self {
         let replicas = log.replicas.iter().map(|it| {
             let state = if it.role == "learner" {
                 it.role
@@ -212,11 +252,12 @@ fn log_rows(survey: &Survey) -> Vec<LogRow> {
             };
             (it.node.clone(), state)
         });
-        LogRow {
+        Self {
             name: log.name.clone(),
             leader: log.leader.clone(),
             term: log.term,
             end_offset: log.end_offset,
+            size_bytes: log.size_bytes,
             lag_bytes: log
                 .replicas
                 .iter()
@@ -224,8 +265,11 @@ fn log_rows(survey: &Survey) -> Vec<LogRow> {
                 .max(),
             replicas: replicas.collect(),
         }
-    });
-    let mut rows: Vec<LogRow> = rows.collect();
+    }
+}
+
+fn log_rows(survey: &Survey) -> Vec<LogRow> {
+    let mut rows = Vec::from_iter(survey.logs.iter().map(LogRow::of));
     rows.sort_by_cached_key(|log| {
         let abnormal = log
             .replicas
@@ -243,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_page_of_a_thousand_nodes_is_small_searchable_and_starts_with_the_problems() {
-        let snapshot = Snapshot::new(&large(), None, Duration::ZERO);
+        let snapshot = Snapshot::new(large(), None, Duration::ZERO);
         let first = snapshot.page("node-1", &Selection::default(), true);
         assert!(first.to_string().len() < 16 << 10);
         assert_eq!(

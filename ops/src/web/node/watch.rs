@@ -11,16 +11,14 @@ use tokio::time::timeout;
 use super::Context;
 use super::elections::RecentElections;
 use super::page::Snapshot;
+use super::remote::IDLE_TIMEOUT;
 use crate::remote::connect;
 use crate::remote::survey::{Stalls, Survey};
 
-/// After this long without a request, the connections close and the history is dropped.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node takes 2 s to report that the catalog has no quorum.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 /// As in `status`.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SAMPLE_COUNT_MAX: usize = 300;
 
 /// A point of the charts.
@@ -46,26 +44,14 @@ fn interval(survey: &Survey) -> Duration {
 }
 
 pub(super) async fn run(context: Arc<Context>) {
-    let cached = &context.cluster;
     loop {
-        cached.wanted().await;
-        let client = match context.client.clone().connect().await {
-            Ok(client) => client,
-            Err(error) => {
-                cached.set(Err(format!("cannot reach the node: {error}")), RETRY_PAUSE);
-                continue;
-            }
-        };
+        let mut session = context.cluster.open(&context.client, IDLE_TIMEOUT).await;
         let mut watch = Watch::default();
-        loop {
-            let snapshot = watch.survey(&context, &client).await;
+        while session.is_wanted().await {
+            let snapshot = watch.survey(&context, &session.client).await;
             let lifetime = snapshot.interval;
-            cached.set(Ok(snapshot), lifetime);
-            if timeout(IDLE_TIMEOUT, cached.wanted()).await.is_err() {
-                break;
-            }
+            session.set(Ok(snapshot), lifetime);
         }
-        cached.clear();
     }
 }
 
@@ -82,7 +68,7 @@ struct Watch {
 
 impl Watch {
     async fn survey(&mut self, context: &Context, client: &Client) -> Snapshot {
-        let overview = timeout(CATALOG_TIMEOUT, client.overview()).await;
+        let overview = timeout(CATALOG_TIMEOUT, client.overview_with_sizes()).await;
         let overview = overview.ok().and_then(Result::ok);
         // An unreachable node delays the end of the survey, but not the others' answers.
         let now = Instant::now();
@@ -90,7 +76,8 @@ impl Watch {
         self.sample(now, &survey);
         self.report_stalls(now, &mut survey);
         self.elections.update(&context.observer, &survey).await;
-        let mut snapshot = Snapshot::new(&survey, overview, interval(&survey));
+        let interval = interval(&survey);
+        let mut snapshot = Snapshot::new(survey, overview, interval);
         snapshot.samples = self.samples.iter().copied().collect();
         snapshot.elections = self.elections.newest_first();
         snapshot

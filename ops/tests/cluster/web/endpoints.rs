@@ -86,7 +86,7 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     assert!(get(address, "/").1.contains("<title>Ringwood</title>"));
     assert_eq!(get(address, "/health").0, 404);
     assert_eq!(get(address, "/api/cluster?logs_page=x").0, 400);
-    for path in ["/", "/metrics", "/api/cluster", "/readyz"] {
+    for path in ["/", "/metrics", "/api/cluster", "/api/records", "/readyz"] {
         for method in ["POST", "PUT", "DELETE"] {
             assert_eq!(send(address, &format!("{method} {path}"), "", "").0, 405);
         }

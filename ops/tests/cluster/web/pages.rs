@@ -5,8 +5,8 @@ use std::process::Command;
 use super::{Cluster, scrape, source, start_simulator, tool};
 use crate::nodes::{CURRENT, eventually, succeed};
 
-/// The command that runs a script against a listener.
-fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
+/// The command that runs a script against a listener, given by its address or its URL.
+pub(super) fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
     let (node, chromium) = (tool("node")?, tool("chromium")?);
     if !source("tests/web/node_modules/playwright-core").exists() {
         crate::skip("needs 'npm ci' in ops/tests/web");
@@ -14,9 +14,14 @@ fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
     }
     Some(move |address: &str| {
         let mut command = Command::new(node);
+        let scheme = if address.contains("://") {
+            ""
+        } else {
+            "http://"
+        };
         command
             .arg(source("tests/web").join(script))
-            .arg(format!("http://{address}/"));
+            .arg(format!("{scheme}{address}/"));
         command.env("CHROMIUM", chromium);
         command
     })

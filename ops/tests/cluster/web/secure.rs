@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::pages::browser;
 use super::{get, tool};
 use crate::nodes::{CURRENT, command, eventually, succeed};
 use crate::{Dev, tempdir};
@@ -63,7 +64,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     }
     admin("cert issue --user viewer", "");
     admin("cert init --dir other", "");
-    for path in ["/", "/metrics", "/api/cluster"] {
+    for path in ["/", "/metrics", "/api/cluster", "/api/records?log=log-0"] {
         let (status, text) = get(address, path);
         assert!(
             status == 401 && text.contains("requires TLS"),
@@ -96,6 +97,73 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     let page = |user| serde_json::from_str::<Value>(&https(Some(user), "/api/cluster").1).unwrap();
     assert!(page("admin")["operations"][0]["summary"].is_string());
     assert!(page("viewer")["operations"] == json!([]) && page("viewer")["logs"]["total"] != 0);
+
+    // The detail pages apply the grants as the node's own port and the Kafka port do.
+    admin("append log-0", "for readers");
+    admin("log create prices --compact", "");
+    for lease in ["jobs/a", "other"] {
+        admin(&format!("lease acquire {lease} --holder h --ttl 1h"), "");
+    }
+    let status = |path: &str| https(Some("viewer"), &format!("/api/{path}")).0;
+    let total = |user, path: &str, pointer: &str| {
+        let reply = serde_json::from_str::<Value>(&https(Some(user), &format!("/api/{path}")).1);
+        reply.ok()?.pointer(&format!("{pointer}/total"))?.as_u64()
+    };
+    let totals = |user| {
+        let lists = ["topics", "groups", "leases"].map(|path| total(user, path, ""));
+        (lists, total(user, "group?name=billing", "/partitions"))
+    };
+    let expect = |user, lists: [u64; 3], partitions| {
+        eventually("the lists follow the grants", || {
+            totals(user) == (lists.map(Some), Some(partitions))
+        });
+    };
+    expect("admin", [1, 2, 2], 1);
+    expect("viewer", [0, 1, 0], 0);
+    assert!(
+        https(Some("viewer"), "/api/groups?search=log")
+            .1
+            .contains(r#""matching":0"#)
+    );
+    assert_eq!(status("log?name=log-0"), 200);
+    for path in [
+        "records?log=log-0",
+        "records?log=missing",
+        "topic?name=log",
+        "group?name=secret",
+        "group?name=missing",
+    ] {
+        assert_eq!(status(path), 403, "{path}");
+    }
+    admin("user grant viewer append --logs log --leases jobs/", "");
+    expect("viewer", [1, 1, 1], 0);
+    assert_eq!(
+        [status("topic?name=log"), status("records?log=log-0")],
+        [200, 403]
+    );
+    admin("user grant viewer read --logs log-0", "");
+    eventually("one partition is readable", || {
+        status("records?log=log-0") == 200
+    });
+    expect("viewer", [1, 1, 1], 0);
+    if let Some(browser) = browser("secure.js") {
+        let mut command = browser(&format!("https://{address}"));
+        succeed(
+            command
+                .arg(&certs)
+                .env("NODE_EXTRA_CA_CERTS", certs.join("ca.crt")),
+            "",
+        );
+    }
+    admin("user grant viewer read --logs *", "");
+    expect("viewer", [1, 1, 1], 1);
+    for (log, expected) in [
+        ("prices", 200),
+        ("prices@kept", 404),
+        ("__kafka_groups", 403),
+    ] {
+        assert_eq!(status(&format!("records?log={log}")), expected, "{log}");
+    }
 
     admin("user delete viewer --yes", "");
     eventually("the user is refused", || {

@@ -1,0 +1,165 @@
+//! Single logs and topics, from the survey of the cluster.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use ringwood_kafka::topic::{self, Topic};
+use ringwood_net::client::admin::{LogView, Overview};
+use ringwood_net::security::{Principal, Resource, Right};
+use serde_json::{Value, json};
+
+use super::page::{Listing, LogRow};
+use super::{Context, Refusal, Reply, not_found, unavailable};
+use crate::cli::output::Wide;
+use crate::remote::survey::Log;
+
+/// The settings of a topic that are shown even if they have their defaults.
+const MAIN_SETTINGS: [&str; 5] = [
+    "cleanup.policy",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "retention.bytes",
+    "retention.ms",
+];
+
+#[derive(Debug)]
+pub(super) struct Logs {
+    by_name: HashMap<String, Log>,
+    /// Empty if no node has answered for the catalog.
+    overview: Overview,
+}
+
+impl Logs {
+    pub(super) fn new(logs: Vec<Log>, overview: Overview) -> Self {
+        let by_name = logs.into_iter().map(|it| (it.name.clone(), it)).collect();
+        Self { by_name, overview }
+    }
+
+    fn catalog(&self) -> Result<&Overview, Refusal> {
+        let overview = Some(&self.overview).filter(|it| !it.members.is_empty());
+        overview.ok_or_else(|| unavailable("the catalog does not answer"))
+    }
+
+    fn partitions<'a>(&'a self, topic: &Topic<'_>) -> impl Iterator<Item = Option<&'a Log>> {
+        (topic.partitions.iter()).map(|it| self.by_name.get(&it.name))
+    }
+
+    fn topic_row(&self, topic: &Topic<'_>) -> Value {
+        let size: Option<u64> = topic.partitions.iter().map(|it| it.size).sum();
+        let led = self
+            .partitions(topic)
+            .flatten()
+            .filter(|it| it.leader.is_some());
+        json!({
+            "name": topic.name,
+            "partition_count": topic.partitions.len(),
+            "led": led.count(),
+            "replica_count": topic.partitions[0].voters.len(),
+            "is_compacted": topic.partitions[0].is_compacted(),
+            "size_bytes": size.map(Wide),
+        })
+    }
+}
+
+/// As on the Kafka port, any right on a topic shows its partitions and settings.
+fn is_visible(context: &Context, principal: &Principal, topic: &str) -> bool {
+    [Right::Read, Right::Append]
+        .into_iter()
+        .any(|it| context.allows_topic(principal, it, topic))
+}
+
+/// Any grant shows this, as it does in `log describe`.
+pub(super) async fn log(
+    State(context): State<Arc<Context>>,
+    Extension(principal): Extension<Principal>,
+    Query(Listing { name, .. }): Query<Listing>,
+) -> Reply {
+    let logs = &context.cluster.value().await?.logs;
+    let log = logs
+        .by_name
+        .get(&name)
+        .ok_or_else(|| not_found("log", &name))?;
+    let view = logs.overview.logs.iter().find(|it| it.name == name);
+    let topic = topic::partition_of(&name)
+        .filter(|(topic, _)| is_visible(&context, &principal, topic))
+        .and_then(|(topic, _)| topic::find(&logs.overview, topic))
+        .filter(|it| it.partitions.iter().any(|it| it.name == name));
+    let mut reply = json!(log);
+    reply["topic"] = json!(topic.map(|it| it.name));
+    reply["settings"] = json!(settings(log, view));
+    Ok(Json(reply))
+}
+
+/// Labels and values.
+fn settings(log: &Log, view: Option<&LogView>) -> Vec<(&'static str, String)> {
+    let time = |millis| humantime::format_duration(Duration::from_millis(millis)).to_string();
+    let mut all = vec![("Shard", log.shard.to_string())];
+    all.extend(log.retention.map(|it| ("Retention", it.text())));
+    let Some(view) = view else { return all };
+    all.extend(
+        view.wanted_replicas
+            .map(|it| ("Wanted replicas", it.to_string())),
+    );
+    let it = view.compaction;
+    all.push(("Compaction", if it.is_on() { "on" } else { "off" }.into()));
+    if it.is_on() {
+        all.extend([
+            ("Tombstones are kept for", time(it.tombstone_millis())),
+            (
+                "Minimum compaction lag",
+                it.lag_min_ms.map_or("off".into(), time),
+            ),
+            (
+                "Maximum compaction lag",
+                it.lag_max_ms.map_or("off".into(), time),
+            ),
+            ("Minimum dirty ratio", it.dirty_ratio().to_string()),
+        ]);
+    }
+    all
+}
+
+pub(super) async fn topics(
+    State(context): State<Arc<Context>>,
+    Extension(principal): Extension<Principal>,
+    Query(listing): Query<Listing>,
+) -> Reply {
+    let logs = &context.cluster.value().await?.logs;
+    let mut topics = topic::all(logs.catalog()?);
+    topics.retain(|it| is_visible(&context, &principal, it.name));
+    Ok(Json(listing.select(
+        topics,
+        |it| [it.name],
+        |it| logs.topic_row(&it),
+    )))
+}
+
+pub(super) async fn topic(
+    State(context): State<Arc<Context>>,
+    Extension(principal): Extension<Principal>,
+    Query(listing): Query<Listing>,
+) -> Reply {
+    let name = &listing.name;
+    if !is_visible(&context, &principal, name) {
+        context.require(&principal, Resource::Log, &format!("{name}-"))?;
+    }
+    let logs = &context.cluster.value().await?.logs;
+    let topic = topic::find(logs.catalog()?, name).ok_or_else(|| not_found("topic", name))?;
+    let mut reply = logs.topic_row(&topic);
+    let changed = topic.settings();
+    let mut settings = topic.all_settings();
+    settings.retain(|name, _| changed.contains_key(name) || MAIN_SETTINGS.contains(&name.as_str()));
+    let settings = settings.into_iter();
+    reply["settings"] = Value::from_iter(
+        settings.map(|(name, value)| json!([name, value, !changed.contains_key(&name)])),
+    );
+    reply["partitions"] = listing.select(
+        logs.partitions(&topic).flatten(),
+        |&it| [&it.name].into_iter().chain(&it.leader),
+        LogRow::of,
+    );
+    Ok(Json(reply))
+}

@@ -1,0 +1,143 @@
+//! Finds the first or the last records in a range of offsets, with a bounded number of fetches.
+//!
+//! `fetch` returns some records from an offset on. Compaction and aborted transactions leave gaps of any
+//! size. `show` converts a record, so that no fetch stays in memory.
+
+use std::ops::Range;
+
+use ringwood_net::client::FetchError;
+
+/// After this many, a page is returned as it is, and the next page continues the search.
+const FETCH_COUNT_MAX: usize = 64;
+
+/// Records with their offsets, and the offset at which the next fetch continues.
+type Fetched<R> = Result<(Vec<(u64, R)>, u64), FetchError>;
+
+#[derive(Debug)]
+pub(super) struct Page<T> {
+    /// All records in `offsets`, in order.
+    pub(super) records: Vec<T>,
+    pub(super) offsets: Range<u64>,
+}
+
+pub(super) async fn forward<R, T, F: Future<Output = Fetched<R>>>(
+    range: Range<u64>,
+    count: usize,
+    fetch: impl Fn(u64) -> F,
+    show: impl Fn(&(u64, R)) -> T,
+) -> Result<Page<T>, FetchError> {
+    let (mut records, mut next) = (Vec::new(), range.start);
+    for _ in 0..FETCH_COUNT_MAX {
+        if next >= range.end || records.len() == count {
+            break;
+        }
+        let (mut fetched, end) = fetch(next).await?;
+        fetched.retain(|it| it.0 < range.end);
+        let wanted = count - records.len();
+        next = fetched.get(wanted).map_or(end.min(range.end), |it| it.0);
+        records.extend(fetched.iter().take(wanted).map(&show));
+    }
+    Ok(Page {
+        records,
+        offsets: range.start..next,
+    })
+}
+
+/// Fetches only go forward, so this guesses where one must begin to reach the records found so far.
+/// The distance doubles while fetches reach them, and is bisected after one that does not.
+pub(super) async fn backward<R, T, F: Future<Output = Fetched<R>>>(
+    range: Range<u64>,
+    count: usize,
+    fetch: impl Fn(u64) -> F,
+    show: impl Fn(&(u64, R)) -> T,
+) -> Result<Page<T>, FetchError> {
+    let (mut records, mut start) = (Vec::new(), range.end);
+    let (mut distance, mut fell_short_at) = (count as u64, None);
+    for _ in 0..FETCH_COUNT_MAX {
+        if start <= range.start || records.len() == count {
+            break;
+        }
+        let from = match fell_short_at.filter(|it| *it < start) {
+            Some(offset) => start.midpoint(offset),
+            None => start.saturating_sub(distance).max(range.start),
+        };
+        let (mut fetched, end) = fetch(from).await?;
+        if end < start {
+            fell_short_at = Some(end);
+            continue;
+        }
+        fetched.retain(|it| it.0 < start);
+        distance = (start - from).saturating_mul(2);
+        if !fetched.is_empty() {
+            fell_short_at = None;
+        }
+        let surplus = fetched.len().saturating_sub(count - records.len());
+        start = if surplus > 0 {
+            fetched[surplus].0
+        } else {
+            from
+        };
+        records.splice(..0, fetched[surplus..].iter().map(&show));
+    }
+    Ok(Page {
+        records,
+        offsets: start..range.end,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn paging_in_either_direction_finds_each_record_once() {
+        for seed in 0..300 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (gap_bits, per_fetch) = ([0, 4, 54][seed as usize % 3], 1 << random.usize(..7));
+            let first = random.u64(..1 << 60);
+            let mut end = first;
+            let stored = Vec::from_iter((0..random.usize(..200)).map(|_| {
+                let bits = if random.u8(..8) == 0 { gap_bits } else { 0 };
+                end += random.u64(1..=1 << bits);
+                end - 1
+            }));
+            end += random.u64(..1 << gap_bits);
+            let fetch_count = Cell::new(0);
+            let fetch = |from: u64| {
+                fetch_count.set(fetch_count.get() + 1);
+                let offsets = stored.iter().filter(|it| **it >= from).take(per_fetch);
+                let records = Vec::from_iter(offsets.map(|it| (*it, ())));
+                let next = records.last().map_or(end, |it| it.0 + 1);
+                std::future::ready(Ok((records, next)))
+            };
+            for is_forward in [true, false] {
+                let (mut left, mut found) = (first..end, Vec::new());
+                while !left.is_empty() {
+                    let Page { records, offsets } = match is_forward {
+                        true => forward(left.clone(), 25, fetch, |it| it.0).await,
+                        false => backward(left.clone(), 25, fetch, |it| it.0).await,
+                    }
+                    .unwrap();
+                    let expected = stored.iter().filter(|it| offsets.contains(it));
+                    assert!(records.iter().eq(expected), "seed {seed}");
+                    assert!(!offsets.is_empty() && records.len() <= 25, "seed {seed}");
+                    assert!(fetch_count.take() <= FETCH_COUNT_MAX);
+                    // Without gaps, only the last page is short.
+                    assert!(
+                        gap_bits > 0 || records.len() == 25 || offsets == left,
+                        "seed {seed}"
+                    );
+                    left = match is_forward {
+                        true => offsets.end..left.end,
+                        false => left.start..offsets.start,
+                    };
+                    found.extend(records);
+                }
+                found.sort_unstable();
+                assert_eq!(found, stored, "seed {seed}");
+            }
+        }
+    }
+}
