@@ -238,7 +238,7 @@ pub struct Plan {
     /// The bytes to copy, at the logs' present sizes.
     pub bytes: u64,
     /// The logs to delete, each with its bytes on one replica if known. Only `Client::plan` sets it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip)]
     pub log_sizes: Vec<(String, Option<u64>)>,
     /// For the weakest of the logs concerned, or of all logs if the change moves nothing.
     pub failures_tolerated: Tolerance,

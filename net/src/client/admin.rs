@@ -15,7 +15,7 @@
 //! # }
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringwood_core::catalog::access::UserReply;
@@ -141,10 +141,14 @@ impl Client {
 
     /// Checks a change and describes it, without making it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
-        self.query(Request::Plan(Some(
-            change.clone().with_settings(<_>::default()),
-        )))
-        .await
+        let request = Request::Plan(Some(change.clone().with_settings(<_>::default())));
+        let mut plan: Plan = self.query(request).await?;
+        if let Change::DeleteLogs(names) = change {
+            let sizes = self.log_sizes().await.unwrap_or_default();
+            let sized = |name: &String| (name.clone(), sizes.get(name).copied());
+            plan.log_sizes = BTreeSet::from_iter(names).into_iter().map(sized).collect();
+        }
+        Ok(plan)
     }
 
     /// A plan with only the failures that the cluster tolerates now.

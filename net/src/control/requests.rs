@@ -1,6 +1,5 @@
 //! Answers the requests in `Call` frames.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,15 +114,7 @@ impl Control {
                 if change != Change::Upgrade {
                     self.catch_up().await?;
                 }
-                let mut plan = self.plan(&change).await?;
-                if let Change::DeleteLogs(names) = change {
-                    let sizes = self.log_sizes().await;
-                    for name in BTreeSet::from_iter(names) {
-                        let size = sizes.get(&name).copied();
-                        plan.log_sizes.push((name, size));
-                    }
-                }
-                encode(&plan)
+                encode(&self.plan(&change).await?)
             }
             Request::Stamp => encode(&self.catalog().stamp(clock::now())),
             Request::Apply {
