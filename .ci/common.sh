@@ -20,6 +20,21 @@ install_python_tools() {
     export PATH=$venv/bin:$PATH
 }
 
+# Installs SeaweedFS, the S3 server of the backup tests, from conda-forge. Debian does not package it.
+install_s3_server() {
+    local prefix
+    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/seaweedfs")
+    export PATH=$PATH:$prefix/bin
+    if command -v weed >/dev/null; then
+        return
+    elif command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge seaweedfs
+    else
+        echo "warning: neither weed nor micromamba is installed, so the S3 test will skip"
+        RINGWOOD_ALLOWED_SKIPS+=',needs SeaweedFS'
+    fi
+}
+
 # Takes PROGRAM:PACKAGE pairs and installs the Debian packages whose program is missing.
 install_missing() {
     local pair missing=() sudo=()

@@ -1,5 +1,6 @@
 //! The `ringwood` binary: node, client and operator tools. Data goes to stdout, messages to stderr.
 
+mod backup;
 mod cli;
 mod command;
 mod local;
@@ -64,6 +65,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Elect(args) => return elect::run(args, &global).await,
             Verb::Consumer(args) => consumer::run(args, &global).await,
             Verb::Gossip(args) => gossip::run(args, &global).await,
+            Verb::Backup(args) => command::backup::run(args, &global).await,
             Verb::Scrub(args) => scrub::run(args, &global).await,
             Verb::Bench(args) => bench::run(args, &global).await,
             Verb::Check(args) => check::run(args, &global).await,

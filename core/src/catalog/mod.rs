@@ -24,6 +24,7 @@ mod place;
 mod plan;
 mod recover;
 pub mod request;
+mod restore;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -335,6 +336,7 @@ impl Catalog {
                 self.refresh_leading();
             }
             Action::Lease(command) => {
+                self.leases.follow_clock(time);
                 let has_reserve = self.topology.level >= Level::V2;
                 outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }

@@ -136,11 +136,8 @@ impl Fetched {
     }
 
     /// The blocks with records, if they are valid and continue the log at `from`.
-    pub(super) fn checked(
-        &self,
-        group: GroupId,
-        from: Offset,
-    ) -> Result<Vec<Block<'_>>, BadBlocks> {
+    #[doc(hidden)]
+    pub fn checked(&self, group: GroupId, from: Offset) -> Result<Vec<Block<'_>>, BadBlocks> {
         let (mut checked, mut expected, mut below) = (Vec::new(), from, None);
         for block in blocks(&self.blocks) {
             let block = block.map_err(BadBlocks::Unsound)?;

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::id::UnixSeconds;
+
 pub use self::timing::{DRIFT_PERCENT_MAX, Expiries, Tenure};
 use crate::limits::NODE_COUNT_MAX;
 
@@ -51,6 +53,9 @@ pub struct Leases {
     last_token: u64,
     /// Counts the commands.
     sequence: u64,
+    /// The cluster was restored from a backup. See [`follow_clock`](Self::follow_clock).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_restored: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -283,6 +288,23 @@ impl Leases {
 
     pub(crate) fn skip_tokens(&mut self, era: u64) {
         self.last_token = self.last_token.max(era << TOKEN_ERA_SHIFT);
+    }
+
+    /// The leases of a cluster that is restored from a backup of these: none.
+    pub(crate) fn restored(&self) -> Self {
+        Self {
+            last_token: self.last_token,
+            is_restored: true,
+            ..Self::default()
+        }
+    }
+
+    /// A backup cannot know the tokens that were issued after it, by its own cluster or by earlier
+    /// restores. So a restored cluster's tokens are at least the time in microseconds.
+    pub(crate) fn follow_clock(&mut self, time: UnixSeconds) {
+        if self.is_restored {
+            self.last_token = self.last_token.max(time.0.saturating_mul(1_000_000));
+        }
     }
 
     /// Applies a committed command at the latest feature level.

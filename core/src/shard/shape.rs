@@ -84,7 +84,9 @@ impl Shape {
     }
 
     /// The size at which a log's segment is closed. Its segments hold `stored` bytes.
-    pub(super) fn segment_size(&self, log: &Log, stored: u64) -> u64 {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_size(&self, log: &Log, stored: u64) -> u64 {
         match self.small_segment_size(log) {
             Some(least) if is_compacted(log) => {
                 (stored / COMPACTED_SEGMENT_PART).clamp(least, self.segment_size_max)

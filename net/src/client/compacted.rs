@@ -84,7 +84,11 @@ impl Client {
         }
     }
 
-    async fn offsets(&self, group: GroupId, mode: ReadMode) -> Result<Offsets, FetchError> {
+    pub(super) async fn offsets(
+        &self,
+        group: GroupId,
+        mode: ReadMode,
+    ) -> Result<Offsets, FetchError> {
         let mut from = u64::MAX;
         loop {
             let isolation = Isolation::Uncommitted;

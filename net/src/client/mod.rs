@@ -26,6 +26,7 @@ pub(crate) mod loopback;
 mod pending;
 mod queue;
 mod search;
+mod stored;
 mod tail;
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,7 @@ use crate::clock;
 use crate::disk::owner::Owner;
 
 pub(crate) mod catalog_file;
+pub(crate) mod from_backup;
 mod join;
 mod restore;
 mod shards;
@@ -238,16 +239,16 @@ impl Layout {
     /// # Errors
     /// The first invalid name, count or address.
     pub fn check(&self) -> Result<(), ConfigError> {
-        self.check_nodes()?;
+        self.check_nodes(VOTER_COUNT_MAX)?;
         check_names("log", self.logs.iter(), GROUP_COUNT_MAX)
     }
 
-    fn check_nodes(&self) -> Result<(), ConfigError> {
+    fn check_nodes(&self, count_max: usize) -> Result<(), ConfigError> {
         check_name("cluster", &self.cluster)?;
         check_names(
             "voter",
             self.voters.iter().map(|voter| &voter.name),
-            VOTER_COUNT_MAX,
+            count_max,
         )?;
 
         for voter in &self.voters {
@@ -276,9 +277,8 @@ impl Layout {
         Ok(())
     }
 
-    /// The stricter checks for a new directory.
+    /// The stricter checks of names and addresses for a new directory.
     fn check_new(&self) -> Result<(), ConfigError> {
-        self.check()?;
         let names = self.logs.iter().map(|name| ("log", name));
         let names = names.chain(self.voters.iter().map(|voter| ("voter", &voter.name)));
         for (what, name) in names.chain([("cluster", &self.cluster)]) {
@@ -393,6 +393,7 @@ pub fn init_founder(
     shard_count: usize,
     has_catalog: bool,
 ) -> Result<(), ConfigError> {
+    layout.check()?;
     layout.check_new()?;
     let placement = Placement::even(shard_count, layout.logs.len()).ok_or(ConfigError::Count {
         what: "shards",
@@ -550,6 +551,10 @@ impl Identity {
         let path = dir.join(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
+            Err(_) if from_backup::Restored::is_unfinished(dir) => {
+                let why = "its restore has not finished; run 'ringwood backup restore' again";
+                return Err(ConfigError::unusable(dir, why.into()));
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Err(ConfigError::NotInitialised {
                     path: dir.to_owned(),
@@ -591,7 +596,7 @@ impl Identity {
         };
         let has_joined = format >= shards::FORMAT_CATALOG && layout.logs.is_empty();
         if has_joined {
-            layout.check_nodes()?;
+            layout.check_nodes(VOTER_COUNT_MAX)?;
         } else {
             layout.check()?;
         }

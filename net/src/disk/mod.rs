@@ -531,7 +531,12 @@ fn sync_file(file: &File, path: &Path) -> Result<(), DiskError> {
     rustix::fs::fsync(file).map_err(DiskError::io("syncing", path))
 }
 
-fn write_all(file: &impl AsFd, bytes: &[u8], position: u64, path: &Path) -> Result<(), DiskError> {
+pub(crate) fn write_all(
+    file: &impl AsFd,
+    bytes: &[u8],
+    position: u64,
+    path: &Path,
+) -> Result<(), DiskError> {
     let mut done = 0;
     while done < bytes.len() {
         done += rustix::io::pwrite(file, &bytes[done..], position + done as u64)

@@ -11,6 +11,8 @@ pub(super) mod memory;
 pub mod observe;
 #[doc(hidden)]
 pub mod recover;
+#[doc(hidden)]
+pub mod restore;
 mod secure;
 pub(super) mod unpin;
 

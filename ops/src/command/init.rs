@@ -96,14 +96,8 @@ fn found(args: Args) -> Result<Exit, Failure> {
         logs,
     };
     let shard_count = usize::from(args.shards.unwrap_or(1));
-    ringwood_net::init_sharded(&args.dir, &layout, shard_count).map_err(|error| match error {
-        ConfigError::Name { .. }
-        | ConfigError::Twice { .. }
-        | ConfigError::NotVoter { .. }
-        | ConfigError::Address { .. }
-        | ConfigError::Count { .. } => Failure::new(Exit::Usage, error),
-        _ => refusal::of_config(&error),
-    })?;
+    ringwood_net::init_sharded(&args.dir, &layout, shard_count)
+        .map_err(|it| layout_failure(&it))?;
     let (node, dir) = (&layout.node, args.dir.display());
     let (voters, logs) = (layout.voters.len(), layout.logs.len());
     if voters.is_multiple_of(2) {
@@ -138,6 +132,17 @@ fn found(args: Args) -> Result<Exit, Failure> {
     }
     output::message(format!("next: ringwood serve {dir}"));
     Ok(Exit::Ok)
+}
+
+pub(crate) fn layout_failure(error: &ConfigError) -> Failure {
+    match error {
+        ConfigError::Name { .. }
+        | ConfigError::Twice { .. }
+        | ConfigError::NotVoter { .. }
+        | ConfigError::Address { .. }
+        | ConfigError::Count { .. } => Failure::new(Exit::Usage, error),
+        _ => refusal::of_config(error),
+    }
 }
 
 async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Failure> {

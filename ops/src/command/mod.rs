@@ -3,6 +3,7 @@
 mod accept_loss;
 pub(crate) mod admin;
 pub(crate) mod append;
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod check;

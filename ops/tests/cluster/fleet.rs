@@ -62,6 +62,31 @@ impl Fleet {
         }
     }
 
+    /// Restores the nodes `n1`, `n2`, ... of a cluster that is named like all others. Starts none.
+    pub(crate) fn restore(location: &str, addresses: &[String], args: &str) -> Self {
+        let names = (1..).map(|number| format!("n{number}"));
+        let fleet = Self {
+            running: BTreeMap::new(),
+            addresses: names.zip(addresses.to_vec()).collect(),
+            tls: None,
+            home: tempdir(),
+        };
+        let voters = fleet
+            .addresses
+            .iter()
+            .map(|(name, at)| format!("{name}={at}"));
+        let args = format!(
+            "--cluster c --voters {} {args}",
+            Vec::from_iter(voters).join(",")
+        );
+        for name in fleet.addresses.keys() {
+            fleet.run(&format!(
+                "backup restore {location} {name} --node {name} {args}"
+            ));
+        }
+        fleet
+    }
+
     pub(crate) fn load_tls(&self, name: &str) -> Tls {
         let path = |file: String| self.dir("certs").join(file);
         Tls::load(

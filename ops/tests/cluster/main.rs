@@ -4,6 +4,7 @@
 //! `nodes::Nodes` runs `init` and `serve` from any release, and `fleet::Fleet` adds membership changes.
 
 mod appends;
+mod backup;
 mod bench;
 mod catalog_limits;
 mod clients;

@@ -515,6 +515,31 @@ impl<'a> Block<'a> {
         builder.finish(out).expect("the block has an append");
     }
 
+    /// Appends a copy that has another place in a chain, and returns the copy.
+    pub(super) fn write_chained<'b>(
+        &self,
+        out: &'b mut Vec<u8>,
+        index: Index,
+        previous_sum: u32,
+    ) -> Block<'b> {
+        let at = out.len();
+        out.extend_from_slice(self.bytes);
+        let (bytes, commit) = (&mut out[at..], Index(index.0 - 1));
+        put_u64(bytes, INDEX_AT, index.0);
+        put_u32(bytes, PREVIOUS_SUM_AT, previous_sum);
+        put_u64(bytes, COMMIT_AT, commit.0);
+        let sum = block_sum(bytes, &bytes[BLOCK_HEADER_SIZE..], self.header.append_count);
+        put_u32(bytes, SUM_AT, sum);
+        let header = BlockHeader {
+            sum,
+            index,
+            previous_sum,
+            commit,
+            ..self.header
+        };
+        Block { header, bytes }
+    }
+
     /// Returns the header if the block checksum matches, even if the payloads are corrupt.
     pub(super) fn check_headers(bytes: &[u8]) -> Option<BlockHeader> {
         let header = BlockHeader::read(bytes).ok()?;

@@ -6,6 +6,8 @@
 //! [`Rebuild`] reconstructs a damaged segment.
 
 mod audit;
+#[doc(hidden)]
+pub mod image;
 mod journal;
 mod rebuild;
 mod segment;

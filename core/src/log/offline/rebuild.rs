@@ -281,7 +281,7 @@ fn header_of(bytes: &[u8]) -> BlockHeader {
         .header()
 }
 
-fn base_of(header: &BlockHeader) -> Base {
+pub(super) fn base_of(header: &BlockHeader) -> Base {
     Base {
         index: header.index,
         term: header.term,
@@ -290,7 +290,7 @@ fn base_of(header: &BlockHeader) -> Base {
     }
 }
 
-fn entry_of(header: &BlockHeader) -> Entry {
+pub(super) fn entry_of(header: &BlockHeader) -> Entry {
     Entry {
         term: header.term,
         size: header.size,

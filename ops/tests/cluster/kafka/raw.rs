@@ -54,7 +54,7 @@ impl Raw {
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca").unwrap()).unwrap();
         #[allow(deprecated, reason = "the nodes use this provider too")]
-        let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+        let provider = rustls::crypto::ring::default_provider();
         let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()

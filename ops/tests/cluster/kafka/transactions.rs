@@ -20,6 +20,7 @@ use kafka_protocol::records::Record;
 
 use super::Brokers;
 use super::raw::{Raw, fetch, produce, record, records, text};
+use crate::fleet::Fleet;
 use crate::nodes::{CURRENT, Nodes, eventually, unused_address};
 
 const PARTITIONS: [i32; 3] = [0, 1, 2];
@@ -311,4 +312,30 @@ fn transactions_wait_for_the_upgrade_of_the_cluster() {
     assert_eq!(raw.call(4, &init).error_code, refusal);
     nodes.run(CURRENT, "cluster upgrade --yes", "");
     eventually("an id is accepted", || raw.call(4, &init).error_code == 0);
+}
+
+#[test]
+fn a_restore_keeps_outcomes_and_offsets_and_aborts_open_transactions() {
+    let mut brokers = start();
+    let [mut ended, mut open] =
+        ["ended", "open"].map(|id| Producer::new(&brokers, id, LONG_TIMEOUT_MS));
+    for (value, offset, commits) in [("aborted", 9, false), ("committed", 1, true)] {
+        ended.begin(&brokers, value, offset);
+        ended.end(&brokers, commits).unwrap();
+    }
+    open.begin(&brokers, "open", 9);
+    let location = crate::tempdir();
+    let location = location.path().to_str().unwrap();
+    brokers.fleet.run(&format!("backup create {location}"));
+    brokers.fleet = Fleet::restore(location, &[unused_address()], "");
+    brokers.serve("n1");
+    brokers.assert_committed("committed");
+    let mut next = Producer::new(&brokers, "open", LONG_TIMEOUT_MS);
+    assert_eq!(brokers.stable_offset(), 1);
+    for (value, offset, commits) in [("aborted", 9, false), ("next", 2, true)] {
+        next.begin(&brokers, value, offset);
+        next.end(&brokers, commits).unwrap();
+    }
+    assert_eq!(brokers.stable_offset(), 2);
+    assert_eq!(brokers.fleet.run("read t-0"), "committed\nnext\n");
 }

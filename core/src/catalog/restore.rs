@@ -1,0 +1,67 @@
+//! The catalog of a new cluster that is restored from a backup.
+
+use std::sync::Arc;
+
+use super::Catalog;
+use crate::id::{GroupId, ShardId, UnixSeconds};
+use crate::placement::Placement;
+use crate::topology::{Level, Log, Topology, Voter};
+
+impl Catalog {
+    /// Has this catalog's logs, settings and users, on other nodes. No lease is held. The result depends
+    /// only on the arguments, so that each node can compute it.
+    #[must_use]
+    pub fn restored(
+        &self,
+        nodes: &[Voter],
+        shard_count: u16,
+        time: UnixSeconds,
+        summary: String,
+    ) -> Self {
+        let mut new = Self::founding(Topology {
+            revision: 1,
+            shard_count,
+            next_group: self.topology.next_group,
+            move_rate_limit: self.topology.move_rate_limit,
+            ..Topology::fixed(nodes, &[], &Placement::SINGLE)
+        });
+        new.enable();
+        new.raise_level(Level::LATEST);
+        // The cluster id already distinguishes it from earlier clusters.
+        new.instance = 1;
+        new.replace_dead_after_ms = self.replace_dead_after_ms;
+        Arc::make_mut(&mut new.policy).users = self.policy.users.clone();
+        new.leases = self.leases.restored();
+        new.record(time, summary);
+        for (at, (group, wanted)) in self.wanted_counts().enumerate() {
+            let voters = nodes.iter().cycle().skip(at % nodes.len());
+            let voters = voters.take(wanted.min(nodes.len())).map(|it| it.id);
+            let shard = ShardId((at / nodes.len() % usize::from(shard_count)) as u16);
+            let placed = Log::new("", shard, voters.collect());
+            for group in [Some(group), self.topology.logs[&group].kept] {
+                let Some(group) = group else { continue };
+                let old = &self.topology.logs[&group];
+                let log = Log {
+                    name: old.name.clone(),
+                    retention: old.retention,
+                    wanted: Some(wanted as u8).filter(|_| !old.is_kept()),
+                    granularity: old.granularity,
+                    settings: old.settings.clone(),
+                    compaction: old.compaction,
+                    kept: old.kept,
+                    ..placed.clone()
+                };
+                new.topology.logs.insert(group, Arc::new(log));
+            }
+        }
+        new
+    }
+
+    /// Deletes the logs that a backup does not hold.
+    pub fn retain_logs(&mut self, is_held: impl Fn(GroupId) -> bool) {
+        let groups = self.user_logs().map(|(group, _)| group);
+        for group in Vec::from_iter(groups.filter(|it| !is_held(*it))) {
+            self.remove_log(group);
+        }
+    }
+}

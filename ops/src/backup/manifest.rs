@@ -1,0 +1,206 @@
+//! A backup's manifest. It names the backup before it, and lists only the blocks that this one adds.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use ringwood_core::catalog::Catalog;
+use ringwood_core::frame::sum::crc32c;
+use ringwood_core::id::GroupId;
+use ringwood_core::log::transactions::OpenTransaction;
+use ringwood_core::topology::Level;
+use serde::{Deserialize, Serialize};
+
+use super::store::Store;
+use crate::cli::exit::{Exit, Failure};
+
+pub(super) const FORMAT: u32 = 1;
+const FOLDER: &str = "manifests";
+/// Ends the name of a manifest that only records the progress of a backup.
+const PARTIAL: &str = ".partial";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(super) format: u32,
+    pub(crate) cluster: String,
+    pub(crate) cluster_id: String,
+    /// The name of the manifest that it continues.
+    pub(super) parent: Option<String>,
+    /// When it was written, in milliseconds since 1970. It is above that of all earlier manifests.
+    pub(crate) written_ms: u64,
+    /// The ends of the logs were read between these times.
+    pub(crate) cut_ms: (u64, u64),
+    /// `None` if it is partial.
+    pub(crate) catalog: Option<Catalog>,
+    pub(crate) logs: BTreeMap<GroupId, LogCopy>,
+}
+
+/// What a backup and its ancestors hold of one log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LogCopy {
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+    /// The checksum of the last block. It covers the log's whole history.
+    pub(super) last_sum: u32,
+    pub(crate) fence: u64,
+    /// The producer, epoch and first offset of each transaction that is open at `end`.
+    pub(super) open: Vec<(u64, u32, u64)>,
+    /// In order. The first may begin below `start`, and the last ends at `end`.
+    pub(crate) pieces: Vec<Piece>,
+}
+
+/// Consecutive blocks of one log in a data object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    pub(super) object: String,
+    pub(super) position: u64,
+    pub(super) size: u64,
+    pub(super) sum: u32,
+    pub(super) first: u64,
+    pub(super) end: u64,
+}
+
+/// The one field that every format has.
+#[derive(Deserialize)]
+struct FormatOnly {
+    format: u32,
+}
+
+impl LogCopy {
+    pub(crate) fn open(&self) -> Vec<OpenTransaction> {
+        let transaction = |&(producer, epoch, first_offset)| OpenTransaction {
+            producer,
+            epoch,
+            first_offset,
+        };
+        self.open.iter().map(transaction).collect()
+    }
+
+    /// The offset at which its pieces begin.
+    pub(crate) fn first(&self) -> u64 {
+        self.pieces.first().map_or(self.end, |it| it.first)
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.pieces.iter().map(|it| it.size).sum()
+    }
+}
+
+/// A time in a form that sorts, and is valid in file names: `20300131T120000.000Z`.
+pub(super) fn id_at(millis: u64) -> String {
+    show_time(millis).replace(['-', ':'], "")
+}
+
+pub(crate) fn show_time(millis: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis)).to_string()
+}
+
+/// The inverse of [`id_at`], for the name of a manifest.
+pub(super) fn time_of(name: &str) -> Option<u64> {
+    let mut text = name.strip_suffix(PARTIAL).unwrap_or(name).to_owned();
+    if text.len() != 20 || !text.is_ascii() {
+        return None;
+    }
+    for (at, separator) in [(13, ':'), (11, ':'), (6, '-'), (4, '-')] {
+        text.insert(at, separator);
+    }
+    let since = humantime::parse_rfc3339(&text)
+        .ok()?
+        .duration_since(UNIX_EPOCH);
+    Some(since.ok()?.as_millis() as u64)
+}
+
+/// The names of all manifests, oldest first.
+pub(super) async fn names(store: &Store) -> Result<Vec<String>, Failure> {
+    let mut names = store.list(FOLDER).await?;
+    names.retain(|name| time_of(name).is_some());
+    Ok(names)
+}
+
+/// The ids of the complete backups, oldest first.
+pub(crate) async fn ids(store: &Store) -> Result<Vec<String>, Failure> {
+    let mut names = names(store).await?;
+    names.retain(|name| !name.ends_with(PARTIAL));
+    Ok(names)
+}
+
+impl Manifest {
+    /// For a complete backup, its id.
+    pub(crate) fn name(&self) -> String {
+        id_at(self.written_ms) + self.catalog.as_ref().map_or(PARTIAL, |_| "")
+    }
+
+    pub(super) fn path(name: &str) -> String {
+        format!("{FOLDER}/{name}")
+    }
+
+    pub(crate) async fn load(store: &Store, name: &str) -> Result<Self, Failure> {
+        let path = Self::path(name);
+        match Self::decode(&store.get(&path).await?) {
+            Ok(manifest) if manifest.name() == name => Ok(manifest),
+            Err(Invalid::Newer) => {
+                let cause = format!("backup {name} was written by a newer release");
+                Err(Failure::new(Exit::Refused, cause).fix("upgrade this program"))
+            }
+            _ => Err(store.damaged(&path, "is corrupt")),
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_vec(self).expect("plain data");
+        [format!("{:08x}\n", crc32c(&json)).into_bytes(), json].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
+        let (line, json) = bytes.split_at_checked(9).ok_or(Invalid::Corrupt)?;
+        if line != format!("{:08x}\n", crc32c(json)).as_bytes() {
+            return Err(Invalid::Corrupt);
+        }
+        let FormatOnly { format } = serde_json::from_slice(json).or(Err(Invalid::Corrupt))?;
+        let manifest: Self = serde_json::from_slice(json).or(Err(Invalid::Newer))?;
+        let level = manifest.catalog.as_ref().map(|it| it.topology().level);
+        match format <= FORMAT && level <= Some(Level::LATEST) {
+            true => Ok(manifest),
+            false => Err(Invalid::Newer),
+        }
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Invalid {
+    Corrupt,
+    Newer,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_sort_by_time_and_other_names_are_ignored() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let (a, b) = (random.u64(..1 << 43), random.u64(..1 << 43));
+            assert_eq!(id_at(a).cmp(&id_at(b)), a.cmp(&b));
+            assert_eq!(time_of(&(id_at(a) + PARTIAL)), Some(a));
+            let mut name = id_at(a);
+            name.insert(random.usize(..20), random.char(..));
+            assert_eq!(time_of(&name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_changed_manifest_is_corrupt_and_a_later_format_is_named() {
+        let mut manifest = Manifest::default();
+        manifest.logs.insert(GroupId(1), LogCopy::default());
+        let bytes = manifest.encode();
+        assert_eq!(Manifest::decode(&bytes).as_ref(), Ok(&manifest));
+        for bit in 0..bytes.len() * 8 {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Manifest::decode(&changed), Err(Invalid::Corrupt));
+            assert_eq!(Manifest::decode(&bytes[..bit / 8]), Err(Invalid::Corrupt));
+        }
+        manifest.format = FORMAT + 1;
+        assert_eq!(Manifest::decode(&manifest.encode()), Err(Invalid::Newer));
+    }
+}

@@ -1,0 +1,261 @@
+//! `backup`: copies a running cluster, and makes a new cluster from the copy.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use ringwood_core::catalog::Catalog;
+use ringwood_core::id::{GroupId, UnixSeconds};
+use ringwood_core::topology::main_name;
+use ringwood_net::node::restore::{Restore, Source};
+use ringwood_net::{Layout, StartError, VoterAddress};
+use serde_json::{Value, json};
+
+use super::admin::print;
+use super::init::{layout_failure, parse_shards, parse_voter};
+use crate::backup::create::create;
+use crate::backup::manifest::{self, Manifest, show_time};
+use crate::backup::read::Backup;
+use crate::backup::store::Store;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_name};
+use crate::cli::output::{self, Wide};
+use crate::cli::{refusal, signals};
+use crate::remote::connect;
+
+/// A backup should outlast an election or a paused node.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+
+/// Back up a running cluster, and restore it as a new one
+///
+/// A LOCATION is a directory or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID,
+/// AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. The variables of
+/// an ECS task or EKS pod also work. For an EC2 instance's role, set AWS_METADATA_ENDPOINT.
+#[derive(Debug, clap::Args)]
+#[command(
+    verbatim_doc_comment,
+    after_help = "\
+Examples:
+  ringwood backup create /mnt/backups/orders
+  ringwood backup verify s3://backups/orders
+  ringwood backup restore s3://backups/orders d1 --cluster drill --node n1 --voters n1=a:7401"
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// Copy the records, settings, users and group offsets that the location does not have yet
+    Create {
+        /// A directory, or s3://BUCKET/PREFIX
+        location: String,
+        /// Copy all records, so that this backup needs no earlier one
+        #[arg(long)]
+        full: bool,
+    },
+    /// List the complete backups
+    List {
+        /// A directory, or s3://BUCKET/PREFIX
+        location: String,
+    },
+    /// Read all of a backup, and check its checksums
+    Verify(Choice),
+    /// Create the data directory of one node of a new cluster
+    ///
+    /// Run this in place of 'init' for each node, with the same --id, --cluster, --voters and --shards.
+    Restore(RestoreArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct Choice {
+    /// A directory, or s3://BUCKET/PREFIX
+    location: String,
+    /// The backup's id, or a date for the last backup of that day in UTC [default: the latest]
+    #[arg(long)]
+    id: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+struct RestoreArgs {
+    #[command(flatten)]
+    backup: Choice,
+    /// Data directory; must be new or empty
+    dir: PathBuf,
+    /// Name of the new cluster
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    cluster: String,
+    /// Name of this node
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    node: String,
+    /// All nodes of the new cluster
+    #[arg(long, required = true, value_name = "NAME=HOST:PORT,..")]
+    #[arg(value_delimiter = ',', value_parser = parse_voter)]
+    voters: Vec<VoterAddress>,
+    /// Threads per node [default: as in the backup]
+    #[arg(long, value_name = "N", value_parser = parse_shards)]
+    shards: Option<u16>,
+}
+
+impl Choice {
+    async fn open(&self) -> Result<Backup, Failure> {
+        Backup::open(Store::open(&self.location, false)?, self.id.as_deref()).await
+    }
+}
+
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    signals::exit_on_interrupt()?;
+    match args.subcommand {
+        Subcommand::Create { location, full } => {
+            let timeout = global.timeout.or(Some(TIMEOUT_DEFAULT));
+            let client = connect::open(&Global {
+                timeout,
+                ..global.clone()
+            })
+            .await?;
+            let created = create(&client, &Store::open(&location, true)?, full).await?;
+            let (manifest, size) = (&created.manifest, created.copied_size);
+            let open_count: usize = manifest.logs.values().map(|it| it.open().len()).sum();
+            if open_count > 0 {
+                output::message("note: some transactions were open; a restore aborts them");
+            }
+            report(global, manifest, size, "copied")
+        }
+        Subcommand::List { location } => list(&Store::open(&location, false)?, global).await,
+        Subcommand::Verify(choice) => verify(&choice.open().await?, global).await,
+        Subcommand::Restore(args) => restore(args, global).await,
+    }
+}
+
+async fn list(store: &Store, global: &Global) -> Result<Exit, Failure> {
+    let ids = manifest::ids(store).await?;
+    let text = String::from_iter(ids.iter().map(|id| format!("{id}\n")));
+    print(
+        global,
+        &json!({ "schema": "ringwood.backups/v1", "ids": ids }),
+        &text,
+    )
+}
+
+/// Reports every damaged piece, so that the operator knows which logs are affected.
+async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
+    let logs = &backup.manifest.logs;
+    let (mut pieces, mut last_damage) = (pin!(backup.pieces(logs.keys().copied())), None);
+    for (group, copy) in logs {
+        let name = name_of(&backup.catalog, *group);
+        for _ in &copy.pieces {
+            let piece = pieces.next().await.expect("one for each piece")?;
+            if let Err(failure) = piece.check(name)
+                && let Some(earlier) = last_damage.replace(failure)
+            {
+                // The fix is printed once, with the last.
+                output::message(earlier.to_string().lines().next().unwrap_or_default());
+            }
+        }
+    }
+    let size = logs.values().map(|it| it.size()).sum();
+    last_damage.map_or_else(|| report(global, &backup.manifest, size, "verified"), Err)
+}
+
+async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
+    let backup = args.backup.open().await?;
+    let (manifest, id) = (&backup.manifest, backup.manifest.name());
+    let layout = Layout {
+        cluster: args.cluster,
+        node: args.node,
+        voters: args.voters,
+        logs: Vec::new(),
+    };
+    let source = Source {
+        catalog: &backup.catalog,
+        description: &format!(
+            "backup {id} of {} ({})",
+            manifest.cluster, manifest.cluster_id
+        ),
+        time: UnixSeconds(manifest.written_ms / 1000),
+    };
+    let shard_count = args.shards.unwrap_or(backup.catalog.topology().shard_count);
+    let failure = |error| match error {
+        StartError::Config(error) => layout_failure(&error),
+        error => refusal::of_start(error),
+    };
+    let disk_failure = |error| refusal::of_disk(&error);
+    let mut node = Restore::begin(&args.dir, &layout, shard_count, source).map_err(failure)?;
+    let (me, logs) = (node.identity().node, &node.topology().logs);
+    let held = manifest
+        .logs
+        .iter()
+        .filter(|(it, _)| logs[it].voters.contains(&me));
+    let held = Vec::from_iter(held);
+    let (size, dir) = (
+        held.iter().map(|(_, it)| it.size()).sum(),
+        args.dir.display(),
+    );
+    let room = node.room().map_err(disk_failure)?;
+    if size >= room {
+        let (size, room) = (show(size), show(room));
+        let cause = format!("{dir} has room for {room} beside the journals, and needs {size}");
+        return Err(Failure::new(Exit::Refused, cause).fix("use a larger disk, or more nodes"));
+    }
+    let mut pieces = pin!(backup.pieces(held.iter().map(|(group, _)| **group)));
+    for &(group, copy) in &held {
+        let name = name_of(&backup.catalog, *group);
+        let mut log = node
+            .log(*group, copy.first(), copy.size())
+            .map_err(disk_failure)?;
+        for _ in &copy.pieces {
+            let piece = pieces.next().await.expect("one for each piece")?;
+            log.push(&piece.check(name)?).map_err(disk_failure)?;
+        }
+        log.finish(copy.start, copy.fence, &copy.open())
+            .map_err(disk_failure)?;
+    }
+    node.finish().map_err(failure)?;
+    let exit = report(global, manifest, size, "restored")?;
+    if layout.voters.len() > 1 {
+        output::message(format!("next: restore each other node with --id {id}"));
+    }
+    output::message(format!("next: ringwood serve {dir}"));
+    Ok(exit)
+}
+
+fn name_of(catalog: &Catalog, group: GroupId) -> &str {
+    let name = &catalog.topology().logs[&group].name;
+    main_name(name).unwrap_or(name)
+}
+
+fn show(size: u64) -> String {
+    bytesize::ByteSize(size).to_string()
+}
+
+/// Prints a backup, and the `size` that the command has `done` something with.
+fn report(global: &Global, manifest: &Manifest, size: u64, done: &str) -> Result<Exit, Failure> {
+    let logs = manifest.catalog.iter().flat_map(|it| &it.topology().logs);
+    let logs = logs.filter(|(_, log)| !log.is_kept());
+    let logs = logs.filter_map(|(group, log)| {
+        let end = manifest.logs.get(group)?.end;
+        Some(json!({ "name": log.name, "end_offset": Wide(end) }))
+    });
+    let (logs, id): (Vec<Value>, _) = (logs.collect(), manifest.name());
+    let (from, to) = manifest.cut_ms;
+    let text = format!(
+        "backup {id} of cluster {}: {} logs, {} {done}\nits logs end between {} and {} ms later\n",
+        manifest.cluster,
+        logs.len(),
+        show(size),
+        show_time(from),
+        to.saturating_sub(from),
+    );
+    let document = json!({
+        "schema": "ringwood.backup/v1",
+        "id": id,
+        "cluster": manifest.cluster,
+        "cut_from_ms": from,
+        "cut_to_ms": to,
+        "bytes": Wide(size),
+        "logs": logs,
+    });
+    print(global, &document, &text)
+}
