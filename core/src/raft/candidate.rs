@@ -115,6 +115,13 @@ impl Raft {
         self.become_pre_candidate(out);
     }
 
+    /// Makes this replica campaign without a pre-vote, for comparison in the simulator. That is safe, but
+    /// lets it depose a working leader.
+    #[cfg(feature = "sim")]
+    pub(crate) fn disable_pre_vote(&mut self) {
+        self.skips_pre_vote = true;
+    }
+
     /// Starts a pre-vote. An isolated node thus keeps its term, and does not depose the leader when
     /// it returns (thesis 9.6).
     fn become_pre_candidate(&mut self, out: &mut Outbox) {
@@ -123,6 +130,10 @@ impl Raft {
             self.recovery.is_none(),
             "an unsure replica does not campaign"
         );
+        #[cfg(feature = "sim")]
+        if self.skips_pre_vote {
+            return self.become_candidate(false, out);
+        }
         self.leader = None;
         self.heard_at = None;
         let mut votes = Votes::default();

@@ -140,6 +140,9 @@ pub struct Raft {
     heard_at: Option<Nanos>,
     /// Why the previous leader was lost. Cleared when a leader is heard.
     loss: Option<Loss>,
+    /// See [`Raft::disable_pre_vote`].
+    #[cfg(feature = "sim")]
+    skips_pre_vote: bool,
     /// Election jitter, as a fraction of 2^32.
     jitter: u32,
     /// Election timeouts since a leader was last heard. Sets the backoff after a lost election.
@@ -203,6 +206,8 @@ impl Raft {
             leader: None,
             heard_at: None,
             loss: None,
+            #[cfg(feature = "sim")]
+            skips_pre_vote: false,
             jitter: 0,
             attempt_count: 0,
             candidacy_count: 0,

@@ -11,6 +11,14 @@ impl Shard {
         self.replicas.groups.iter().map(|group| group.raft())
     }
 
+    /// See [`Raft::disable_pre_vote`]. Applies to the replicas that the shard has now.
+    #[cfg(feature = "sim")]
+    pub(crate) fn disable_pre_vote(&mut self) {
+        for slot in self.replicas.groups.slots() {
+            self.replicas.groups[slot].disable_pre_vote();
+        }
+    }
+
     /// The replicas that would serve a read by their lease.
     pub(crate) fn lease_holders(&self, now: Nanos) -> impl Iterator<Item = &Raft> {
         let groups = self.replicas.groups.iter();

@@ -270,6 +270,7 @@ impl Experiment {
             client_count: count,
             latency: LATENCY,
             seed: 1,
+            has_tokens: false,
         };
         let mut cluster = Cluster::new(&plan, None);
         (0..count).for_each(|node| cluster.add_client(Some(node)));
@@ -347,7 +348,9 @@ impl Experiment {
                     _ => self.append(client),
                 }
             }
-            Observation::Completed { .. } => {}
+            Observation::Completed { .. }
+            | Observation::LeaseGranted { .. }
+            | Observation::LeaseExpired { .. } => {}
         }
     }
 }

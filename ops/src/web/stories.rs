@@ -72,19 +72,24 @@ pub(super) const STORIES: [Story; 4] = [
         title: "The zombie leader",
         chapters: &[
             (
-                "The term is a fencing token",
-                "Node 1 leads in term 1. Every append that it sends carries that number, and a node \
-                 rejects any append with a lower term than its own.",
+                "A leader and a lease",
+                "Node 1 leads in term 1. The client \"near\", on the same machine, holds a lease with fencing \
+                 token 1, and sends that token with every append. The client \"far\" waits for the lease.",
             ),
             (
-                "The leader freezes",
-                "Node 1 stops for ten seconds, as in a garbage collection, with z1 and z2 in its inbox. \
-                 The others elect a leader in term 2. Node 1 still believes that it leads.",
+                "The machine freezes",
+                "Node 1 and near stop for ten seconds, with z1 and z2 on their way. The others elect a leader \
+                 in term 2. The lease expires, and far gets it with token 2 and appends b.",
             ),
             (
-                "The zombie wakes",
-                "Node 1 accepts z1 and z2 under its token, term 1. But a majority has seen term 2, so \
-                 they can never commit. The first message from term 2 deposes it, and no log keeps them. No clock was consulted.",
+                "The term stops the leader",
+                "Node 1 wakes and accepts z1 and z2 in term 1. But a majority has seen term 2, so they can \
+                 never commit. The first message from term 2 deposes node 1, and no log keeps them.",
+            ),
+            (
+                "The token stops the client",
+                "Unaware that its lease has expired, near sends z1 to the new leader, whose term is valid. \
+                 But the log has committed token 2, so it refuses token 1. No clock is consulted.",
             ),
         ],
     },
@@ -95,7 +100,8 @@ pub(super) const STORIES: [Story; 4] = [
             (
                 "A loose connector",
                 "The link between node 1 and node 2 is about to fail again and again. All other links \
-                 are fine, so there is no reason to change the leader.",
+                 are fine, so there is no reason to change the leader. The second cluster runs the same Raft \
+                 code without pre-vote.",
             ),
             (
                 "Short outages",
@@ -109,12 +115,14 @@ pub(super) const STORIES: [Story; 4] = [
             (
                 "Pre-vote",
                 "At 150 ms node 2 times out. Before raising its term, it asks whether it could win. The \
-                 others still hear their leader and refuse. The bully cluster gains a second leader in every outage.",
+                 others still hear their leader and refuse. Without pre-vote, node 2 raises its term at once, \
+                 and so deposes a working leader. The bully cluster gains a second leader in every outage.",
             ),
             (
                 "The result",
-                "Raft is still in term 1, with the same leader. The bully cluster has lost a write that \
-                 its second leader acknowledged.",
+                "Raft is still in term 1, with the same leader. Without pre-vote it loses no write either, \
+                 but holds election after election and refuses d. The bully cluster has lost a write that its \
+                 second leader acknowledged.",
             ),
         ],
     },

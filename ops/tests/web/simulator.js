@@ -5,7 +5,8 @@ import { checkThemes, screenshot, see, withPage } from "./browser.js";
 
 const [url, pid] = process.argv.slice(2);
 
-const node = (page, number, state = "") => page.locator(`#raft .node[aria-label^="Node ${number}, ${state}"]`);
+const node = (page, number, state = "") =>
+  page.locator(`[data-cluster=raft] .node[aria-label^="Node ${number}, ${state}"]`);
 const event = (page, text) => see(page, "#raft .events li", text);
 
 async function act(page, numbers, button) {
@@ -82,6 +83,43 @@ async function story(page, title, inspect) {
   await see(page, "#heading", "Free play");
 }
 
+/** Scrolls to an element, and checks that both it and every node of the Raft cluster can be touched. */
+async function assertInView(page, selector) {
+  const hidden = await page.locator(selector).evaluate((target) => {
+    target.scrollIntoView({ block: "end" });
+    const isHidden = (element) => {
+      const { x, y, width, height } = element.getBoundingClientRect();
+      return !element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
+    };
+    const nodes = [...document.querySelectorAll("[data-cluster=raft] .node")];
+    const isWide = document.documentElement.scrollWidth > innerWidth;
+    return { hasNodes: nodes.length > 0, isWide, hidden: [target, ...nodes].filter(isHidden).length };
+  });
+  assert.deepEqual(hidden, { hasNodes: true, isWide: false, hidden: 0 }, selector);
+}
+
+/** The nodes stay in view, with three clusters and with one, upright and sideways. */
+async function onPhone(page) {
+  const desktop = page.viewportSize();
+  const sizes = [
+    { width: 375, height: 667 },
+    { width: 667, height: 375 },
+  ];
+  for (const title of ["The flapping link", "Free play"]) {
+    await page.getByRole("button", { name: title }).click();
+    await page.getByRole("button", { name: title, pressed: true }).waitFor();
+    for (const size of sizes) {
+      await page.setViewportSize(size);
+      await page.locator("#stage .node").first().waitFor();
+      for (const it of ["#text", "#play", "#heal", "#append-at", "#raft .events"]) await assertInView(page, it);
+    }
+  }
+  await act(page, [2], "#kill");
+  await node(page, 2, "down").waitFor();
+  await page.setViewportSize(desktop);
+  await page.locator("#raft .node.down").waitFor();
+}
+
 await withPage(url, async (page) => {
   await freePlay(page);
   await story(page, "The 2/3 partition", {
@@ -101,9 +139,14 @@ await withPage(url, async (page) => {
     },
   });
   await story(page, "The zombie leader", {
-    2: () => node(page, 1, "paused leader, term 1").waitFor(),
-    3: async () => {
-      await event(page, "term 1 is fenced by term 2");
+    1: () => see(page, "#raft .quorum", "Lease: near, token 1"),
+    2: async () => {
+      await node(page, 1, "paused leader, term 1").waitFor();
+      await see(page, "#raft .quorum", "Lease: far, token 2");
+    },
+    3: () => event(page, "term 1 is fenced by term 2"),
+    4: async () => {
+      await see(page, "#raft .appends", /z1 \(token 1\): fenced.*b \(token 2\): acknowledged/);
       await screenshot(page, "sim-zombie");
     },
   });
@@ -111,8 +154,11 @@ await withPage(url, async (page) => {
     4: async () => {
       await event(page, "Node 2's pre-vote is refused");
       await see(page, "#checks", "✓ No term above 1");
+      await see(page, "#without_pre_vote .events", "Node 1 steps down");
+      await screenshot(page, "sim-flapping");
     },
   });
+  await onPhone(page);
   await checkThemes(page);
   process.kill(Number(pid), "SIGTERM");
   await see(page, "#lost", "Lost contact with the simulator");

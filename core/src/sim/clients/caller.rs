@@ -45,6 +45,8 @@ pub(crate) enum Answer {
         reason: NotCommittedReason,
         leader: Option<Party>,
     },
+    /// The log has committed a higher fencing token.
+    Fenced,
     /// The append may be in the log or not.
     Unknown,
     /// The records, in order.
@@ -63,6 +65,7 @@ impl fmt::Display for Answer {
                 write!(f, "not committed, {}", spaced(reason.word()))?;
                 leader.map_or(Ok(()), |leader| write!(f, ", {} leads", leader + 1))
             }
+            Self::Fenced => write!(f, "fenced"),
             Self::Unknown => write!(f, "unknown"),
             Self::Read(texts) if texts.is_empty() => write!(f, "nothing"),
             Self::Read(texts) => write!(f, "{}", texts.join(" ")),
@@ -83,6 +86,7 @@ struct Pending {
     /// The request id on the current connection; `None` if it still has to be sent.
     request: Option<u64>,
     sent_at: Nanos,
+    token: u64,
     /// The known committed end offset when the operation was first sent.
     known_end: Option<u64>,
     /// The records read so far. A read may need several replies.
@@ -96,6 +100,8 @@ pub(crate) struct Caller {
     /// The producer id of every appended text.
     producers: BTreeMap<String, u64>,
     next_producer: u64,
+    /// The fencing token of the appends that are submitted from now on; 0 for none.
+    pub(crate) token: u64,
     pending: Vec<Pending>,
     /// Completed operations, in order of completion.
     results: Vec<(Operation, Answer)>,
@@ -110,6 +116,7 @@ impl Caller {
             home,
             producers: BTreeMap::new(),
             next_producer: first_producer,
+            token: 0,
             pending: Vec::new(),
             results: Vec::new(),
             send_at: Nanos(0),
@@ -133,6 +140,7 @@ impl Caller {
             operation,
             request: None,
             sent_at: Nanos(0),
+            token: self.token,
             known_end: None,
             texts: Vec::new(),
         });
@@ -217,7 +225,7 @@ impl Caller {
                         record_count: 1,
                         epoch: EPOCH,
                     };
-                    connection.send_append(body, 0, crc32c(&payload), &payload)
+                    connection.send_append(body, pending.token, crc32c(&payload), &payload)
                 }
                 Operation::Read(mode) => {
                     let (mode, from) = (mode.code(), pending.texts.len() as u64);
@@ -293,6 +301,10 @@ impl Caller {
             Outcome::Unknown => {
                 context.marks.unknown += 1;
                 self.refuse(at, Answer::Unknown, hint, connection, context);
+            }
+            // No node would accept a retry.
+            Outcome::NotCommitted if reply.reason == NotCommittedReason::Fenced.code() => {
+                self.end(at, Answer::Fenced);
             }
             Outcome::NotCommitted => {
                 context.marks.refused += 1;

@@ -19,6 +19,10 @@ pub(crate) enum Observation {
     Leads { node: Party, term: Option<Term> },
     /// A node stopped being leader.
     StepsDown { node: Party },
+    /// A client won the lease.
+    LeaseGranted { client: usize, token: u64 },
+    /// A client's lease ended for lack of renewals.
+    LeaseExpired { client: usize },
     /// A client's operation completed.
     Completed {
         client: usize,
@@ -108,6 +112,9 @@ pub(crate) trait Backend {
 
     /// Binds a client to another node, or to none.
     fn move_client(&mut self, client: usize, home: Option<Party>);
+
+    /// Sets the fencing token of a client's further appends; 0 means none. A bully election ignores tokens.
+    fn set_token(&mut self, _client: usize, _token: u64) {}
 
     /// Queues an operation on a client.
     fn submit(&mut self, client: usize, operation: Operation) -> Result<(), Refusal>;

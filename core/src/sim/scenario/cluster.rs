@@ -3,6 +3,8 @@
 
 mod watch;
 
+use std::sync::Arc;
+
 use super::backend::{Backend, NodeAction, NodeState, Observation, Refusal, Replica};
 use crate::frame::code::ReadMode;
 use crate::id::{Index, Nanos, Term};
@@ -17,8 +19,9 @@ use crate::sim::report::trace::{Sink, Trace};
 use crate::sim::shards;
 use crate::sim::world::clock::{Clock, RATE};
 use crate::sim::world::network::Party;
-use crate::sim::world::node::party_of;
+use crate::sim::world::node::{self, party_of};
 use crate::sim::world::{Event, World};
+use crate::topology::{Level, Topology};
 
 /// Time for a healthy cluster to elect a leader and measure its links.
 const MEASURE_SPAN: Nanos = Nanos::from_millis(1_000);
@@ -57,6 +60,8 @@ pub(crate) struct Plan {
     /// One-way latency between any two parties.
     pub(crate) latency: Nanos,
     pub(crate) seed: u64,
+    /// Appends may carry fencing tokens, which needs feature level 1.
+    pub(crate) has_tokens: bool,
 }
 
 /// A world, and the events that it has yet to report to the script.
@@ -103,14 +108,24 @@ impl<'s> Cluster<'s> {
     }
 
     /// Like `new`, with a tap and with a ceiling on the election timeout, as `serve` can set it.
-    pub(super) fn watched(plan: &Plan, timeout_max: Nanos) -> Self {
+    pub(super) fn watched(plan: &Plan, timeout_max: Nanos, has_pre_vote: bool) -> Self {
         let mut world = World::new(fault_free(plan), Trace::new(None));
         world.tap = Some(Tap::default());
         world.timeout_max = Some(timeout_max);
+        world.skips_pre_vote = !has_pre_vote;
         Self::start(plan, world)
     }
 
     fn start(plan: &Plan, mut world: World<'s>) -> Self {
+        if plan.has_tokens {
+            let config = node::config(0, plan.node_count, &world.groups, 0);
+            let mut topology = Topology::fixed(&config.voters, &config.logs, &world.placement);
+            topology.level = Level::V1;
+            let topology = Arc::new(topology);
+            for node in &mut world.nodes {
+                node.topology = Some(Arc::clone(&topology));
+            }
+        }
         for node in 0..plan.node_count {
             world.schedule(Nanos(0), Event::Start { node });
         }
@@ -314,6 +329,10 @@ impl Backend for Cluster<'_> {
 
     fn move_client(&mut self, client: usize, home: Option<Party>) {
         self.move_caller(self.client_index(client), home);
+    }
+
+    fn set_token(&mut self, client: usize, token: u64) {
+        self.caller(self.client_index(client)).token = token;
     }
 
     fn submit(&mut self, client: usize, operation: Operation) -> Result<(), Refusal> {

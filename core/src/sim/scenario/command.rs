@@ -70,6 +70,13 @@ pub(super) enum Command {
         client: String,
         to: Party,
     },
+    Campaign {
+        client: String,
+        ttl: Nanos,
+    },
+    Stall {
+        client: String,
+    },
     Cut {
         from: Vec<Place>,
         to: Vec<Place>,
@@ -142,6 +149,13 @@ pub(super) fn read(line: &str) -> Result<Command, String> {
         ["transfer", client, "to", to] => Command::Transfer {
             client: client.to_string(),
             to: node(to)?,
+        },
+        ["campaign", client, "ttl", ttl] => Command::Campaign {
+            client: client.to_string(),
+            ttl: span(ttl)?,
+        },
+        ["stall", client] => Command::Stall {
+            client: client.to_string(),
         },
         ["cut", from, "from", to] => Command::Cut {
             from: places(from)?,

@@ -11,6 +11,8 @@
 //! retry c1 a                  the same append again, with the same sequence number
 //! read c1 [any_replica]       the whole log; linearizable by default
 //! transfer c1 to 2            requests a leadership transfer
+//! campaign c1 ttl 2s          queues for the lease; once it wins, its appends carry the lease's token
+//! stall c1                    stops renewing the lease, and keeps the token
 //! cut {1,2} from {3,c1}       blocks both directions           cut 1 -> {2,3}    or one way
 //! heal                        removes all cuts
 //! flap 1-2 every 80ms for 5s  the link is down for half of each 80 ms; does not advance time
@@ -32,6 +34,7 @@ pub(super) mod backend;
 mod bully;
 pub(super) mod cluster;
 mod command;
+mod election;
 #[doc(hidden)]
 pub mod live;
 mod runner;
@@ -211,6 +214,7 @@ fn plan(lines: &[Line<'_>]) -> Result<Plan, Failure> {
                 client_count,
                 latency: *latency,
                 seed: SEED,
+                has_tokens: commands().any(|it| matches!(it.1, Command::Campaign { .. })),
             })
         }
         first => Err(Failure {

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use super::backend::{Backend, NodeAction, NodeState, Observation, Replica};
 use super::command::{Command, Expectation, Place};
+use super::election::Election;
 use crate::id::{Nanos, Term};
 use crate::sim::clients::caller::{Answer, Operation};
 use crate::sim::world::network::Party;
@@ -31,6 +32,7 @@ type CommandError = String;
 
 pub(super) struct Runner<S: ?Sized> {
     pub(super) backend: Box<S>,
+    pub(super) election: Election,
     has_begun: bool,
     /// Names of clients, by number.
     clients: Vec<String>,
@@ -55,6 +57,7 @@ impl<S: Backend + ?Sized> Runner<S> {
     pub(super) fn new(backend: Box<S>) -> Self {
         Self {
             backend,
+            election: Election::default(),
             has_begun: false,
             clients: Vec::new(),
             toggles: Vec::new(),
@@ -116,8 +119,7 @@ impl<S: Backend + ?Sized> Runner<S> {
                         return Err(format!("{text} was appended before; retry it"));
                     }
                     self.appended.push(text.clone());
-                    self.backend
-                        .submit(client, Operation::Append(text.clone()))?;
+                    self.append(client, text)?;
                 }
             }
             Command::Retry { client, text } => {
@@ -125,8 +127,7 @@ impl<S: Backend + ?Sized> Runner<S> {
                 if !self.appended.contains(text) {
                     return Err(format!("{text} was never appended"));
                 }
-                self.backend
-                    .submit(client, Operation::Append(text.clone()))?;
+                self.append(client, text)?;
             }
             Command::Read { client, mode } => {
                 let client = self.client(client)?;
@@ -136,6 +137,12 @@ impl<S: Backend + ?Sized> Runner<S> {
                 let (client, to) = (self.client(client)?, self.checked(*to)?);
                 self.backend.submit(client, Operation::Transfer(to))?;
             }
+            Command::Campaign { client: name, ttl } => {
+                let (client, now) = (self.client(name)?, self.backend.now());
+                self.election.campaign(now, client, name, *ttl)?;
+                self.poll_election();
+            }
+            Command::Stall { client } => self.election.stall(self.client(client)?)?,
             Command::Cut {
                 from,
                 to,
@@ -158,13 +165,27 @@ impl<S: Backend + ?Sized> Runner<S> {
         Ok(())
     }
 
+    fn append(&mut self, client: usize, text: &str) -> Result<(), CommandError> {
+        self.backend
+            .set_token(client, self.election.token_of(client));
+        self.backend
+            .submit(client, Operation::Append(text.to_owned()))
+    }
+
+    fn poll_election(&mut self) {
+        self.write_observations();
+        for observation in self.election.poll(self.backend.now()) {
+            self.write_observation(observation);
+        }
+    }
+
     fn checked(&self, node: Party) -> Result<Party, CommandError> {
         let is_there = node < self.backend.node_count();
         let there = is_there.then_some(node);
         there.ok_or_else(|| format!("there is no node {}", node + 1))
     }
 
-    fn client(&self, name: &str) -> Result<usize, CommandError> {
+    pub(super) fn client(&self, name: &str) -> Result<usize, CommandError> {
         let found = self.clients.iter().position(|known| known == name);
         found.ok_or_else(|| format!("there is no client {name}"))
     }
@@ -233,6 +254,14 @@ impl<S: Backend + ?Sized> Runner<S> {
 
     pub(super) fn run_for(&mut self, span: Nanos) {
         let end = self.backend.now().after(span);
+        while let Some(at) = self.election.poll_at().filter(|at| *at <= end) {
+            self.run_until(at);
+            self.poll_election();
+        }
+        self.run_until(end);
+    }
+
+    fn run_until(&mut self, end: Nanos) {
         while let Some(toggle) = self.toggles.first().copied().filter(|next| next.at <= end) {
             self.toggles.remove(0);
             self.backend.run_for(toggle.at.since(self.backend.now()));
@@ -291,27 +320,40 @@ impl<S: Backend + ?Sized> Runner<S> {
 
     fn write_observations(&mut self) {
         for observation in self.backend.take_observations() {
-            self.observations.push(observation.clone());
-            let line = match observation {
-                Observation::Leads { node, term } => {
-                    self.has_new_leader = true;
-                    format!("{} leads{}", node + 1, in_term(term))
-                }
-                Observation::StepsDown { node } => format!("{} leads no more", node + 1),
-                Observation::Completed {
-                    client,
-                    operation,
-                    answer,
-                } => {
-                    let line = format!("{} {}: {answer}", self.clients[client], words(&operation));
-                    if let Operation::Append(text) = operation {
-                        self.answers.insert(text, (client, answer));
-                    }
-                    line
-                }
-            };
-            writeln!(self.text, "{line}").expect("writing to a string cannot fail");
+            self.write_observation(observation);
         }
+    }
+
+    fn write_observation(&mut self, observation: Observation) {
+        self.observations.push(observation.clone());
+        let line = match observation {
+            Observation::Leads { node, term } => {
+                self.has_new_leader = true;
+                format!("{} leads{}", node + 1, in_term(term))
+            }
+            Observation::StepsDown { node } => format!("{} leads no more", node + 1),
+            Observation::LeaseGranted { client, token } => {
+                format!(
+                    "{} holds the lease, with token {token}",
+                    self.clients[client]
+                )
+            }
+            Observation::LeaseExpired { client } => {
+                format!("the lease of {} expires", self.clients[client])
+            }
+            Observation::Completed {
+                client,
+                operation,
+                answer,
+            } => {
+                let line = format!("{} {}: {answer}", self.clients[client], words(&operation));
+                if let Operation::Append(text) = operation {
+                    self.answers.insert(text, (client, answer));
+                }
+                line
+            }
+        };
+        writeln!(self.text, "{line}").expect("writing to a string cannot fail");
     }
 
     fn write_leaders(&mut self) {

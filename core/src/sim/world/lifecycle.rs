@@ -107,6 +107,9 @@ impl World<'_> {
         if let Some(max) = self.timeout_max {
             shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
         }
+        if self.skips_pre_vote {
+            shard.disable_pre_vote();
+        }
         if has_misread {
             self.on_misread(node);
         }

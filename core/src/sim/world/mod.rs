@@ -206,6 +206,8 @@ pub(crate) struct World<'s> {
     pub(crate) tap: Option<Tap>,
     /// The operator's ceiling for the election timeout.
     pub(crate) timeout_max: Option<Nanos>,
+    /// The nodes campaign without a pre-vote.
+    pub(crate) skips_pre_vote: bool,
     /// Whether a burst of faults is in progress.
     pub(crate) in_burst: bool,
     /// Whether clients run at full load.
@@ -260,6 +262,7 @@ impl<'s> World<'s> {
             trace,
             tap: None,
             timeout_max: None,
+            skips_pre_vote: false,
             in_burst: false,
             is_loaded: true,
             burst_epoch: 0,

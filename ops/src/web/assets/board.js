@@ -10,9 +10,13 @@ import { badge, html, svg, update } from "./common.js";
  *   reply: boolean | null, is_blocked: boolean }} Message
  * @typedef {{ nodes: NodeView[], cut: number[][], flapping: number[][],
  *   sides: { nodes: number[], has_quorum: boolean }[], messages: Message[],
- *   appends: { client: string, record: string, outcome: string }[],
+ *   lease: [holder: string, token: number] | null,
+ *   appends: { client: string, record: string, token: number, outcome: string }[],
  *   events: { at_us: number, kind: string, text: string }[] }} ClusterView
  */
+
+/** The clusters that a view can have, by its key. */
+export const TITLES = { raft: "Ringwood (Raft)", without_pre_vote: "Raft without pre-vote", bully: "Bully election" };
 
 const RING_RADIUS = 158;
 const NODE_RADIUS = 31;
@@ -30,12 +34,13 @@ const ROLE_TONES = {
 /** @type {Record<string, string>} */
 const MESSAGE_TONES = { heartbeat: "plain", append: "blue", pre_vote: "violet", vote: "warn" };
 /** @type {Record<string, string>} */
-const EVENT_TONES = { fault: "bad", election: "warn", leader: "good", client: "blue" };
+const EVENT_TONES = { fault: "bad", election: "warn", leader: "good", lease: "violet", client: "blue" };
 /** @type {Record<string, [tone: string, text: string]>} */
 const OUTCOMES = {
   pending: ["plain", "waiting"],
   committed: ["good", "acknowledged"],
   refused: ["plain", "refused"],
+  fenced: ["violet", "fenced"],
   unknown: ["warn", "unknown"],
   lost: ["bad", "acknowledged, then lost"],
   duplicated: ["bad", "stored twice"],
@@ -62,7 +67,7 @@ function entryCell({ record, term, is_committed: isCommitted }) {
 
 export class Board {
   /**
-   * @param {"raft" | "bully"} kind
+   * @param {keyof typeof TITLES} kind
    * @param {number} count The number of nodes.
    * @param {(node: number) => void} onSelect
    */
@@ -105,15 +110,10 @@ export class Board {
     const height = Math.max(...this.places.map(({ y }) => y)) + 66 - top;
     /** @type {(title: string, body: Element, name?: string) => HTMLElement} */
     const titled = (title, body, name = "") => html("div", { class: name }, html("h3", {}, title), body);
-    this.element = html(
-      "section",
-      { id: kind, class: "board card" },
-      html(
-        "header",
-        { class: "row" },
-        html("h2", {}, kind === "raft" ? "Ringwood (Raft)" : "Bully election"),
-        this.quorum,
-      ),
+    this.figure = html(
+      "figure",
+      { "data-cluster": kind },
+      html("figcaption", {}, TITLES[kind]),
       svg(
         "svg",
         { class: "ring", viewBox: `-215 ${top} 430 ${height}` },
@@ -121,6 +121,13 @@ export class Board {
         this.messages,
         ...this.nodes.map((it) => it.group),
       ),
+    );
+    this.header = html("header", { class: "row" }, html("h2", {}, TITLES[kind]), this.quorum);
+    this.element = html(
+      "section",
+      { id: kind, class: "board card" },
+      this.header,
+      this.figure,
       html("div", { class: "data" }, titled("Logs", this.logs), titled("What clients were told", this.appends)),
       titled("Events", this.events, "history"),
     );
@@ -138,8 +145,8 @@ export class Board {
       html("div", { class: `log ${node.status}` }, html("b", {}, String(at + 1)), ...node.log.map(entryCell)),
     );
     update(this.logs, logs);
-    const appends = view.appends.map(({ record, outcome }) =>
-      badge(OUTCOMES[outcome][0], `${record}: ${OUTCOMES[outcome][1]}`),
+    const appends = view.appends.map(({ record, token, outcome }) =>
+      badge(OUTCOMES[outcome][0], `${record}${token > 0 ? ` (token ${token})` : ""}: ${OUTCOMES[outcome][1]}`),
     );
     update(this.appends, appends.length > 0 ? appends : [html("span", { class: "muted" }, "No appends yet.")]);
     // Retransmitted messages are rejected one by one.
@@ -211,7 +218,8 @@ export class Board {
       const share = `(${nodes.length} of ${count})`;
       return hasQuorum ? badge("good", `${side}: can elect ${share}`) : badge("bad", `${side}: no quorum ${share}`);
     });
-    update(this.quorum, sides.length > 0 ? sides : [badge("bad", "No node is running")]);
+    const lease = view.lease ? [badge("violet", `Lease: ${view.lease[0]}, token ${view.lease[1]}`)] : [];
+    update(this.quorum, [...lease, ...(sides.length > 0 ? sides : [badge("bad", "No node is running")])]);
   }
 
   /**

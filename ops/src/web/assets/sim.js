@@ -1,11 +1,12 @@
 // The simulator page: sends the user's commands to the server, which runs the cluster, and paces the clock.
 
-import { Board, leadersOf, seconds } from "./board.js";
+import { Board, TITLES, leadersOf, seconds } from "./board.js";
 import { Refused, badge, byId, enable, html, onClick, request, setText, setUpTheme, update } from "./common.js";
 
 /**
  * @typedef {import("./board.js").ClusterView} ClusterView
- * @typedef {{ now_us: number, latency_us: number, is_skipping: boolean, raft: ClusterView, bully: ClusterView | null,
+ * @typedef {{ now_us: number, latency_us: number, is_skipping: boolean, raft: ClusterView,
+ *   without_pre_vote: ClusterView | null, bully: ClusterView | null,
  *   story: { chapter: number, is_waiting: boolean, checks: [string, boolean][] } | null }} View
  * @typedef {{ scenario: string, title: string, chapters: [heading: string, text: string][] }} Story
  */
@@ -22,6 +23,8 @@ const FREE_PLAY =
 
 const speed = /** @type {HTMLSelectElement} */ (byId("speed"));
 const size = /** @type {HTMLSelectElement} */ (byId("size"));
+/** A phone, upright or on its side. */
+const smallScreen = matchMedia("(width < 700px), (height < 500px)");
 
 /** @type {Story[]} */
 let stories = [];
@@ -104,12 +107,20 @@ function start() {
     setText("notice", "");
     motion = { from: 0, start: 0, end: 0 };
     if (first.latency_us !== (view?.latency_us ?? 5000)) speed.value = String((FLIGHT_MS * 1000) / first.latency_us);
-    boards = /** @type {const} */ (["raft", "bully"])
+    boards = /** @type {Board["kind"][]} */ (Object.keys(TITLES))
       .filter((kind) => first[kind])
       .map((kind) => new Board(kind, first.raft.nodes.length, select));
     byId("boards").replaceChildren(...boards.map((it) => it.element));
     byId("boards").classList.toggle("pair", boards.length > 1);
+    byId("boards").classList.toggle("trio", boards.length > 2);
+    placeFigures();
   });
+}
+
+/** On a small screen, the nodes are drawn in a strip that does not scroll with the page. */
+function placeFigures() {
+  byId("stage").replaceChildren(...(smallScreen.matches ? boards.map((it) => it.figure) : []));
+  if (!smallScreen.matches) for (const board of boards) board.header.after(board.figure);
 }
 
 /** @param {number} node */
@@ -211,6 +222,7 @@ onClick("isolate", () => act({ partition: [...selected] }));
 onClick("flap", () => act({ flap: [...selected] }));
 onClick("append-at", () => act({ append_at: [...selected][0] }));
 size.addEventListener("change", start);
+smallScreen.addEventListener("change", placeFigures);
 addEventListener("hashchange", start);
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target instanceof HTMLSelectElement) return;

@@ -122,6 +122,11 @@ impl Group {
         self.lease.extend_promise(until);
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn disable_pre_vote(&mut self) {
+        self.raft.disable_pre_vote();
+    }
+
     /// Returns true, at most once per `interval`, if the leader must start a read round.
     pub(crate) fn renew_lease(&mut self, now: Nanos, interval: Nanos) -> bool {
         self.lease.renew(now, &self.raft, interval)

@@ -19,6 +19,7 @@ pub(super) use watcher::Watched;
 use super::bully::Bullies;
 use super::cluster::{Cluster, Plan};
 use super::command::Command;
+use super::script::Line;
 use super::{SEED, Scenario, script};
 use crate::id::Nanos;
 use crate::limits::VOTER_COUNT_MAX;
@@ -41,6 +42,7 @@ const LIFETIME: Nanos = Nanos::from_millis(30 * 60_000);
 /// One simulation.
 pub struct Session {
     raft: Watcher,
+    without_pre_vote: Option<Watcher>,
     bully: Option<Watcher>,
     story: Option<Story>,
     latency: Nanos,
@@ -68,22 +70,34 @@ impl Session {
         if !(1..=VOTER_COUNT_MAX).contains(&node_count) {
             return Err(format!("a cluster has 1 to {VOTER_COUNT_MAX} nodes"));
         }
-        Ok(Self::start(Plan {
+        let plan = Plan {
             node_count,
             client_count: 0,
             latency: LATENCY_MIN,
             seed: SEED,
-        }))
+            has_tokens: false,
+        };
+        Ok(Self::start(plan, false))
     }
 
-    /// A scenario at the start of its first chapter, beside a bully election if it has one.
+    /// A scenario at the start of its first chapter, beside a bully election if it has one. If a link
+    /// flaps in it, Raft without pre-vote runs too.
     ///
     /// # Errors
     /// If the script is invalid.
     pub fn of_scenario(scenario: &Scenario) -> Result<Self, String> {
         let lines = script::read(scenario.script).map_err(|it| it.to_string())?;
         let plan = super::plan(&lines).map_err(|it| it.to_string())?;
-        let mut session = Self::start(plan);
+        let is_flap = |line: &Line<'_>| {
+            matches!(
+                line,
+                Line::Command {
+                    command: Command::Flap { .. },
+                    ..
+                }
+            )
+        };
+        let mut session = Self::start(plan, lines.iter().any(is_flap));
         let bullies = scenario.foil.map(|_| Bullies::new(plan.node_count));
         session.bully = bullies.map(|it| Watcher::new(Box::new(it)));
         session.story = Some(Story::new(&lines));
@@ -91,13 +105,16 @@ impl Session {
         Ok(session)
     }
 
-    fn start(mut plan: Plan) -> Self {
+    fn start(mut plan: Plan, compares_pre_vote: bool) -> Self {
         plan.latency = plan.latency.max(LATENCY_MIN);
         // The user's clients: one for each node, and one that finds the leader.
         plan.client_count += plan.node_count + 1;
         let timeout = Nanos(LATENCIES_PER_TIMEOUT * plan.latency.0);
+        let watch =
+            |has_pre_vote| Watcher::new(Box::new(Cluster::watched(&plan, timeout, has_pre_vote)));
         Self {
-            raft: Watcher::new(Box::new(Cluster::watched(&plan, timeout))),
+            raft: watch(true),
+            without_pre_vote: compares_pre_vote.then(|| watch(false)),
             bully: None,
             story: None,
             latency: plan.latency,
@@ -159,6 +176,7 @@ impl Session {
             latency_us: self.latency.0 / 1_000,
             is_skipping: self.is_skipping,
             raft: self.raft.view(),
+            without_pre_vote: self.without_pre_vote.as_ref().map(Watcher::view),
             bully: self.bully.as_ref().map(Watcher::view),
             story: self.story.as_ref().map(|story| story.view.clone()),
         }
@@ -176,8 +194,8 @@ impl Session {
             return Err("a simulation ends after 30 minutes of virtual time; reset it".to_owned());
         }
         self.is_skipping = false;
-        self.raft
-            .drop_messages(now.since(Nanos(2 * self.latency.0)));
+        let before = now.since(Nanos(2 * self.latency.0));
+        self.clusters().for_each(|it| it.drop_messages(before));
         caught(|| call(self)).unwrap_or_else(|violation| {
             let cause = format!(
                 "an invariant failed, which is a bug: {}",
@@ -188,7 +206,9 @@ impl Session {
     }
 
     fn clusters(&mut self) -> impl Iterator<Item = &mut Watcher> {
-        std::iter::once(&mut self.raft).chain(&mut self.bully)
+        std::iter::once(&mut self.raft)
+            .chain(&mut self.without_pre_vote)
+            .chain(&mut self.bully)
     }
 
     fn play(&mut self, command: &Command) -> Result<(), String> {

@@ -101,7 +101,7 @@ fn only_the_bullies_lose_the_west_coast_writes() {
 }
 
 #[test]
-fn the_zombie_leader_is_fenced_by_the_term() {
+fn the_term_fences_the_zombie_leader_and_the_token_its_client() {
     let views = chapters("zombie-leader", FRAME);
     let zombie = &views[1].raft.nodes[0];
     assert_eq!(
@@ -110,11 +110,38 @@ fn the_zombie_leader_is_fenced_by_the_term() {
     );
     assert!(has_event(&views[2].raft, "term 1 is fenced by term 2"));
     assert_eq!(records(&views[2].raft, Outcome::Unknown), ["z1", "z2"]);
+    let leases = Vec::from_iter(views.iter().map(|it| it.raft.lease.clone().unwrap()));
+    assert_eq!(leases[..2], [("near".into(), 1), ("far".into(), 2)]);
+    assert_eq!(records(&views[3].raft, Outcome::Fenced), ["z1"]);
 }
 
 #[test]
-fn a_flapping_link_causes_pre_votes_and_no_election() {
+fn a_user_can_append_to_a_log_that_a_story_has_fenced() {
+    let mut session = Session::of_scenario(Scenario::find("zombie-leader").unwrap()).unwrap();
+    while session.story.is_some() {
+        session.advance(ADVANCE_MAX).unwrap();
+        let _ = session.act(&Action::Continue);
+    }
+    session.act(&Action::Append).unwrap();
+    session.advance(ADVANCE_MAX).unwrap();
+    let last = session.view().raft.appends.pop().unwrap();
+    assert_eq!((last.token, last.outcome), (2, Outcome::Committed));
+}
+
+#[test]
+fn a_flapping_link_causes_an_election_only_without_pre_vote() {
     let last = chapters("flapping-link", FRAME).pop().unwrap();
+    let without = last.without_pre_vote.as_ref().unwrap();
+    assert!(has_event(without, "Node 1 steps down"));
+    assert!(
+        without
+            .events
+            .iter()
+            .all(|it| !it.text.contains("pre-vote"))
+    );
+    assert!(without.nodes.iter().all(|it| it.term > Some(1)));
+    assert!(records(without, Outcome::Refused).contains(&"d"));
+    assert!(records(without, Outcome::Lost).is_empty());
     assert!(has_event(&last.raft, "Node 2's pre-vote is refused"));
     assert!(last.raft.nodes.iter().all(|it| it.term == Some(1)));
     assert!(has_event(

@@ -13,6 +13,8 @@ pub struct View {
     pub is_skipping: bool,
     /// The cluster that runs the shipped code.
     pub raft: ClusterView,
+    /// The same code without pre-vote, under the same faults, if a link flaps in the story.
+    pub without_pre_vote: Option<ClusterView>,
     /// A bully election under the same faults, if the story has one.
     pub bully: Option<ClusterView>,
     /// The position in the story, until the user leaves it.
@@ -41,6 +43,8 @@ pub struct ClusterView {
     pub flapping: Vec<[usize; 2]>,
     /// The groups of running nodes that are connected.
     pub sides: Vec<Side>,
+    /// The holder of the lease and its token, if the story has a lease.
+    pub lease: Option<(String, u64)>,
     /// Messages that were in flight during the last advance.
     pub messages: Vec<Message>,
     /// The latest appends, oldest first.
@@ -96,7 +100,7 @@ pub struct Timer {
     pub span_us: u64,
 }
 
-/// A record, or the empty block with which a leader starts its term.
+/// A record, or the empty block with which a leader starts its term or raises the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
     /// The record's text.
@@ -142,6 +146,8 @@ pub struct Append {
     pub client: String,
     /// The record's text.
     pub record: String,
+    /// Its fencing token; 0 for none.
+    pub token: u64,
     /// The latest answer, checked against the logs.
     pub outcome: Outcome,
     /// The acknowledged offset.
@@ -158,6 +164,8 @@ pub enum Outcome {
     Committed,
     /// It was not stored.
     Refused,
+    /// It was not stored, because the log has a higher fencing token.
+    Fenced,
     /// It may or may not be stored.
     Unknown,
     /// It was acknowledged, and no node has it any more.
@@ -173,7 +181,7 @@ pub struct Event {
     pub id: u64,
     /// When it happened.
     pub at_us: u64,
-    /// `fault`, `election`, `leader` or `client`.
+    /// `fault`, `election`, `leader`, `lease` or `client`.
     pub kind: &'static str,
     /// A sentence without its full stop.
     pub text: String,

@@ -83,9 +83,11 @@ impl Watcher {
         self.runner.play(command)?;
         match command {
             Command::Append { client, texts } => {
+                let token = self.runner.election.token_of(self.runner.client(client)?);
                 self.appends.extend(texts.iter().map(|text| Append {
                     client: client.clone(),
                     record: text.clone(),
+                    token,
                     outcome: Outcome::Pending,
                     offset: None,
                 }));
@@ -135,13 +137,24 @@ impl Watcher {
             self.on_sent(sent);
         }
         for observation in self.runner.take_observations() {
-            if let Observation::Completed {
-                client,
-                operation,
-                answer,
-            } = observation
-            {
-                self.on_answer(client, &operation, &answer);
+            let names = self.runner.client_names();
+            match observation {
+                Observation::Completed {
+                    client,
+                    operation,
+                    answer,
+                } => self.on_answer(client, &operation, &answer),
+                Observation::LeaseGranted { client, token } => {
+                    let text = format!(
+                        "Client {} gets the lease, with token {token}",
+                        names[client]
+                    );
+                    self.report("lease", text);
+                }
+                Observation::LeaseExpired { client } => {
+                    self.report("lease", format!("Client {}'s lease expires", names[client]));
+                }
+                Observation::Leads { .. } | Observation::StepsDown { .. } => {}
             }
         }
     }
@@ -232,6 +245,7 @@ impl Watcher {
             let (outcome, offset) = match answer {
                 Answer::Committed { offset } => (Outcome::Committed, Some(*offset)),
                 Answer::NotCommitted { .. } => (Outcome::Refused, None),
+                Answer::Fenced => (Outcome::Fenced, None),
                 _ => (Outcome::Unknown, None),
             };
             self.set_outcome(record, outcome, offset);
@@ -312,6 +326,11 @@ impl Watcher {
             cut: links(&|a, b| self.runner.backend.is_cut(a, b)),
             flapping: links(&|a, b| self.runner.is_flapping([a, b])),
             sides: self.sides(),
+            lease: self
+                .runner
+                .election
+                .holder()
+                .map(|it| (it.holder.clone(), it.token)),
             messages: self.messages.iter().cloned().collect(),
             appends: appends.iter().map(|it| self.checked(it)).collect(),
             events: self.events.iter().cloned().collect(),

@@ -42,6 +42,10 @@ pub(super) fn command(command: &Command) -> Option<Line> {
         Command::Retry { client, text } => {
             return Some(("client", format!("Client {client} retries {text}")));
         }
+        Command::Campaign { client, .. } => {
+            return Some(("lease", format!("Client {client} asks for the lease")));
+        }
+        Command::Stall { client } => format!("Client {client} stops renewing its lease"),
         Command::Cut { from, to, .. } => format!(
             "Partition between {} and {}",
             nodes_among(from),
@@ -134,6 +138,9 @@ pub(super) fn answer(client: &str, operation: &Operation, answer: &Answer) -> St
                 "Client {client}: {text} is refused ({})",
                 reason.word().replace('_', " ")
             )
+        }
+        (Operation::Append(text), Answer::Fenced) => {
+            format!("Client {client}: {text} is fenced, because the log has a higher token")
         }
         (Operation::Append(text), _) => {
             format!("Client {client}: the outcome of {text} is unknown")
