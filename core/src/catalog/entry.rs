@@ -105,13 +105,13 @@ pub enum Edit {
         /// The wanted numbers of replicas, from level 2 on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         wanted: Vec<(GroupId, u8)>,
-        /// The argument of [`Granularity::changed`] for these logs, from level 2 on.
+        /// The argument of `Granularity::changed` for these logs, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         granularity: Option<(Granularity, Vec<GroupId>)>,
         /// Replaces all settings of a log, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         settings: Option<(GroupId, Settings)>,
-        /// The argument of [`Compaction::changed`] for these logs, from level 2 on.
+        /// The argument of `Compaction::changed` for these logs, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         compaction: Option<(Compaction, Vec<GroupId>)>,
     },

@@ -59,9 +59,10 @@ pub use pending::Pending;
 pub use ringwood_core::client::{
     AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
 };
-pub use ringwood_core::client::{
-    Cluster as ClusterInfo, LinkFault, LogInfo, NodeInfo, NodeReport, Outcome,
-};
+pub use ringwood_core::client::{Cluster as ClusterInfo, LinkFault, LogInfo, NodeInfo, Outcome};
+// Inlined, its page would link to the hidden `Status`.
+#[doc(no_inline)]
+pub use ringwood_core::client::NodeReport;
 #[doc(hidden)]
 pub use ringwood_core::frame::client::Status;
 #[doc(inline)]
