@@ -140,13 +140,13 @@ export function topicView(name) {
 
 /** @type {() => View} */
 export function groupsView() {
-  const list = listCard("Consumer groups", "Group or topic", ["Group", "#Members", "#Partitions", "#Lag", "Topics"]);
+  const list = listCard("Consumer groups", "Group or topic", ["Group", "#Lag", "#Members", "#Partitions", "Topics"]);
   /** @param {Group} it */
   const row = (it) => [
     nameCell("groups", it.name),
+    number(count(it.lag)),
     number(count(it.members)),
     number(count(it.partition_count)),
-    number(count(it.lag)),
     cell(
       ...it.topics.flatMap((topic) => [", ", link("topics", topic)]).slice(1),
       note(it.topic_count > it.topics.length ? `and ${count(it.topic_count - it.topics.length)} more` : ""),

@@ -101,7 +101,6 @@ export function listCard(title, placeholder, columns, [searchKey, pageKey] = ["s
   const search = /** @type {HTMLInputElement} */ (
     html("input", {
       id: `${id}-search`,
-      class: "push",
       type: "search",
       maxlength: 200,
       placeholder,
@@ -109,7 +108,7 @@ export function listCard(title, placeholder, columns, [searchKey, pageKey] = ["s
     })
   );
   search.addEventListener("input", () => go({ [searchKey]: search.value, [pageKey]: undefined }, "replaceState"));
-  const card = tableCard(title, columns, counter, search, previous, next);
+  const card = tableCard(title, columns, counter, html("div", { class: "row push pager" }, search, previous, next));
   return {
     element: card.element,
     /**

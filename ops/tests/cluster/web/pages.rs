@@ -49,7 +49,7 @@ fn the_live_page_shows_load_an_operation_a_failover_and_lost_contact() {
 }
 
 #[test]
-fn ten_thousand_logs_add_no_series_and_leave_the_page_usable() {
+fn ten_thousand_logs_add_few_series_and_leave_the_page_usable() {
     let cluster = Cluster::start(1, "log-0");
     let before = scrape(&cluster.http[0]).len();
     let names = Vec::from_iter((1..10_000).map(|it| format!("log-{it}")));
@@ -60,8 +60,9 @@ fn ten_thousand_logs_add_no_series_and_leave_the_page_usable() {
         cluster.sum("replicas{state=\"leader\"}") == 10_000.0
     });
     let after = scrape(&cluster.http[0]).len();
+    // Only the 50 largest logs have a series for their size.
     assert!(
-        after == before && after <= 500,
+        after == before + 49 && after <= 500,
         "{before} series, then {after}"
     );
     if let Some(browser) = browser("large.js") {
