@@ -165,3 +165,15 @@ tests:
             exp_annotations:
               summary: "Consumer group g is falling behind."
               description: "'ringwood consumer describe' shows its lag by partition."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_certificate_expires_soon{job="ringwood",instance="bad",kind="node"}', values: 0+0x20 }
+      - { series: 'ringwood_certificate_expires_soon{job="ringwood",instance="bad",kind="ca"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, kind: ca }
+            exp_annotations:
+              summary: "The ca certificate of bad expires soon."
+              description: "'ringwood status' shows when. Replace its files; the node reloads them."

@@ -93,3 +93,10 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} is falling behind."
           description: "'ringwood consumer describe' shows its lag by partition."
+      - alert: RingwoodCertificateExpiring
+        expr: ringwood_certificate_expires_soon == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon."
+          description: "'ringwood status' shows when. Replace its files; the node reloads them."

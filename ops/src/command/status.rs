@@ -124,7 +124,8 @@ async fn collect(client: &Client) -> Document {
     }
     stalls.report(&mut survey);
     add_gossip(&mut survey, client).await;
-    let capacity = overview.as_ref().map(Capacity::of).unwrap_or_default();
+    let own = client.tls().map(|it| it.expiries());
+    let capacity = Capacity::with_client(overview.as_ref(), own);
     Document { survey, capacity }
 }
 
@@ -191,6 +192,7 @@ fn page(Document { survey, capacity }: &Document) -> String {
     );
     let scrubs = survey.nodes.iter().filter_map(scrub_line);
     let notes: String = (node_lines(survey))
+        .chain(capacity.certificates_line())
         .chain(scrubs.take(ROW_COUNT_SHORT))
         .chain(survey.nodes.iter().filter_map(gossip_line))
         .collect();

@@ -4,6 +4,7 @@
 
 mod capacity;
 mod catalog;
+mod certificates;
 mod gossip;
 mod merge;
 mod settings;

@@ -4,6 +4,7 @@ mod certificates;
 mod grants;
 mod kafka;
 mod kafka_grants;
+mod lifecycle;
 mod nodes;
 
 use std::fs::{self, File};

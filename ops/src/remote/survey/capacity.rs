@@ -1,12 +1,15 @@
-//! Capacity warnings of `status`: nearly full disks, and logs below their replica count.
+//! Capacity warnings of `status`: nearly full disks, logs below their replica count, and
+//! certificates that expire soon.
 //!
-//! Neither makes a cluster unhealthy, because everything in it still works.
+//! None makes a cluster unhealthy, because everything in it still works.
 
 use std::collections::BTreeMap;
 
+use ringwood_core::catalog::Expiries;
 use ringwood_net::client::admin::{LogView, MemberState, OperationState, Overview};
 use serde::Serialize;
 
+use super::certificates::{self, Certificate};
 use crate::cli::output::Wide;
 use crate::cli::units::show_size;
 
@@ -20,6 +23,7 @@ pub(crate) struct Capacity {
     /// Only nodes that have reported their disk usage.
     disks: Vec<NodeDisk>,
     logs_below_count: Vec<ShortLog>,
+    certificates: Vec<Certificate>,
 }
 
 #[derive(Debug, Serialize)]
@@ -39,10 +43,26 @@ struct ShortLog {
 
 impl Capacity {
     pub(crate) fn of(overview: &Overview) -> Self {
-        let mut capacity = Self::default();
-        capacity.add_disks(overview);
-        capacity.add_logs(overview);
+        Self::with_client(Some(overview), None)
+    }
+
+    /// Also covers the client's own certificate.
+    pub(crate) fn with_client(overview: Option<&Overview>, own: Option<Expiries>) -> Self {
+        let certificates = certificates::certificates(overview, own);
+        let mut capacity = Self {
+            warnings: certificates::warnings(&certificates),
+            certificates,
+            ..Self::default()
+        };
+        if let Some(overview) = overview {
+            capacity.add_disks(overview);
+            capacity.add_logs(overview);
+        }
         capacity
+    }
+
+    pub(crate) fn certificates_line(&self) -> Option<String> {
+        certificates::summary(&self.certificates)
     }
 
     fn add_disks(&mut self, overview: &Overview) {

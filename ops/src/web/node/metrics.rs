@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
+use ringwood_core::catalog::Expiries;
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_core::gossip::State;
 use ringwood_core::id::NodeId;
@@ -37,6 +38,7 @@ pub(super) struct Scrape {
     pub(super) started_at: SystemTime,
     pub(super) node: NodeObservation,
     pub(super) consumers: Option<Lags>,
+    pub(super) certificates: Option<Expiries>,
 }
 
 impl Collector for Scrape {
@@ -49,6 +51,7 @@ impl Collector for Scrape {
         self.peers(out)?;
         self.storage(out)?;
         self.gossip(out)?;
+        self.certificates(out)?;
         self.consumers(out)
     }
 }
@@ -88,6 +91,18 @@ impl Scrape {
         out.gauge("shards", "Shard threads.", self.node.shards.len())?;
         let clients: usize = self.node.shards.iter().map(|it| it.client_count).sum();
         out.gauge("client_connections", "Open client connections.", clients)
+    }
+
+    fn certificates(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let Some(Expiries { own, ca }) = self.certificates else {
+            return Ok(());
+        };
+        let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it)));
+        let times = kinds().map(|(kind, it)| (kind, it.at));
+        out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
+        let now = ringwood_net::clock::date().0.cast_signed();
+        let are_near = kinds().map(|(kind, it)| (kind, u64::from(it.is_near(now))));
+        out.gauges("certificate_expires_soon", "Whether 'ringwood status' warns of its expiry.", "kind", are_near)
     }
 
     fn traffic(&self, out: &mut Writer<'_>) -> fmt::Result {
@@ -273,6 +288,7 @@ mod tests {
             alarms: Vec::new(),
         };
         let mut scrape = Scrape {
+            certificates: Some(Expiries::new((0, 1), [(0, 1)])),
             id: NodeId(1),
             name: "n1".into(),
             started_at: UNIX_EPOCH,

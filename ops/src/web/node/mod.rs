@@ -216,6 +216,7 @@ async fn metrics(
         started_at: context.started_at,
         node: context.observation().await?,
         consumers,
+        certificates: context.security.expiries(),
     };
     Ok((
         [(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],

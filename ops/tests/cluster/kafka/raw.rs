@@ -130,6 +130,13 @@ impl Raw {
         let _ = self.0.write_all(bytes);
     }
 
+    /// For tests that speak HTTP on the connection.
+    pub(crate) fn read_text(&mut self, size: usize) -> String {
+        let mut bytes = vec![0; size];
+        self.0.read_exact(&mut bytes).unwrap();
+        String::from_utf8(bytes).unwrap()
+    }
+
     /// Fails if the listener has closed the connection.
     #[track_caller]
     pub(crate) fn receive<R: Request>(&mut self, version: i16) -> io::Result<R::Response> {

@@ -109,7 +109,8 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     }
     let rules = std::fs::read_to_string(source("monitoring/alerts.yml")).unwrap();
     let args = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    for name in args.filter(|it| it.starts_with("ringwood_")) {
+    // Only nodes with TLS have the certificate metrics.
+    for name in args.filter(|it| it.starts_with("ringwood_") && !it.contains("_certificate_")) {
         eventually(name, || query(name).is_object());
     }
 
