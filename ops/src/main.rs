@@ -61,6 +61,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Cluster(args) => admin::cluster::run(args, &global).await,
             Verb::User(args) => admin::user::run(args, &global).await,
             Verb::Cert(args) => cert::run(args),
+            Verb::Profile(args) => command::profile::run(args, &global),
             Verb::Lease(args) => lease::run(args, &global).await,
             Verb::Elect(args) => return elect::run(args, &global).await,
             Verb::Consumer(args) => consumer::run(args, &global).await,

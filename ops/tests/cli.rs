@@ -23,6 +23,7 @@ fn transcripts() {
     trycmd::TestCases::new()
         // Nothing listens on port 1.
         .env("RINGWOOD_ENDPOINTS", "127.0.0.1:1")
+        .env("RINGWOOD_PROFILE", "")
         .case("tests/cmd/*.trycmd");
 }
 

@@ -14,8 +14,8 @@ use ringwood_core::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
 use crate::cli::address;
 use crate::cli::exit::EXIT_CODES_HELP;
 use crate::cli::output::Output;
-use crate::cli::tls;
 use crate::cli::units::parse_duration;
+use crate::cli::{profile, settings, tls};
 use crate::command;
 
 const EXAMPLES: &str = "\
@@ -55,6 +55,7 @@ pub(crate) enum Verb {
     Cluster(command::admin::cluster::Args),
     User(command::admin::user::Args),
     Cert(command::cert::Args),
+    Profile(command::profile::Args),
     Lease(command::lease::Args),
     Elect(command::elect::Args),
     Consumer(command::consumer::Args),
@@ -113,6 +114,9 @@ pub(crate) struct Global {
 
     #[command(flatten)]
     pub(crate) tls: tls::Files,
+
+    #[command(flatten)]
+    pub(crate) profile: profile::Flags,
 }
 
 impl Global {
@@ -147,6 +151,9 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("sim", &["endpoints", "timeout"]),
     ("generate completions", &["endpoints", "timeout", "output"]),
     ("generate man", &["endpoints", "timeout", "output"]),
+    ("profile save", &["timeout", "output", "profile"]),
+    ("profile list", &["endpoints", "timeout"]),
+    ("profile delete", &["endpoints", "timeout", "output"]),
     ("cert", &["endpoints", "timeout", "output"]),
     ("cert init", &["endpoints", "timeout", "output"]),
     ("cert issue", &["endpoints", "timeout", "output"]),
@@ -196,11 +203,25 @@ fn inapplicable(verb: &str) -> Vec<&'static str> {
     if ids.contains(&"endpoints") && !WITH_TLS.contains(&verb) {
         ids.extend(tls::IDS);
     }
+    if ids.contains(&"endpoints") {
+        ids.push("profile");
+    }
     ids
 }
 
+/// Parses the process's command line, together with a settings file or a profile.
 pub(crate) fn parse() -> Result<Cli, clap::Error> {
-    parse_from(std::env::args_os())
+    let (mut line, mut notes) = (Vec::from_iter(std::env::args_os()), Vec::new());
+    if line.iter().any(|word| word == "serve") {
+        (line, notes) = settings::complete(&command(), line, std::env::vars_os())?;
+    }
+    let mut cli = parse_from(line)?;
+    match &mut cli.verb {
+        Verb::Serve(args) => args.settings.notes = notes,
+        Verb::Unpin(_) => {}
+        _ => profile::apply(&mut cli.global)?,
+    }
+    Ok(cli)
 }
 
 fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
@@ -211,6 +232,9 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
     let mut cli = Cli::from_arg_matches(&matches)?;
     if !rejected.contains(&tls::IDS[0]) {
         cli.global.tls.complete_from_environment();
+    }
+    if !rejected.contains(&"profile") {
+        cli.global.profile.endpoints_source = matches.value_source("endpoints");
     }
     cli.global.cluster = cluster_of(&matches);
     if !rejected.contains(&"endpoints") && cli.global.cluster.is_none() {
@@ -229,7 +253,8 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
 /// The derived command with inapplicable flags hidden. A subcommand's own argument overrides the
 /// global one of the same name.
 pub(crate) fn command() -> Command {
-    let root = with_cluster(Cli::command(), "");
+    let root = with_cluster(Cli::command(), "")
+        .mut_subcommand("serve", |it| it.mut_args(settings::with_optional_value));
     let globals: Vec<Arg> = root
         .get_arguments()
         .filter(|arg| arg.is_global_set())

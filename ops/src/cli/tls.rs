@@ -32,14 +32,17 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Fills in unset flags from the environment. With `--tls-cert`, the key variable is ignored
-    /// too, because that key belongs to the other certificate.
     pub(crate) fn complete_from_environment(&mut self) {
-        let [certificate, key, ca] = VARIABLES.map(|name| {
+        self.complete(VARIABLES.map(|name| {
             std::env::var_os(name)
                 .filter(|it| !it.is_empty())
                 .map(PathBuf::from)
-        });
+        }));
+    }
+
+    /// Fills in the files that are unset. If the certificate is set, the given key is ignored too,
+    /// because it belongs to the other certificate.
+    pub(super) fn complete(&mut self, [certificate, key, ca]: [Option<PathBuf>; 3]) {
         if self.tls_cert.is_none() {
             (self.tls_cert, self.tls_key) = (certificate, self.tls_key.take().or(key));
         }

@@ -18,7 +18,7 @@ use super::{http, kafka};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
-use crate::cli::{logging, output};
+use crate::cli::{logging, output, profile};
 use crate::local::children::{Children, ChildrenOptions};
 use crate::local::home::{Home, addresses};
 use crate::local::secure::Secure;
@@ -37,14 +37,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// Nodes listen on PORT, PORT+1, ... and serve log-0 to log-15. Prints 'ready' and the endpoints
 /// once every log has a leader. Stops on SIGTERM, SIGHUP or Ctrl-C; a second Ctrl-C exits
-/// immediately. The data is kept: reopen it with 'dev --dir DIR'.
+/// immediately. Without --dir, the data is deleted when the cluster stops.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
     after_help = "\
 Examples:
-  ringwood dev                             three nodes in a new directory
-  ringwood dev --dir try                   create or reopen the cluster in ./try
+  ringwood dev                             three nodes with temporary data
+  ringwood dev --dir try                   keep the data in ./try, or reopen it
   ringwood dev --dir try --processes       one process per node, to test failures
   ringwood dev --nodes 5 --port 0          five nodes on any free ports"
 )]
@@ -57,7 +57,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     shards: Option<u16>,
 
-    /// Data directory, created if missing [default: a new one under /var/tmp]
+    /// Keep the data in this directory, created if missing [default: a temporary one under /var/tmp]
     #[arg(long)]
     dir: Option<PathBuf>,
 
@@ -148,11 +148,11 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     drop(servers);
     drop(listeners);
     nodes.stop().await?;
-    let dir = home.path.display();
-    output::message(format!(
-        "stopped; reopen with: {} dev --dir {dir}",
-        output::program()
-    ));
+    let (program, dir) = (output::program(), home.path.display());
+    output::message(match home.scratch {
+        Some(_) => format!("stopped, deleting the data; to keep it, use: {program} dev --dir DIR"),
+        None => format!("stopped; reopen with: {program} dev --dir {dir}"),
+    });
     Ok(Exit::Ok)
 }
 
@@ -297,7 +297,7 @@ async fn watch_embedded(cluster: &mut Cluster) -> Failure {
         }
         if cluster.nodes().iter().all(Option::is_none) {
             return Failure::new(Exit::Internal, "all nodes have failed")
-                .fix("fix the errors above, then restart with the same --dir");
+                .fix("fix the errors above, then start again");
         }
     }
 }
@@ -378,9 +378,15 @@ fn ready(
         }
     }
     text.push_str(&format!("  data in {}\n", home.path.display()));
+    if home.scratch.is_some() {
+        text.push_str("  the data is deleted on exit; to keep it, start with --dir DIR\n");
+    }
     text.push_str(&format!("  live page at {page}\n"));
     let program = output::program();
     text.push_str("try, in another terminal:\n");
+    if profile::selected().is_some() {
+        text.push_str(&format!("  unset {}\n", profile::VARIABLE));
+    }
     if endpoints
         .first()
         .is_none_or(|first| first != "127.0.0.1:7401")

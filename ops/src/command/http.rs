@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use ringwood_net::Node;
 
-use super::serve::parse_listen;
+use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
 use crate::web::{self, Audience, Server};
 
@@ -13,7 +13,7 @@ use crate::web::{self, Audience, Server};
 #[command(next_help_heading = "HTTP")]
 pub(crate) struct Flags {
     /// Serve metrics, health checks and the live page on this address
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::HTTP_PORT))]
     http: Option<SocketAddr>,
     /// Domain names by which the listener is reached, besides the node's own; others are refused
     #[arg(long, requires = "http", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]

@@ -7,19 +7,18 @@ use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_kafka::{Listener, ListenerBuilder};
 use ringwood_net::Node;
 
-use super::serve::parse_listen;
+use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::parse_address;
-use crate::cli::units::{parse_age, parse_duration};
+use crate::cli::units::{parse_age, parse_count, parse_duration};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kafka")]
 pub(crate) struct Flags {
     /// Also serve Kafka clients, on this address
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::KAFKA_PORT))]
     kafka: Option<SocketAddr>,
     /// Address that Kafka clients are told to use [default: that of --kafka]
-    #[arg(long, requires = "kafka", value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, requires = "kafka", value_name = "HOST:PORT", value_parser = address::parse_kafka)]
     kafka_advertise: Option<String>,
     /// Create a topic when a client first asks for it
     #[arg(long, requires = "kafka")]
@@ -43,9 +42,7 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
-    let count = text
-        .trim()
-        .parse()
+    let count = parse_count(text)
         .ok()
         .filter(|count| (1..=GROUP_COUNT_MAX).contains(&usize::from(*count)));
     count.ok_or_else(|| format!("expected 1 to {GROUP_COUNT_MAX} partitions"))

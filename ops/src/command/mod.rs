@@ -22,6 +22,7 @@ pub(crate) mod inspect;
 mod kafka;
 pub(crate) mod lease;
 pub(crate) mod log;
+pub(crate) mod profile;
 pub(crate) mod read;
 pub(crate) mod recover;
 pub(crate) mod resolve;

@@ -1,7 +1,7 @@
 //! `serve`: runs one node until it is stopped or fails.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use sd_notify::NotifyState;
 use super::init::parse_voter;
 use super::{http, kafka, tls};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{parse_address, parse_log_name, parse_name};
+use crate::cli::flags::{parse_log_name, parse_name};
 use crate::cli::refusal;
 use crate::cli::signals::Stop;
 use crate::cli::units::{parse_age, parse_duration, parse_size};
-use crate::cli::{logging, output};
+use crate::cli::{address, logging, output, settings};
 use crate::remote::survey;
 
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
@@ -32,20 +32,24 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 ///
 /// Prints 'ready' and the node's address once it listens. Stops on SIGTERM, SIGHUP or Ctrl-C. A
 /// second Ctrl-C exits immediately; acknowledged records are safe either way.
+///
+/// Every option can also come from a variable, such as RINGWOOD_SERVE_TLS_CERT for --tls-cert, or
+/// from the file of --config. A flag overrides a variable, and a variable overrides the file.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
     after_help = "\
 Examples:
   ringwood serve /var/lib/ringwood
-  ringwood serve /var/lib/ringwood --listen 0.0.0.0:7401"
+  ringwood serve /var/lib/ringwood --listen 0.0.0.0:7401
+  ringwood serve --config /etc/ringwood/ringwood.toml --poll=false --unset kafka"
 )]
 pub(crate) struct Args {
     /// Data directory created by 'init'
     dir: PathBuf,
 
     /// Address to listen on [default: this node's voter address]
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::NODE_PORT))]
     listen: Option<SocketAddr>,
 
     /// Refuse to start unless DIR belongs to this node
@@ -140,6 +144,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PID", hide = true, value_parser = parse_pid)]
     die_with: Option<Pid>,
     #[command(flatten)]
+    pub(crate) settings: settings::Flags,
+    #[command(flatten)]
     tls: tls::Flags,
     #[command(flatten)]
     kafka: kafka::Flags,
@@ -147,19 +153,6 @@ pub(crate) struct Args {
     http: http::Flags,
     #[command(flatten)]
     pub(crate) logging: logging::Flags,
-}
-
-/// Resolves a listen address. Prefers IPv4: `localhost` has `::1` even where IPv6 is disabled.
-pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    let text = text.trim();
-    // Port 0, any free port, is valid here only.
-    if !text.ends_with(":0") {
-        parse_address(text)?;
-    }
-    text.to_socket_addrs()
-        .map_err(|error| format!("cannot resolve it: {error}"))?
-        .min_by_key(SocketAddr::is_ipv6)
-        .ok_or_else(|| "the name has no address".into())
 }
 
 /// One value to clap, which would treat a field of type `Vec` as a repeated flag.
@@ -244,6 +237,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         && !is_bound_to(parent)?
     {
         return Ok(Exit::Interrupted);
+    }
+    if args.die_with.is_none() {
+        args.settings.notes.iter().for_each(output::message);
     }
 
     let kafka_address = args.kafka.address();

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 use crate::cli::refusal;
+use crate::cli::settings;
 
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -336,6 +337,11 @@ impl Plan {
             )
         };
         let mut command = Command::new(std::env::current_exe().map_err(fault)?);
+        // Such variables are meant for the user's own node.
+        let names = std::env::vars_os().map(|(name, _)| name);
+        for name in names.filter(|it| it.to_string_lossy().starts_with(settings::PREFIX)) {
+            command.env_remove(name);
+        }
         command.arg("serve").arg(Path::new(&self.home));
         command.args(["--node", &self.name, "--voters", &self.voters]);
         command.args(["--die-with", &getpid().as_raw_nonzero().to_string()]);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use ringwood_net::config::is_unused;
 
+pub(crate) use super::scratch::Scratch;
 use crate::cli::exit::{Exit, Failure};
 
 /// A local cluster's directory, which holds `node-1`, `node-2`, ...
@@ -12,6 +13,8 @@ use crate::cli::exit::{Exit, Failure};
 pub(crate) struct Home {
     pub(crate) path: PathBuf,
     pub(crate) node_count: usize,
+    /// Deletes the directory, unless the user has named it.
+    pub(crate) scratch: Option<Scratch>,
 }
 
 impl Home {
@@ -22,9 +25,10 @@ impl Home {
         requested: Option<usize>,
     ) -> Result<Self, Failure> {
         let Some(path) = path else {
-            let path = make_temporary(None)?;
+            let scratch = Scratch::make(None)?;
             return Ok(Self {
-                path,
+                path: scratch.path().to_owned(),
+                scratch: Some(scratch),
                 node_count: requested.unwrap_or(3),
             });
         };
@@ -34,6 +38,7 @@ impl Home {
         };
         std::fs::create_dir_all(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
+        super::scratch::keep(&path);
         let existing = (1..)
             .take_while(|number| path.join(format!("node-{number}")).is_dir())
             .count();
@@ -50,6 +55,7 @@ impl Home {
             }
             return Ok(Self {
                 path,
+                scratch: None,
                 node_count: requested.unwrap_or(3),
             });
         }
@@ -64,76 +70,10 @@ impl Home {
         }
         Ok(Self {
             path,
+            scratch: None,
             node_count: existing,
         })
     }
-}
-
-/// A temporary directory, deleted on drop.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn make(base: Option<&Path>) -> Result<Self, Failure> {
-        make_temporary(base).map(Self)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // Best effort: a destructor cannot report failure.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// Whether a directory is on tmpfs or ramfs, where a node refuses to run.
-fn is_in_memory(path: &Path) -> bool {
-    const TMPFS_AND_RAMFS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
-    rustix::fs::statfs(path).is_ok_and(|found| {
-        TMPFS_AND_RAMFS
-            .map(i128::from)
-            .contains(&found.f_type.into())
-    })
-}
-
-/// Makes a new directory in `base`, or else in the first of TMPDIR, /var/tmp, /tmp and the working
-/// directory that is on a disk.
-fn make_temporary(base: Option<&Path>) -> Result<PathBuf, Failure> {
-    let usual = ["/var/tmp", "/tmp"]
-        .map(PathBuf::from)
-        .into_iter()
-        .filter(|path| path.is_dir());
-    let chosen = std::env::var_os("TMPDIR").map(PathBuf::from);
-    let mut candidates = chosen
-        .into_iter()
-        .chain(usual)
-        .chain(std::env::current_dir());
-    let base = base
-        .map(Path::to_path_buf)
-        .or_else(|| candidates.find(|path| !is_in_memory(path)));
-    let base = base.unwrap_or_else(std::env::temp_dir);
-    let process = std::process::id();
-    for number in 0..1000 {
-        let path = base.join(format!("ringwood-dev-{process}-{number}"));
-        match std::fs::create_dir(&path) {
-            Ok(()) => return Ok(path),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            Err(error) => {
-                return Err(
-                    Failure::new(Exit::Refused, format!("{}: {error}", path.display()))
-                        .fix("set --dir or TMPDIR to a writable directory"),
-                );
-            }
-        }
-    }
-    Err(Failure::new(
-        Exit::Internal,
-        format!("{} has too many ringwood-dev-* directories", base.display()),
-    )
-    .fix("delete them, or use --dir"))
 }
 
 /// Loopback addresses with consecutive ports, or with free ones if `first_port` is 0.

@@ -3,4 +3,5 @@
 pub(crate) mod authority;
 pub(crate) mod children;
 pub(crate) mod home;
+mod scratch;
 pub(crate) mod secure;

@@ -40,6 +40,7 @@ mod requests;
 mod retention;
 mod security;
 mod service;
+mod settings;
 mod shards;
 #[path = "../../../net/tests/it/skip.rs"]
 mod skip;

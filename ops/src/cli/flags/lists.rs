@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use clap::Command;
 
 /// Returns the command line with the value of each list flag normalised.
-pub(super) fn normalise_line(
+pub(crate) fn normalise_line(
     root: &Command,
     line: impl IntoIterator<Item = OsString>,
 ) -> Vec<OsString> {

@@ -115,6 +115,8 @@ async fn supervise(
     output::message(format!("leading {name} with token {token}"));
     let mut program = helper("--watchdog", &args.command);
     program
+        // The variables below include what a profile has supplied.
+        .env_remove(crate::cli::profile::VARIABLE)
         .env("RINGWOOD_TOKEN", token.to_string())
         .env("RINGWOOD_ENDPOINTS", global.endpoints.join(","))
         .envs(global.cluster.iter().map(|name| ("RINGWOOD_CLUSTER", name)))

@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use super::http::parse_host;
 use super::init::parse_shards;
-use super::serve::parse_listen;
+use crate::cli::address;
 use crate::cli::exit::{self, Exit};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Wide};
@@ -138,7 +138,7 @@ pub(crate) struct Args {
     threads: Option<usize>,
 
     /// Serve an interactive simulator to a browser [default: a free port on 127.0.0.1]
-    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = parse_listen)]
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:0", value_parser = |it: &str| address::socket(it, address::HTTP_PORT))]
     #[arg(conflicts_with_all = ["one", "list", "trace", "seeds", "whole", "quick", "minutes", "span", "nodes", "shards", "without", "all_marks", "threads"])]
     web: Option<SocketAddr>,
 

@@ -1,0 +1,139 @@
+//! Client profiles: one TOML file each, with the defaults for a cluster's endpoints, name and TLS files.
+//!
+//! No profile applies unless one is named, so that saving one never redirects a command or a script.
+
+use std::path::PathBuf;
+
+use clap::parser::ValueSource;
+
+use super::flags::{Global, lists, parse_address, parse_name};
+use super::output;
+use super::toml_file::{self, error};
+
+pub(crate) const VARIABLE: &str = "RINGWOOD_PROFILE";
+const KEYS: [&str; 5] = ["endpoints", "cluster", "tls-cert", "tls-key", "tls-ca"];
+
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "profile_flags")]
+pub(crate) struct Flags {
+    /// Take the endpoints, cluster name and TLS files from this profile [env: RINGWOOD_PROFILE]
+    #[arg(long, global = true, value_name = "NAME", value_parser = parse_name)]
+    profile: Option<String>,
+    /// Where the endpoints came from; `None` if the verb takes no profile.
+    #[arg(skip)]
+    pub(super) endpoints_source: Option<ValueSource>,
+}
+
+/// The contents of a profile's file.
+#[derive(Debug, Default, serde::Serialize)]
+pub(crate) struct Profile {
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) cluster: Option<String>,
+    pub(crate) tls_cert: Option<PathBuf>,
+    pub(crate) tls_key: Option<PathBuf>,
+    pub(crate) tls_ca: Option<PathBuf>,
+}
+
+/// The directory of the profiles. The XDG specification says to ignore a relative path.
+pub(crate) fn directory() -> PathBuf {
+    let chosen = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+    let usual = || {
+        std::env::home_dir()
+            .unwrap_or_else(|| "/".into())
+            .join(".config")
+    };
+    let base = chosen.filter(|it| it.is_absolute()).unwrap_or_else(usual);
+    base.join("ringwood/profiles")
+}
+
+pub(crate) fn path(name: &str) -> PathBuf {
+    directory().join(format!("{name}.toml"))
+}
+
+/// The names of the saved profiles, sorted.
+pub(crate) fn names() -> Vec<String> {
+    let entries = std::fs::read_dir(directory())
+        .into_iter()
+        .flatten()
+        .flatten();
+    let name =
+        |it: std::fs::DirEntry| parse_name(it.file_name().to_str()?.strip_suffix(".toml")?).ok();
+    let mut names: Vec<String> = entries.filter_map(name).collect();
+    names.sort_unstable();
+    names
+}
+
+/// The profile that the environment names.
+pub(crate) fn selected() -> Option<String> {
+    let name = std::env::var_os(VARIABLE)?;
+    Some(name.to_string_lossy().trim().to_owned()).filter(|it| !it.is_empty())
+}
+
+impl Profile {
+    pub(crate) fn read(name: &str) -> Result<Self, clap::Error> {
+        let (path, mut profile) = (path(name), Self::default());
+        if parse_name(name).is_err() || path.try_exists().is_ok_and(|it| !it) {
+            let fix = match &names()[..] {
+                [] => "create it with 'ringwood profile save'".to_owned(),
+                names => format!("use one of {}", names.join(", ")),
+            };
+            return Err(error(
+                directory().display(),
+                format!("there is no profile '{name}'"),
+                fix,
+            ));
+        }
+        for entry in toml_file::read(&path, &KEYS)? {
+            let invalid = |cause: String| {
+                let cause = format!(
+                    "invalid value '{}' for '{}': {cause}",
+                    entry.value, entry.key
+                );
+                error(&entry.place, cause, "correct the line, or remove it")
+            };
+            let file = Some(toml_file::resolve(&path, &entry.value));
+            match &*entry.key {
+                _ if entry.value.is_empty() || entry.is_boolean => {
+                    return Err(invalid("expected some text".into()));
+                }
+                "endpoints" => {
+                    let list = lists::normalise(&entry.value);
+                    let addresses: Result<_, _> = list.split(',').map(parse_address).collect();
+                    profile.endpoints = addresses.map_err(invalid)?;
+                }
+                "cluster" => profile.cluster = Some(parse_name(&entry.value).map_err(invalid)?),
+                "tls-cert" => profile.tls_cert = file,
+                "tls-key" => profile.tls_key = file,
+                _ => profile.tls_ca = file,
+            }
+        }
+        Ok(profile)
+    }
+}
+
+/// Fills in what neither a flag nor the environment has set.
+pub(super) fn apply(global: &mut Global) -> Result<(), clap::Error> {
+    let flag = global.profile.profile.clone();
+    let (Some(source), Some(name)) = (
+        global.profile.endpoints_source,
+        flag.clone().or_else(selected),
+    ) else {
+        return Ok(());
+    };
+    let profile = Profile::read(&name)?;
+    match source {
+        _ if profile.endpoints.is_empty() => {}
+        ValueSource::DefaultValue => global.endpoints = profile.endpoints,
+        ValueSource::EnvVariable if flag.is_some() && global.endpoints != profile.endpoints => {
+            output::message(format!(
+                "note: RINGWOOD_ENDPOINTS overrides the endpoints of profile {name}"
+            ));
+        }
+        _ => {}
+    }
+    global.cluster = global.cluster.take().or(profile.cluster);
+    global
+        .tls
+        .complete([profile.tls_cert, profile.tls_key, profile.tls_ca]);
+    Ok(())
+}

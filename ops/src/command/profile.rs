@@ -1,0 +1,146 @@
+//! `profile`: saves, lists and deletes client profiles.
+
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use serde_json::json;
+
+use super::admin::print;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::{Global, parse_name};
+use crate::cli::output;
+use crate::cli::profile::{self, Profile};
+
+/// Save a cluster's endpoints, name and TLS files under a name
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  ringwood profile save prod --endpoints a.example.com --cluster orders --tls-cert certs/alice.crt
+  ringwood --profile prod status
+  export RINGWOOD_PROFILE=prod
+
+Each profile is a TOML file in ~/.config/ringwood/profiles, or below XDG_CONFIG_HOME.
+Flags and environment variables override it.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    subcommand: Subcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    /// Save the given --endpoints, --cluster and TLS flags, or their environment variables
+    Save {
+        /// The profile
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Replace an existing profile
+        #[arg(long)]
+        force: bool,
+    },
+    /// List the profiles; '*' marks the one that RINGWOOD_PROFILE names
+    List,
+    /// Delete a profile; its TLS files stay
+    Delete {
+        /// The profile
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+}
+
+pub(crate) fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    match args.subcommand {
+        Subcommand::Save { name, force } => save(&name, force, global),
+        Subcommand::List => list(global),
+        Subcommand::Delete { name } => {
+            let path = profile::path(&name);
+            std::fs::remove_file(&path)
+                .map_err(|error| refused(&path, &error).fix("see 'ringwood profile list'"))?;
+            output::message(format!("deleted {}", path.display()));
+            Ok(Exit::Ok)
+        }
+    }
+}
+
+fn refused(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Refused, format!("{}: {error}", path.display()))
+}
+
+fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
+    global.tls.load()?;
+    let mut table = toml::Table::new();
+    table.insert("endpoints".into(), global.endpoints.clone().into());
+    table.extend(
+        global
+            .cluster
+            .clone()
+            .map(|it| ("cluster".into(), it.into())),
+    );
+    let tls = &global.tls;
+    for (key, file) in [
+        ("tls-cert", &tls.tls_cert),
+        ("tls-key", &tls.tls_key),
+        ("tls-ca", &tls.tls_ca),
+    ] {
+        let Some(file) = file else { continue };
+        let absolute = std::path::absolute(file).map_err(|error| refused(file, &error))?;
+        let text = absolute
+            .to_str()
+            .ok_or_else(|| refused(file, &io::Error::other("the path is not UTF-8")))?;
+        table.insert(key.into(), text.into());
+    }
+    let (path, text) = (profile::path(name), table.to_string());
+    if path.exists() && !replaces {
+        return Err(refused(&path, &ErrorKind::AlreadyExists.into())
+            .fix("edit the file, or add --force to replace it"));
+    }
+    write(&path, &text).map_err(|error| {
+        refused(&path, &error)
+            .fix("free some space, or set XDG_CONFIG_HOME to a writable directory")
+    })?;
+    output::message(format!(
+        "saved {}:\n{text}next: export {}={name}, or add --profile {name}",
+        path.display(),
+        profile::VARIABLE
+    ));
+    Ok(Exit::Ok)
+}
+
+/// A failed write leaves the previous file in place.
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    std::fs::create_dir_all(profile::directory())?;
+    let new = path.with_extension(format!("{}.new", std::process::id()));
+    let written = std::fs::File::create(&new).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&new, path)
+    });
+    written.inspect_err(|_| drop(std::fs::remove_file(&new)))
+}
+
+fn list(global: &Global) -> Result<Exit, Failure> {
+    let mut table = output::table(&["PROFILE", "CLUSTER", "ENDPOINTS", "CERTIFICATE"]);
+    let (mut documents, selected) = (Vec::new(), profile::selected());
+    for name in profile::names() {
+        let profile = match Profile::read(&name) {
+            Ok(profile) => profile,
+            Err(error) => {
+                output::message(error.to_string().replacen("error", "warning", 1));
+                continue;
+            }
+        };
+        let is_selected = selected.as_ref() == Some(&name);
+        let certificate = profile.tls_cert.as_ref().map(|it| it.display().to_string());
+        table.add_row([
+            format!("{name}{}", if is_selected { " *" } else { "" }),
+            profile.cluster.clone().unwrap_or("-".into()),
+            profile.endpoints.join(","),
+            certificate.unwrap_or("-".into()),
+        ]);
+        let mut document =
+            serde_json::to_value(profile).map_err(|error| Failure::new(Exit::Internal, error))?;
+        (document["name"], document["selected"]) = (name.into(), is_selected.into());
+        documents.push(document);
+    }
+    let document = json!({ "schema": "ringwood.profiles/v1", "profiles": documents });
+    print(global, &document, &output::table_text(&mut table))
+}

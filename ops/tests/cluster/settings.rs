@@ -1,0 +1,150 @@
+//! Settings files, client profiles, and the temporary data of `dev`.
+
+use std::fs;
+use std::io::BufReader;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Stdio;
+
+use rustix::process::{Signal, kill_process};
+
+use crate::fleet::Fleet;
+use crate::nodes::{CURRENT, command, eventually, succeed};
+use crate::security::{await_log, serve};
+use crate::{Served, feed, next_line, pid_of, stderr, tempdir};
+
+#[test]
+fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
+    let mut fleet = Fleet::init(1, "--logs a");
+    let address = fleet.addresses["n1"].clone();
+    fleet.run("cert init");
+    fleet.run(&format!("cert issue --node n1 --host {address}"));
+    let file = fleet.dir("certs/n1.toml");
+    fs::write(&file, "\u{feff}rack = 'r1'\r\ntls-crt = 'n1.crt'\r\n").unwrap();
+    let typo = "n1.toml:2: unknown setting 'tls-crt'\n  fix: did you mean 'tls-cert'?";
+    fleet.fails(2, "serve n1 --config certs/n1.toml", typo);
+    fs::write(&file, "rack = 'r1'\ntls-cert = 'n1.crt'\nspin = 'always'").unwrap();
+    serve(&mut fleet, "n1", "--config certs/n1.toml");
+    await_log(
+        &fleet,
+        "n1",
+        "the command line overrides 'spin' of certs/n1.toml:3",
+    );
+
+    let client = |args: &str| {
+        let mut command = command(CURRENT, args);
+        command.env("XDG_CONFIG_HOME", fleet.dir("config"));
+        command
+    };
+    let fails = |code, command: &mut std::process::Command, cause: &str| {
+        let output = feed(command, b"");
+        assert!(
+            output.status.code() == Some(code) && stderr(&output).contains(cause),
+            "{output:?}"
+        );
+    };
+    let save =
+        format!("profile save p --endpoints {address} --cluster c --tls-cert certs/admin.crt");
+    succeed(client(&save).current_dir(fleet.dir("")), "");
+    fails(5, client(&save).current_dir(fleet.dir("")), "--force");
+    eventually("the rack is announced", || {
+        let members = feed(&mut client("--profile p member list"), b"").stdout;
+        String::from_utf8_lossy(&members).contains("r1")
+    });
+    succeed(client("append a").env("RINGWOOD_PROFILE", "p"), "one\n");
+    let read = succeed(
+        client("read a --profile p").env("RINGWOOD_PROFILE", "other"),
+        "",
+    );
+    assert_eq!(read, "one\n");
+    fails(
+        5,
+        &mut client("read a --profile p --cluster other"),
+        "other",
+    );
+    let mut elsewhere = client("read a --profile p --timeout 100ms");
+    fails(
+        3,
+        elsewhere.env("RINGWOOD_ENDPOINTS", "127.0.0.1:1"),
+        "overrides the endpoints",
+    );
+    fails(
+        2,
+        &mut client("read a --profile q"),
+        "no profile 'q'\n  fix: use one of p",
+    );
+    let listed = succeed(client("profile list").env("RINGWOOD_PROFILE", "p"), "");
+    assert!(
+        listed.contains("p *") && listed.contains(&address),
+        "{listed}"
+    );
+    fs::write(
+        fleet.dir("config/ringwood/profiles/p.toml"),
+        "\nendpoint = 'h'",
+    )
+    .unwrap();
+    fails(
+        2,
+        &mut client("read a --profile p"),
+        "p.toml:2: unknown setting 'endpoint'",
+    );
+    succeed(&mut client("profile delete p"), "");
+    fails(2, &mut client("read a --profile p"), "no profile 'p'");
+}
+
+#[test]
+fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
+    let base = tempdir();
+    let names = || {
+        let entries = fs::read_dir(base.path()).unwrap();
+        let mut names = Vec::from_iter(entries.map(|it| it.unwrap().file_name()));
+        names.sort();
+        names
+    };
+    // An earlier release's directory, a user's copy, and what a power loss leaves.
+    let kept = ["ringwood-dev-1-0", "ringwood-tmp-1-0.copy"];
+    for name in kept.into_iter().chain(["ringwood-tmp-1-0"]) {
+        fs::create_dir(base.path().join(name)).unwrap();
+        fs::write(base.path().join(name).join("temporary"), "ringwood-tmp-1-0").unwrap();
+    }
+    let dev = |args: &str| {
+        let mut dev = command(CURRENT, &format!("dev --nodes 1 --shards 1 {args}"));
+        // The variable must not reach a child process.
+        dev.env("TMPDIR", base.path())
+            .env("RINGWOOD_SERVE_CONFIG", "missing");
+        dev
+    };
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let failing = format!(
+        "--port 0 --http-port {}",
+        taken.local_addr().unwrap().port()
+    );
+    for (signal, args) in [(Signal::KILL, "--processes"), (Signal::HUP, "")] {
+        let mut running = Served(
+            dev("--port 0")
+                .args(args.split_whitespace())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
+        let mut stdout = BufReader::new(running.0.stdout.take().unwrap());
+        let dir = std::iter::repeat_with(|| next_line(&mut stdout))
+            .find_map(|line| line.strip_prefix("  data in ").map(str::to_owned))
+            .unwrap();
+        assert!(next_line(&mut stdout).contains("to keep it, start with --dir"));
+        // A failed start deletes its own directory, and leaves the running one alone.
+        assert_eq!(
+            feed(&mut dev(&format!("{failing} --processes")), b"")
+                .status
+                .code(),
+            Some(5)
+        );
+        assert!(
+            Path::new(&dir).join("node-1").exists() && names().len() == 3,
+            "{:?}",
+            names()
+        );
+        kill_process(pid_of(&running.0), signal).unwrap();
+        eventually("the data is deleted", || names() == kept);
+    }
+}
