@@ -8,7 +8,16 @@ data:
   RINGWOOD_VOTERS: ringwood-0=ringwood-0.ringwood:7401,ringwood-1=ringwood-1.ringwood:7401,ringwood-2=ringwood-2.ringwood:7401
   # Set this to `existing` once the cluster is healthy. A pod whose volume was lost then joins as a new node.
   RINGWOOD_CLUSTER_STATE: new
-  RINGWOOD_LOG_FORMAT: json
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: ringwood-settings
+data:
+  # The options of `ringwood serve`. After a change, run `kubectl rollout restart statefulset/ringwood`.
+  ringwood.toml: |
+    http = "0.0.0.0:9401"
+    log-format = "json"
 ---
 apiVersion: v1
 kind: Service
@@ -42,8 +51,10 @@ metadata:
 spec:
   serviceName: ringwood
   replicas: 3
-  podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # With Parallel, an update stops the last pod even while an earlier one is down.
+  podManagementPolicy: OrderedReady
+  # Longer than a cached DNS answer (30 s) and a failing readiness probe (15 s) together.
+  minReadySeconds: 50
   selector:
     matchLabels:
       app.kubernetes.io/name: ringwood
@@ -75,7 +86,7 @@ spec:
         - name: ringwood
           # Build it from the Dockerfile, and push it to your registry.
           image: ringwood:0.1.2
-          args: [serve, --http, "0.0.0.0:9401"]
+          args: [serve, --config, /etc/ringwood/ringwood.toml]
           envFrom:
             - configMapRef: { name: ringwood }
           env:
@@ -97,8 +108,9 @@ spec:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 6
             failureThreshold: 6
+          # Unlike /readyz, this passes without a quorum while another pod has yet to be created.
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz/rollout, port: http }
             periodSeconds: 5
             timeoutSeconds: 6
           # No CPU limit: throttling pauses a node, which lengthens its election timeout.
@@ -111,6 +123,10 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/ringwood }
+            - { name: settings, mountPath: /etc/ringwood, readOnly: true }
+      volumes:
+        - name: settings
+          configMap: { name: ringwood-settings }
   volumeClaimTemplates:
     - metadata:
         name: data

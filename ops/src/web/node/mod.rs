@@ -19,6 +19,7 @@ mod page;
 mod readiness;
 mod records;
 mod remote;
+mod rollout;
 mod watch;
 
 use std::io;
@@ -130,6 +131,7 @@ pub(crate) fn start(
         let probes = Router::new()
             .route("/livez", get(livez))
             .route("/readyz", get(readyz))
+            .route("/readyz/rollout", get(rollout::probe))
             .with_state(context);
         let not_found = "not found; try /, /metrics, /livez or /readyz\n";
         guard::protect(data, hosts)
