@@ -39,8 +39,8 @@ fn parse(path: &Path, text: &str, keys: &[&str]) -> Result<Vec<Entry>, clap::Err
     };
     let table = DeTable::parse(text).map_err(|cause| {
         let at = place(cause.span().map_or(0, |it| it.start));
-        let fix = "set each key once, as in: key = \"value\"";
-        error(at, cause.message(), fix)
+        let fix = "write each key once, with its text in quotes: key = \"value\"";
+        error(at, format!("invalid TOML: {}", cause.message()), fix)
     })?;
     let mut pairs: Vec<_> = table.get_ref().iter().collect();
     pairs.sort_by_key(|(key, _)| key.span().start);
