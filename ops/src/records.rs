@@ -2,7 +2,6 @@
 //!
 //! Lines are slices of the read buffer and may contain any bytes. The final newline is optional.
 
-use ringwood_net::client::Message;
 mod json;
 mod printer;
 
@@ -10,6 +9,8 @@ use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_net::client::Message;
+use ringwood_net::text::{self, Wide};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub(crate) use printer::Printer;
@@ -53,6 +54,18 @@ pub(crate) struct Lines<R> {
     format: Format,
     /// Records still to be skipped.
     skip: u64,
+    objects: json::Objects,
+    encoding: Encoding,
+    /// JSON input that is not converted to UTF-8 yet.
+    undecoded: BytesMut,
+}
+
+/// The encoding of the input. Only JSON is converted.
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Undetected,
+    Unchanged,
+    Wide(Wide),
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
@@ -66,48 +79,42 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             line_count: 0,
             format,
             skip,
+            objects: json::Objects::default(),
+            encoding: match format {
+                Format::Lines => Encoding::Unchanged,
+                Format::Json => Encoding::Undetected,
+            },
+            undecoded: BytesMut::new(),
         }
     }
 
     /// The next record, if it is available without reading.
     pub(crate) fn take_ready(&mut self) -> Result<Option<Message>, LineError> {
-        while let Some(line) = self.take_line()? {
-            let number = self.line_count;
-            let record = match self.format {
-                Format::Json if json::trim(&line).is_empty() => continue,
-                _ if self.skip > 0 => {
-                    self.skip -= 1;
-                    continue;
-                }
-                Format::Json => {
-                    json::decode(&line).map_err(|why| LineError::Invalid(number, why))?
-                }
-                Format::Lines => {
-                    if number == 1 && json::is_encoded(&line) {
-                        output::message(
-                            "note: storing each line as it is; --input json decodes 'read -o json'",
-                        );
-                    }
-                    Message::new(line)
-                }
+        while self.skip > 0 {
+            let is_skipped = match self.format {
+                Format::Lines => self.take_line()?.is_some(),
+                Format::Json => self.objects.skip(&mut self.buffer, self.ended)?,
             };
-            if record.size() > RECORD_SIZE_MAX {
-                return Err(LineError::TooLong(number));
+            match is_skipped {
+                true => self.skip -= 1,
+                false if self.ended => return Err(LineError::TooShort),
+                false => return Ok(None),
             }
-            return Ok(Some(record));
         }
-        if self.ended && self.skip > 0 {
-            return Err(LineError::TooShort);
+        if self.format == Format::Json {
+            return self.objects.take(&mut self.buffer, self.ended);
         }
-        Ok(None)
+        let Some(line) = self.take_line()? else {
+            return Ok(None);
+        };
+        if self.line_count == 1 {
+            remarks(&line).into_iter().for_each(output::message);
+        }
+        Ok(Some(Message::new(line)))
     }
 
     /// The next line without its newline, if it is available without reading.
     fn take_line(&mut self) -> Result<Option<Bytes>, LineError> {
-        let size_max = match self.format {
-            Format::Lines => RECORD_SIZE_MAX,
-            Format::Json => json::LINE_SIZE_MAX,
-        };
         assert!(
             self.searched <= self.buffer.len(),
             "the search position is beyond the buffer"
@@ -125,7 +132,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             None => {
                 self.searched = self.buffer.len();
                 // Fail before reading the whole line, which may never end.
-                if self.searched > size_max {
+                if self.searched > RECORD_SIZE_MAX {
                     return Err(LineError::TooLong(self.line_count + 1));
                 }
                 return Ok(None);
@@ -133,7 +140,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         };
         self.searched = 0;
         self.line_count += 1;
-        if line.len() > size_max {
+        if line.len() > RECORD_SIZE_MAX {
             return Err(LineError::TooLong(self.line_count));
         }
         Ok(Some(line))
@@ -146,17 +153,84 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 
     /// Reads another chunk. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<(), LineError> {
-        if !self.ended {
-            self.buffer.reserve(CHUNK_SIZE);
-            let size = self
-                .stream
-                .read_buf(&mut self.buffer)
-                .await
-                .map_err(LineError::Read)?;
-            self.ended = size == 0;
+        if self.ended {
+            return Ok(());
         }
+        let target = match self.encoding {
+            Encoding::Unchanged => &mut self.buffer,
+            _ => &mut self.undecoded,
+        };
+        target.reserve(CHUNK_SIZE);
+        let size = self.stream.read_buf(target).await;
+        self.ended = size.map_err(LineError::Read)? == 0;
+        self.convert();
         Ok(())
     }
+
+    /// Moves the whole characters in `undecoded` to the buffer.
+    fn convert(&mut self) {
+        /// The longest character or byte order mark.
+        const CHAR_SIZE_MAX: usize = 4;
+        if let Encoding::Undetected = self.encoding
+            && (self.ended || self.undecoded.len() >= CHAR_SIZE_MAX)
+        {
+            self.encoding =
+                Wide::detect(&self.undecoded).map_or(Encoding::Unchanged, Encoding::Wide);
+        }
+        match self.encoding {
+            Encoding::Undetected => {}
+            Encoding::Unchanged => self.buffer.unsplit(self.undecoded.split()),
+            Encoding::Wide(wide) => {
+                let (text, size) = wide.decode(&self.undecoded);
+                self.buffer.extend_from_slice(text.as_bytes());
+                self.undecoded.advance(size);
+                let left = self.undecoded.len();
+                if left >= CHAR_SIZE_MAX || left > 0 && self.ended {
+                    // No UTF-8 has this byte, so the parser fails when it gets here.
+                    self.buffer.extend_from_slice(b"\xff\"");
+                    self.ended = true;
+                }
+            }
+        }
+    }
+}
+
+/// Describes what the first line suggests will be stored by mistake.
+fn remarks(line: &[u8]) -> Vec<String> {
+    let warning = |what: &str, fix: &str| format!("warning: {what}; {fix}");
+    if let Some(format) = text::binary_format(line) {
+        let what = format!("the input is {format}, and is split at each newline byte");
+        return vec![warning(&what, "unpack it, or save it as plain text")];
+    }
+    if let Some(name) = Wide::detect(line).map(Wide::name) {
+        let what = format!("the input looks like {name}, and is split at each newline byte");
+        return vec![warning(
+            &what,
+            &format!("convert it with 'iconv -f {name} -t UTF-8'"),
+        )];
+    }
+    let mut remarks = Vec::new();
+    let rest = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
+    if rest.len() < line.len() {
+        let what = "the first record keeps the input's byte order mark";
+        remarks.push(warning(what, "remove it with 'tail -c +4'"));
+    }
+    if rest.ends_with(b"\r") || rest.contains(&b'\r') && str::from_utf8(rest).is_ok() {
+        let what = "records end only at LF, and keep the input's carriage returns";
+        let fix = match rest.iter().filter(|byte| **byte == b'\r').count() {
+            1 if rest.ends_with(b"\r") => "convert CRLF with 'tr -d \"\\r\"'",
+            _ => "convert CR with 'tr \"\\r\" \"\\n\"'",
+        };
+        remarks.push(warning(what, fix));
+    }
+    if json::is_encoded(rest) {
+        remarks
+            .push("note: storing each line as it is; --input json decodes 'read -o json'".into());
+    } else if matches!(rest.trim_ascii(), b"{" | b"[") {
+        let what = "the input looks like JSON that spans lines, and each line becomes a record";
+        remarks.push(warning(what, "join them with 'jq -c'"));
+    }
+    remarks
 }
 
 /// Generated records: the sequence number, a space, then printable padding.
@@ -231,11 +305,20 @@ mod tests {
     }
 
     fn lines(bytes: &[u8], size: usize) -> Result<Vec<Bytes>, LineError> {
+        records(bytes, size, Format::Lines, 0)
+    }
+
+    fn records(
+        bytes: &[u8],
+        size: usize,
+        format: Format,
+        skip: u64,
+    ) -> Result<Vec<Bytes>, LineError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("a runtime");
         runtime.block_on(async {
-            let mut lines = Lines::new(Pieces { bytes, size }, Format::Lines, 0);
+            let mut lines = Lines::new(Pieces { bytes, size }, format, skip);
             let mut all = Vec::new();
             loop {
                 lines.fill().await?;
@@ -262,6 +345,54 @@ mod tests {
         }
         assert!(lines(b"", 1).expect("readable").is_empty());
         assert_eq!(lines(b"\n", 1).expect("readable"), [Bytes::new()]);
+    }
+
+    #[test]
+    fn json_records_are_the_same_in_every_layout_and_encoding() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1_000 {
+            let pieces = ["}", "\"", "\n", "]", "é", "🌲", "\\", "\u{feff}"];
+            let values: Vec<String> = (0..random.usize(1..4))
+                .map(|_| (0..4).filter_map(|_| random.choice(pieces)).collect())
+                .collect();
+            let objects = values.iter().map(|it| {
+                let object = serde_json::json!({"text": it, "timestamp_ms": -15, "null": false});
+                [format!("{object}"), format!("{object:#}")][random.usize(..2)].clone()
+            });
+            let objects: Vec<_> = objects.collect();
+            let text = match random.usize(..4) {
+                0 => objects.concat(),
+                1 => format!("\u{feff}{}", objects.join("\n").replace('\n', "\r\n")),
+                2 => format!("[\n{}\n]\n", objects.join(",\n")),
+                _ => objects.join("\n\n  ").replace('🌲', "\\ud83c\\udf32"),
+            };
+            let bytes: Vec<u8> = match random.usize(..3) {
+                0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                1 => text
+                    .chars()
+                    .flat_map(|it| u32::from(it).to_be_bytes())
+                    .collect(),
+                _ => text.clone().into(),
+            };
+            let (size, skip) = (random.usize(1..50), random.usize(..=values.len()));
+            let found = records(&bytes, size, Format::Json, skip as u64).expect(&text);
+            assert_eq!(found, values[skip..], "{text}");
+            let cut = &bytes[..bytes.len() - if text.ends_with('\n') { 5 } else { 1 }];
+            assert!(records(cut, size, Format::Json, 0).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_line_that_is_not_json_can_be_skipped() {
+        for bad in ["oops", "[1]", "{\"text\":\"a\"", "{\"user\":1}"] {
+            let text = format!("{bad}\n{{\"text\":\"b\"}}");
+            for size in [1, 100] {
+                let read = |skip| records(text.as_bytes(), size, Format::Json, skip);
+                assert!(matches!(read(0), Err(LineError::Invalid(1, _))), "{bad}");
+                assert_eq!(read(1).expect(bad), ["b"]);
+                assert!(matches!(read(3), Err(LineError::TooShort)), "{bad}");
+            }
+        }
     }
 
     #[test]

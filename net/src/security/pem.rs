@@ -15,7 +15,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     File::open(path)
         .and_then(|file| file.take(READ_SIZE_MAX).read_to_end(&mut bytes))
         .map_err(|error| format!("{error}; check the path and its permissions"))?;
-    Ok(bytes)
+    // An archive has no key file beside it, whose absence would be reported first.
+    container(&bytes).map_or(Ok(bytes), |cause| Err(cause.into()))
 }
 
 /// Undoes what editors and pasting do: byte order marks, UTF-16, indentation, quotes, and line
@@ -69,7 +70,7 @@ impl Contents {
         let decoded = CertificateDer::from_pem_slice(armoured.as_bytes()).ok();
         let bytes = decoded.as_deref().filter(|_| is_base64).unwrap_or(bytes);
         let text = normalise(bytes);
-        if text.contains("-----BEGIN ") {
+        if text.contains("BEGIN ") && !is_der(bytes) {
             return Ok(Self::Pem(text));
         }
         match container(bytes) {
@@ -153,7 +154,12 @@ const OTHER_LABELS: [(&str, &str); 5] = [
 
 fn other_label(text: &str) -> Option<&'static str> {
     let found = OTHER_LABELS.iter().find(|(label, _)| text.contains(label));
-    found.map(|(_, cause)| *cause)
+    let is_altered = !text.lines().any(|it| it.starts_with("-----BEGIN "));
+    let altered =
+        "the BEGIN line has text before it, or lacks its five hyphens; copy the file again";
+    found
+        .map(|(_, cause)| *cause)
+        .or(is_altered.then_some(altered))
 }
 
 /// One or more certificates, back to back.
@@ -289,6 +295,7 @@ mod tests {
                 b"-----BEGIN PUBLIC KEY-----\nAQID\n-----END PUBLIC KEY-----",
                 "public key",
             ),
+            (b"> -----BEGIN X-----", "text before it"),
             (b"", "holds no"),
         ] {
             assert!(certificates(bytes).unwrap_err().contains(cause), "{cause}");

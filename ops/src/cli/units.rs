@@ -67,7 +67,7 @@ pub(super) fn minute_or_month(text: &str) -> Option<String> {
 }
 
 /// Prints a warning about a value, once even if the value is parsed again.
-pub(super) fn warn_once(text: String) {
+pub(crate) fn warn_once(text: String) {
     static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let mut printed = PRINTED.lock().expect("panics abort");
     if !printed.contains(&text) {

@@ -1,18 +1,21 @@
 //! The JSON form of a record: written by `read` and `tail`, read by `append --input json`.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_net::client::Message;
-use serde::de::IgnoredAny;
+use ringwood_net::text;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use super::LineError;
 use crate::cli::output::Wide;
+use crate::cli::units::warn_once;
 
 const SCHEMA: &str = "ringwood.record/v1";
 
-/// Longest line accepted: a record whose every byte is a `\u0000` escape, and the other fields.
-pub(super) const LINE_SIZE_MAX: usize = 6 * RECORD_SIZE_MAX + 1024;
+/// Longest object accepted: a record whose every byte is a `\u0000` escape, and the other fields.
+const OBJECT_SIZE_MAX: usize = 6 * RECORD_SIZE_MAX + 1024;
 
 #[derive(Serialize)]
 struct Encoded<'a> {
@@ -69,6 +72,10 @@ struct Decoded {
     schema: Option<String>,
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
+    #[serde(rename = "topic")]
+    _topic: Option<IgnoredAny>,
+    #[serde(rename = "partition")]
+    _partition: Option<IgnoredAny>,
     text: Option<String>,
     base64: Option<String>,
     #[serde(default)]
@@ -100,26 +107,135 @@ pub(super) fn encode(offset: u64, message: &Message) -> String {
     serde_json::to_string(&line).expect("all keys are strings")
 }
 
-/// Removes a byte order mark and surrounding whitespace.
-pub(super) fn trim(line: &[u8]) -> &[u8] {
-    line.strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(line)
-        .trim_ascii()
+/// Finds records in a stream of JSON objects. They may span lines, and may be inside arrays.
+#[derive(Debug, Default)]
+pub(super) struct Objects {
+    /// Newlines consumed so far.
+    line_count: u64,
+    /// The line on which the open array starts.
+    array_line: Option<u64>,
 }
 
-/// Returns the record in a line, or what is wrong with the line.
-pub(super) fn decode(line: &[u8]) -> Result<Message, String> {
-    let line = trim(line);
-    match line {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
-            return Err("the input is UTF-16; convert it to UTF-8".into());
+impl Objects {
+    /// Removes the next record from `buffer`, if it is complete.
+    pub(super) fn take(
+        &mut self,
+        buffer: &mut BytesMut,
+        is_ended: bool,
+    ) -> Result<Option<Message>, LineError> {
+        let Some((line, fields)) = self.take_object(buffer, is_ended)? else {
+            return Ok(None);
+        };
+        match message(fields).map_err(|why| LineError::Invalid(line, why))? {
+            record if record.size() > RECORD_SIZE_MAX => Err(LineError::TooLong(line)),
+            record => Ok(Some(record)),
         }
-        [b'{', .., b'}'] => {}
-        _ => return Err("expected one complete JSON object per line".into()),
     }
-    let line = str::from_utf8(line).map_err(|_| "the input is not UTF-8")?;
-    let fields: Decoded = serde_json::from_str(line)
-        .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))?;
+
+    /// Removes the next object, or the next line if that is not JSON. False if neither is complete.
+    pub(super) fn skip(
+        &mut self,
+        buffer: &mut BytesMut,
+        is_ended: bool,
+    ) -> Result<bool, LineError> {
+        match self.take_object::<IgnoredAny>(buffer, is_ended) {
+            Err(LineError::Invalid(line, _)) if !buffer.is_empty() => {
+                let size = match buffer.iter().position(|byte| *byte == b'\n') {
+                    Some(size) => size,
+                    None if is_ended => buffer.len(),
+                    None if buffer.len() > OBJECT_SIZE_MAX => return Err(LineError::TooLong(line)),
+                    None => return Ok(false),
+                };
+                self.array_line.take_if(|start| *start == line);
+                self.advance(buffer, size);
+                Ok(true)
+            }
+            taken => Ok(taken?.is_some()),
+        }
+    }
+
+    /// The next object and its first line.
+    fn take_object<T: DeserializeOwned>(
+        &mut self,
+        buffer: &mut BytesMut,
+        is_ended: bool,
+    ) -> Result<Option<(u64, T)>, LineError> {
+        self.skip_separators(buffer);
+        let line = self.line_count + 1;
+        let invalid = |why: &str| Err(LineError::Invalid(line, why.into()));
+        if let Some(format) = text::binary_format(buffer) {
+            return invalid(&format!("the input is {format}, not JSON"));
+        }
+        match buffer[..] {
+            [] if is_ended && self.array_line.is_some() => {
+                return invalid("the input ends within an array");
+            }
+            [] => return Ok(None),
+            // Part of a byte order mark.
+            [0xef] | [0xef, 0xbb] if !is_ended => return Ok(None),
+            [b'{', ..] => {}
+            _ => return invalid("expected a JSON object, as 'read -o json' prints it"),
+        }
+        // The parser may take the start of a number for an invalid one.
+        let last_brace = buffer.iter().rposition(|byte| *byte == b'}');
+        let size = if is_ended {
+            buffer.len()
+        } else {
+            last_brace.unwrap_or(0) + 1
+        };
+        let mut objects = serde_json::Deserializer::from_slice(&buffer[..size]).into_iter();
+        match objects.next().expect("the buffer is not blank") {
+            Ok(object) => {
+                let size = objects.byte_offset();
+                self.advance(buffer, size);
+                Ok(Some((line, object)))
+            }
+            Err(error) if !error.is_eof() => invalid(&explain(&error, line)),
+            Err(_) if buffer.len() > OBJECT_SIZE_MAX => Err(LineError::TooLong(line)),
+            Err(_) if is_ended => invalid("the input ends within the object"),
+            Err(_) => Ok(None),
+        }
+    }
+
+    fn skip_separators(&mut self, buffer: &mut BytesMut) {
+        loop {
+            let size = match (&buffer[..], self.array_line) {
+                ([0xef, 0xbb, 0xbf, ..], _) => 3,
+                ([b' ' | b'\t' | b'\r' | b'\n' | b'\x0c' | b',', ..], _) => 1,
+                ([b'[', ..], None) | ([b']', ..], Some(_)) => {
+                    self.array_line = self.array_line.xor(Some(self.line_count + 1));
+                    1
+                }
+                _ => return,
+            };
+            self.advance(buffer, size);
+        }
+    }
+
+    fn advance(&mut self, buffer: &mut BytesMut, size: usize) {
+        self.line_count += buffer[..size].iter().filter(|byte| **byte == b'\n').count() as u64;
+        buffer.advance(size);
+    }
+}
+
+/// Rewords an error in the object that starts on `line`.
+fn explain(error: &serde_json::Error, line: u64) -> String {
+    let text = error.to_string();
+    let cause = text.rsplit_once(" at line ").map_or(&*text, |it| it.0);
+    let place = match error.line() as u64 {
+        ..=1 => format!("at column {}", error.column()),
+        within => format!("on line {}", line + within - 1),
+    };
+    match cause {
+        "invalid unicode code point" => format!("the input is not UTF-8 {place}"),
+        _ if cause.starts_with("unknown field") => {
+            format!("{cause} {place}; without --input json, each line is stored as it is")
+        }
+        _ => format!("{cause} {place}"),
+    }
+}
+
+fn message(fields: Decoded) -> Result<Message, String> {
     if let Some(schema) = fields.schema.filter(|schema| schema != SCHEMA) {
         return Err(format!("the schema is {schema:?}, expected {SCHEMA:?}"));
     }
@@ -133,6 +249,9 @@ pub(super) fn decode(line: &[u8]) -> Result<Message, String> {
     };
     message.key = fields.key.map(Field::bytes).transpose()?;
     message.timestamp = fields.timestamp_ms;
+    if let Some(1_000_000_000..10_000_000_000) = message.timestamp {
+        warn_once("a timestamp_ms looks like seconds, and is stored as a time in 1970".into());
+    }
     for (name, value) in fields.headers {
         message
             .headers
@@ -144,6 +263,14 @@ pub(super) fn decode(line: &[u8]) -> Result<Message, String> {
 /// Whether a line is the output of `read -o json`.
 pub(super) fn is_encoded(line: &[u8]) -> bool {
     line.starts_with(format!("{{\"schema\":\"{SCHEMA}\"").as_bytes())
+}
+
+#[cfg(test)]
+pub(super) fn decode(text: &[u8]) -> Result<Message, String> {
+    let record = Objects::default().take(&mut text.into(), true);
+    record
+        .map_err(|error| format!("{error:?}"))?
+        .ok_or("empty".into())
 }
 
 #[cfg(test)]
@@ -184,14 +311,18 @@ mod tests {
         for (line, cause) in [
             (&br#"{"text":"a","user":1}"#[..], "unknown field `user`"),
             (br#"{"text":"a","text":"b"}"#, "duplicate field"),
-            (br#"{"text":"a"}{"text":"b"}"#, "trailing characters"),
+            (
+                b"\n{\"text\":\"a\"\n{",
+                "(2, \"expected `,` or `}` on line 3",
+            ),
             (br#"{"text":"a","base64":"YQ=="}"#, "exactly one"),
             (br#"{"offset":"1"}"#, "exactly one"),
             (br#"{"base64":"!"}"#, "invalid base64"),
             (br#"{"schema":"other","text":"a"}"#, "the schema is"),
-            (br#"[null,null,"a",null]"#, "object per line"),
+            (br#"[null,null,"a",null]"#, "a JSON object"),
             (b"{\"text\":\"\xe9\"}", "not UTF-8"),
-            (b"\xff\xfe{\0", "UTF-16"),
+            (b"\x1f\x8b\x08", "gzip"),
+            (b"[", "within an array"),
         ] {
             let error = decode(line).expect_err(cause);
             assert!(error.contains(cause), "{error}");
