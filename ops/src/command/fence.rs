@@ -17,6 +17,7 @@ use crate::remote::connect;
     verbatim_doc_comment,
     after_help = "\
 Examples:
+  ringwood log fence log-0 35 --dry-run
   ringwood log fence log-0 35
   ringwood log fence log-0"
 )]
@@ -27,24 +28,56 @@ pub(crate) struct Args {
     /// The new token [default: show the current one]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     token: Option<u64>,
+    /// Show which writers would be refused, and stop
+    #[arg(long)]
+    dry_run: bool,
 }
 
-pub(crate) async fn run(Args { log, token }: Args, global: &Global) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
+    let Args {
+        log,
+        token,
+        dry_run,
+    } = args;
     let client = connect::open(global).await?;
     connect::require_log(&client, &log)?;
-    let token = match client.fence(&log, token.unwrap_or(0)).await {
-        Ok(()) => token,
-        Err(AppendError::StaleToken { current }) if token.is_none() => Some(current),
-        Err(error) => return Err(append_failure(&format!("cannot fence {log}"), error)),
-    };
-    let _ = match (global.output, token) {
-        (Output::Json, _) => output::print_json(
-            &json!({"schema": "ringwood.fence/v1", "log": log, "token": token.map(Wide)}),
-        )?,
-        (Output::Table, Some(token)) => {
-            output::print(&format!("{log} is fenced with token {token}\n"))?
+    let fault = |error| append_failure(&format!("cannot fence {log}"), error);
+    // Token 0 changes nothing, and reads the current one.
+    let raised = token.filter(|_| !dry_run);
+    let current = match client.fence(&log, raised.unwrap_or(0)).await {
+        Ok(()) => raised,
+        Err(AppendError::StaleToken { current })
+            if token.is_none_or(|it| dry_run && it >= current) =>
+        {
+            Some(current)
         }
-        (Output::Table, None) => output::print(&format!("{log} has no fencing token\n"))?,
+        Err(error) => return Err(fault(error)),
+    };
+    let mut text = match current {
+        Some(token) => format!("{log} is fenced with token {token}\n"),
+        None => format!("{log} has no fencing token\n"),
+    };
+    if let Some(token) = token {
+        let refused = format!(
+            "appends with a token below {token} or with none, which includes all Kafka producers; this cannot be undone"
+        );
+        if !dry_run {
+            output::message(format!("{log} refuses {refused}"));
+        } else if current != Some(token) {
+            text += &format!("{log} would refuse {refused}\n");
+        }
+    }
+    if dry_run {
+        text += "dry run: nothing was changed\n";
+    }
+    let _ = match global.output {
+        Output::Json => output::print_json(&json!({
+            "schema": "ringwood.fence/v1",
+            "log": log,
+            "token": token.or(current).map(Wide),
+            "dry_run": dry_run,
+        }))?,
+        Output::Table => output::print(&text)?,
     };
     Ok(Exit::Ok)
 }

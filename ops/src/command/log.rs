@@ -1,15 +1,22 @@
 //! `log trim`, and dispatch to the other `log` verbs.
 
+use std::time::Duration;
+
+use ringwood_net::client::FetchError;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::cli::signals;
+use crate::cli::units::parse_count;
 use crate::remote::connect;
 
 use super::accept_loss;
 use super::admin::logs;
+
+/// How long a trim waits to learn what it deletes. It must also work on a log that cannot be read.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Create, list, change and delete logs
 #[derive(Debug, clap::Args)]
@@ -37,6 +44,7 @@ enum Subcommand {
     verbatim_doc_comment,
     after_help = "\
 Examples:
+  ringwood log trim log-0 --before 1000 --dry-run
   ringwood log trim log-0 --before 1000"
 )]
 struct Trim {
@@ -45,8 +53,12 @@ struct Trim {
     log: String,
 
     /// Offset of the first record to keep
-    #[arg(long, value_name = "OFFSET")]
+    #[arg(long, value_name = "OFFSET", value_parser = parse_count::<u64>)]
     before: u64,
+
+    /// Show what would be deleted, and stop
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// The document of `log trim -o json`.
@@ -55,6 +67,8 @@ struct Trimmed<'a> {
     schema: &'static str,
     log: &'a str,
     first_offset: Wide,
+    previous_first_offset: Option<Wide>,
+    dry_run: bool,
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
@@ -68,22 +82,62 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
 }
 
-async fn trim(args: Trim, global: &Global) -> Result<Exit, Failure> {
+async fn trim(
+    Trim {
+        log,
+        before,
+        dry_run,
+    }: Trim,
+    global: &Global,
+) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
-    connect::require_log(&client, &args.log)?;
-    let fault = |error| connect::trim_failure(&args.log, args.before, error);
-    let first = client.trim(&args.log, args.before).await.map_err(fault)?;
-    match global.output {
-        Output::Json => {
-            let _ = output::print_json(&Trimmed {
-                schema: "ringwood.trim/v1",
-                log: &args.log,
-                first_offset: Wide(first),
-            })?;
+    connect::require_log(&client, &log)?;
+    let fault = |error| connect::trim_failure(&log, before, error);
+    let deleted = |start: Option<u64>| match start {
+        Some(start) => describe(&log, start, before, client.has_kept_log(&log)),
+        None => format!("all records of {log} below offset {before}"),
+    };
+    let (start, first, text) = if dry_run {
+        let start = client.start_offset(&log).await.map_err(fault)?;
+        let end_offset = client.end_offset(&log).await.map_err(fault)?;
+        if before > end_offset {
+            return Err(fault(FetchError::BeyondEnd { end_offset }));
         }
-        Output::Table => {
-            let _ = output::print(&format!("{} begins at {first}\n", args.log))?;
-        }
-    }
+        let first = start.max(before);
+        let kept = describe(&log, first, end_offset, client.has_kept_log(&log));
+        let deleted = deleted(Some(start));
+        let text =
+            format!("would delete {deleted}\nwould keep {kept}\ndry run: nothing was changed\n");
+        (Some(start), first, text)
+    } else {
+        let start = tokio::time::timeout(LOOKUP_TIMEOUT, client.start_offset(&log)).await;
+        let start = start.ok().and_then(Result::ok);
+        let first = client.trim(&log, before).await.map_err(fault)?;
+        output::message(format!("deleted {}", deleted(start)));
+        (start, first, format!("{log} begins at {first}\n"))
+    };
+    let _ = match global.output {
+        Output::Json => output::print_json(&Trimmed {
+            schema: "ringwood.trim/v1",
+            log: &log,
+            first_offset: Wide(first),
+            previous_first_offset: start.map(Wide),
+            dry_run,
+        })?,
+        Output::Table => output::print(&text)?,
+    };
     Ok(Exit::Ok)
+}
+
+/// Describes the records from offset `start` up to `end`.
+fn describe(log: &str, start: u64, end: u64, has_gaps: bool) -> String {
+    let bound = if has_gaps { "up to " } else { "" };
+    match end.saturating_sub(start) {
+        0 => format!("no records of {log}"),
+        1 => format!("{bound}1 record of {log}, at offset {start}"),
+        count => format!(
+            "{bound}{count} records of {log}, at offsets {start} to {}",
+            end - 1
+        ),
+    }
 }
