@@ -13,9 +13,14 @@ use crate::cli::exit::{Exit, Failure};
 
 /// Makes Ctrl-C exit with 130 from the handler, since the thread may be blocked on a full pipe.
 pub(crate) fn exit_on_interrupt() -> Result<(), Failure> {
+    exit_on_interrupt_while().map(drop)
+}
+
+/// As `exit_on_interrupt`, until the returned flag is cleared.
+pub(crate) fn exit_on_interrupt_while() -> Result<Arc<AtomicBool>, Failure> {
     let armed = Arc::new(AtomicBool::new(true));
-    flag::register_conditional_shutdown(SIGINT, Exit::Interrupted as i32, armed)
-        .map(|_| ())
+    flag::register_conditional_shutdown(SIGINT, Exit::Interrupted as i32, Arc::clone(&armed))
+        .map(|_| armed)
         .map_err(refused)
 }
 

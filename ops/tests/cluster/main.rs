@@ -24,6 +24,7 @@ mod gossip;
 mod growth;
 mod host;
 mod identity;
+mod input;
 mod kafka;
 mod leases;
 mod logs;

@@ -9,12 +9,14 @@ mod levers;
 pub(super) mod parse;
 mod reads;
 mod report;
+mod scratch;
 mod target;
 
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use ringwood_bench::annotated::Annotated;
@@ -51,6 +53,7 @@ use crate::cli::units::{count_in, parse_duration};
 use crate::command::bench::parse::{
     ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
+use crate::remote::connect;
 
 /// Higher concurrency only lengthens queues.
 const CONCURRENCY_MAX: u64 = 1 << 20;
@@ -67,7 +70,8 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 ///
 /// The default is an open loop: appends follow a fixed schedule, and latency counts from the
 /// scheduled time, which avoids coordinated omission. --closed keeps a fixed number of appends in
-/// flight instead, which understates stalls. The records stay in the log.
+/// flight instead, which understates stalls. The records stay in the log, unless it is a
+/// scratch log.
 ///
 /// Latency rows:
 ///   response  scheduled to acknowledged
@@ -89,6 +93,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
     after_help = "\
 Examples:
   ringwood bench --rate 20000 --duration 30s
+  ringwood bench --scratch --rate 50k
   ringwood bench --closed --concurrency 1
   ringwood bench --closed --concurrency 1024 --payload 1KiB -o json | jq .acked_per_s
   ringwood bench --closed --concurrency 1024 --arrivals bursts:64
@@ -136,7 +141,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = count_in::<usize>(1..=256))]
     producers: usize,
-    /// Append with this fencing token; the logs then refuse appends without one
+    /// Append with this fencing token; a log given with --log then refuses appends without one
     #[arg(long, value_name = "TOKEN", conflicts_with = "floor")]
     fence: Option<u64>,
 
@@ -167,15 +172,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     warmup: Duration,
 
-    /// Logs to append to, round-robin
-    #[arg(
-        long,
-        value_name = "LOG,..",
-        default_value = "log-0",
-        value_delimiter = ','
-    )]
+    /// Logs to append to, round-robin [default: log-0]
+    #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
     #[arg(value_parser = parse_log_name)]
     log: Vec<String>,
+
+    /// Append to a new log, or to --logs N new ones, and delete them afterwards
+    ///
+    /// This is the default with --fence and no --log, and in a Ringwood cluster without log-0.
+    #[arg(long, conflicts_with_all = ["log", "floor"])]
+    scratch: bool,
 
     /// Append to N logs, log-0 to log-(N-1); missing ones are created
     #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
@@ -312,31 +318,35 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         None => {}
     }
     args.check()?;
-    signals::exit_on_interrupt()?;
+    let exits_at_once = signals::exit_on_interrupt_while()?;
     // Read the load average before adding to it.
     let environment = Environment::look();
     if args.floor {
         return run_floor(args.dir, global.output, environment);
     }
-    if let Some(count) = args.logs {
-        args.log = (0..count).map(|number| format!("log-{number}")).collect();
-    }
-    let bench = Bench {
-        target: Target::open(&args, global).await?,
-        environment,
-        command: command_line(),
-        args: &args,
-        global,
+    let client = match args.kafka.is_empty() {
+        true => Some(connect::open(global).await?),
+        false => None,
     };
-    let result = match (&args.sweep, args.slo) {
-        (Some(ladder), _) => bench.sweep(ladder).await,
-        (None, Some(objective)) => bench.search(objective).await,
-        (None, None) => bench.repeat().await,
-    };
-    match result {
-        Err(failure) => Err(bench.target.explain(failure, &args).await),
-        result => result,
+    if args.log.is_empty() {
+        let lacks_default = client
+            .as_ref()
+            .is_some_and(|it| it.log_id("log-0").is_none());
+        args.scratch |= args.fence.is_some() || args.logs.is_none() && lacks_default;
+        let prefix = match args.scratch {
+            true => scratch::prefix(),
+            false => "log".into(),
+        };
+        let name = |number| format!("{prefix}-{number}");
+        args.log = (0..args.logs.unwrap_or(1)).map(name).collect();
     }
+    if args.scratch {
+        let stop = signals::Stop::listen()?;
+        exits_at_once.store(false, Ordering::SeqCst);
+        return scratch::run(client, &args, global, environment, stop).await;
+    }
+    let target = Target::open(client, &args, global).await?;
+    Bench::new(target, &args, global, environment).run().await
 }
 
 /// A target cluster and the benchmark settings.
@@ -349,7 +359,29 @@ pub(super) struct Bench<'a> {
     pub(super) global: &'a Global,
 }
 
-impl Bench<'_> {
+impl<'a> Bench<'a> {
+    fn new(target: Target, args: &'a Args, global: &'a Global, environment: Environment) -> Self {
+        Self {
+            target,
+            environment,
+            command: command_line(),
+            args,
+            global,
+        }
+    }
+
+    async fn run(&self) -> Result<Exit, Failure> {
+        let result = match (&self.args.sweep, self.args.slo) {
+            (Some(ladder), _) => self.sweep(ladder).await,
+            (None, Some(objective)) => self.search(objective).await,
+            (None, None) => self.repeat().await,
+        };
+        match result {
+            Err(failure) => Err(self.target.explain(failure, self.args).await),
+            result => result,
+        }
+    }
+
     async fn repeat(&self) -> Result<Exit, Failure> {
         let plan = self.args.plan(self.args.rate, self.global);
         let mut runs = Annotated::new(Vec::new());

@@ -14,7 +14,6 @@ use ringwood_bench::floor::{self, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::html::Html;
 use ringwood_net::client::Client;
-use ringwood_net::clock;
 
 use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
@@ -282,11 +281,11 @@ async fn measure_kafka(
         let line = format!("--kafka {brokers} --logs {partition_count} {load} {times}");
         let command = format!("ringwood bench {line}");
         output::message(&command);
-        let (mut args, topic) = (parse(&line), clock::random_u64());
-        let log = |index| format!("ringwood-bench-{topic:016x}-{index}");
+        let (mut args, topic) = (parse(&line), super::scratch::prefix());
+        let log = |index| format!("{topic}-{index}");
         args.log = (0..partition_count).map(log).collect();
         let bench = Bench {
-            target: Target::open(&args, global).await?,
+            target: Target::open(None, &args, global).await?,
             environment: environment.clone(),
             command,
             args: &args,
@@ -354,9 +353,10 @@ impl Cluster<'_> {
     async fn load(&self, line: &str) -> Result<Annotated<Document>, Failure> {
         let command = format!("ringwood bench {line}");
         output::message(&command);
-        let args = parse(line);
+        let mut args = parse(line);
+        args.log = vec![LOG.to_string()];
         let bench = Bench {
-            target: Target::native(vec![self.client.clone()], vec![LOG.to_string()]),
+            target: Target::native(vec![self.client.clone()], args.log.clone()),
             environment: self.environment.clone(),
             command,
             args: &args,

@@ -40,14 +40,19 @@ impl Target {
         Self::Native(ClusterTarget::new(clients, logs), first)
     }
 
-    pub(super) async fn open(args: &Args, global: &Global) -> Result<Self, Failure> {
-        if !args.kafka.is_empty() {
+    /// Without a `client`, the target is --kafka.
+    pub(super) async fn open(
+        client: Option<Client>,
+        args: &Args,
+        global: &Global,
+    ) -> Result<Self, Failure> {
+        let Some(client) = client else {
             let batching = batching(args)?;
             let cluster = open_kafka(args, global).await?;
             let target = KafkaTarget::start(cluster, args.producers, batching);
             return Ok(Self::Kafka(target));
-        }
-        let mut clients = vec![connect::open(global).await?];
+        };
+        let mut clients = vec![client];
         if args.logs.is_some() {
             create_missing(&clients[0], &args.log).await?;
         }
@@ -147,12 +152,12 @@ async fn open_kafka(args: &Args, global: &Global) -> Result<Cluster, Failure> {
     let opened = Cluster::open(
         &args.kafka,
         partitions,
-        args.logs.is_some(),
+        args.logs.is_some() || args.scratch,
         global.timeout(),
     );
     opened.await.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Failure::new(Exit::Refused, error)
-            .fix("create it, or use --logs N, which creates the topic 'log' if that is missing"),
+            .fix("create it, or use --scratch, or --logs N, which creates the topic 'log' if that is missing"),
         _ => Failure::new(Exit::Unreachable, error)
             .fix("set --kafka to a broker that needs no TLS or login"),
     })
