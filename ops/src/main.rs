@@ -23,7 +23,7 @@ fn main() -> ExitCode {
     panics::abort_on_panic();
     let cli = match flags::parse() {
         Ok(cli) => cli,
-        Err(stopped) => return print_clap_error(&stopped).into(),
+        Err(stopped) => return print_clap_error(stopped).into(),
     };
     match &cli.verb {
         Verb::Serve(args) => args.logging.install(),
@@ -89,12 +89,13 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
 }
 
 /// Prints `--help` and `--version` to stdout, and usage errors to stderr.
-fn print_clap_error(stopped: &clap::Error) -> Exit {
+fn print_clap_error(mut stopped: clap::Error) -> Exit {
+    let text = cli::guide::render(&mut stopped);
     if stopped.use_stderr() {
-        output::message(stopped.to_string().trim_end());
+        output::message(text.trim_end());
         return Exit::Usage;
     }
-    match output::print(&stopped.to_string()) {
+    match output::print(&text) {
         Ok(_) => Exit::Ok,
         Err(failure) => {
             output::message(&failure);
