@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::feed;
 use crate::fleet::Fleet;
-use crate::nodes::eventually;
+use crate::nodes::{eventually, unused_address};
+use crate::web::scrape;
 
 const LONG_NAME: &str = "payments.transactions.settled.eu-west-1-12";
 
@@ -82,8 +83,9 @@ fn sizes_follow_appends_trims_and_compaction() {
 #[test]
 fn a_dead_nodes_lag_is_true_or_unknown_and_status_fits_80_columns() {
     let mut fleet = Fleet::init(3, &format!("--logs a,{LONG_NAME}"));
-    for name in ["n1", "n2", "n3"] {
-        fleet.serve(name, "--no-balance");
+    let http = [(); 3].map(|()| unused_address());
+    for (name, address) in ["n1", "n2", "n3"].into_iter().zip(&http) {
+        fleet.serve(name, &format!("--no-balance --http {address}"));
     }
     fleet.await_health();
     let lag = |fleet: &Fleet, log: &str| {
@@ -101,6 +103,9 @@ fn a_dead_nodes_lag_is_true_or_unknown_and_status_fits_80_columns() {
     fleet.kill("n3");
     fleet.run("append a --count 1");
     assert_eq!(lag(&fleet, "a"), None);
+    eventually("the new leader's metrics omit the lag", || {
+        (http[..2].iter()).any(|it| !scrape(it).contains_key("peer_lag_bytes{peer=\"n3\"}"))
+    });
     fleet.run(&format!("append {LONG_NAME} --count 100 --size 1KiB"));
     let known = lag(&fleet, LONG_NAME);
     // On a busy machine, this log can have an election too.

@@ -79,7 +79,7 @@ fn get_json(address: &str, path: &str) -> Value {
 }
 
 /// A node's metrics, by name and labels. The names lack the `ringwood_` prefix.
-fn scrape(address: &str) -> BTreeMap<String, f64> {
+pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
     let mut text = String::new();
     eventually("the node has metrics", || {
         let (status, body) = get(address, "/metrics");

@@ -2,7 +2,7 @@
 
 const WIDTH: usize = 80;
 const GAP: usize = 2;
-/// A table's last column wraps, but not to less than this.
+/// A table's last column wraps, but not to less than this or its longest word.
 const LAST_WIDTH_MIN: usize = 20;
 
 fn width(text: &str) -> usize {
@@ -87,7 +87,10 @@ fn leading_widths(heading: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
         (cells.filter(|it| *it < limit)).fold(width(heading[column]), usize::max)
     };
     let last = heading.len() - 1;
-    let room = WIDTH - widest_below(last, usize::MAX).min(LAST_WIDTH_MIN) - GAP * last;
+    let words = rows.iter().flat_map(|row| row[last].split_whitespace());
+    let wrapped_width = words.map(width).fold(LAST_WIDTH_MIN, usize::max);
+    let last_width = widest_below(last, usize::MAX).min(wrapped_width);
+    let room = WIDTH.saturating_sub(last_width + GAP * last);
     let mut widths = Vec::from_iter((0..last).map(|column| widest_below(column, usize::MAX)));
     while widths.iter().sum::<usize>() > room {
         let narrowable = (0..last).filter(|it| widths[*it] > width(heading[*it]));
