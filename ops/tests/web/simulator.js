@@ -102,8 +102,8 @@ async function assertInView(page, selector) {
 async function onPhone(page) {
   const desktop = page.viewportSize();
   const sizes = [
-    { width: 375, height: 667 },
     { width: 667, height: 375 },
+    { width: 375, height: 667 },
   ];
   for (const title of ["The flapping link", "Free play"]) {
     await page.getByRole("button", { name: title }).click();
@@ -114,7 +114,10 @@ async function onPhone(page) {
       for (const it of ["#text", "#play", "#heal", "#append-at", "#raft .events"]) await assertInView(page, it);
     }
   }
-  await act(page, [2], "#kill");
+  const scrolled = await page.evaluate(() => scrollY);
+  await node(page, 2).press("Enter");
+  assert.equal(await page.evaluate(() => scrollY), scrolled, "selecting a node does not scroll the page");
+  await page.click("#kill");
   await node(page, 2, "down").waitFor();
   await page.setViewportSize(desktop);
   await page.locator("#raft .node.down").waitFor();
