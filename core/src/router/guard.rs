@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::catalog::access::{DENIED_PREFIX, Need, Policy, Principal, Resource, Right};
+use crate::catalog::access::{DENIED_PREFIX, Need, Policy, Principal, REMOVED, Resource, Right};
 use crate::frame::client::{AppendReply, FetchReply, TransferReply, TrimReply};
-use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, TransferOutcome, TrimOutcome};
+use crate::frame::code::{
+    FetchOutcome, NotCommittedReason, Outcome, RefusedReason, TransferOutcome, TrimOutcome,
+};
 use crate::frame::greeting::Refused;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, DETAIL_SIZE_MAX, Message};
@@ -85,6 +87,8 @@ pub struct Guard {
     tag: ClusterTag,
     topology: Arc<Topology>,
     policy: Arc<Policy>,
+    /// The other nodes deny this one, so its logs and grants are no longer updated.
+    is_revoked: bool,
 }
 
 impl Guard {
@@ -95,12 +99,19 @@ impl Guard {
             tag,
             topology: Arc::new(Topology::fixed(&[], &[], &Placement::SINGLE)),
             policy: Arc::default(),
+            is_revoked: false,
         }
     }
 
     /// `topology` must be the shard's: a node that is unknown here is left for the shard to refuse.
     pub fn update(&mut self, topology: Arc<Topology>, policy: Arc<Policy>) {
         (self.topology, self.policy) = (topology, policy);
+    }
+
+    /// Takes the certificate with which this node calls the others. Call it after each update.
+    #[doc(hidden)]
+    pub fn check_own(&mut self, own: Option<&Principal>) {
+        self.is_revoked = own.is_some_and(|it| !self.policy.allows(it, Need::Status));
     }
 
     /// The topology of the last update.
@@ -119,6 +130,7 @@ impl Guard {
     ) -> Verdict {
         match &remote.credential {
             Credential::Accepted(Principal::Anonymous) => Verdict::Allow,
+            _ if self.is_revoked => self.send_elsewhere(),
             _ if is_handshake => self.check_handshake(remote, received),
             Credential::Accepted(node @ Principal::Node(_)) => self.admit(node),
             Credential::Accepted(user) => self.check_request(user, remote.reads_v2, received),
@@ -126,6 +138,14 @@ impl Guard {
                 self.check_handshake(remote, received)
             }
         }
+    }
+
+    /// Not a denial, so that the client tries its other endpoints.
+    fn send_elsewhere(&self) -> Verdict {
+        let member = self.topology.nodes.values().next();
+        let address = member.map_or("another node", |it| &it.address);
+        let detail = format!("this node {REMOVED}; use {address}");
+        self.refused(RefusedReason::Stopping.code(), &detail)
     }
 
     /// Closes the connection of a principal without any right.

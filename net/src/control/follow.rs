@@ -1,5 +1,6 @@
 //! Keeps this node's copy of the catalog up to date.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::REMOVED;
@@ -153,7 +154,9 @@ impl Control {
             let mut errors = answers.values().filter_map(|it| it.as_ref().err());
             if topology.nodes.contains_key(&self.me())
                 && !self.is_following.get()
-                && errors.any(|it| it.to_string().contains(REMOVED))
+                && errors.any(|it| {
+                    it.kind() == ErrorKind::PermissionDenied && it.to_string().contains(REMOVED)
+                })
                 && !std::mem::replace(&mut is_removal_reported, true)
             {
                 let text = format!(

@@ -189,6 +189,8 @@ impl EventLoop {
         self.connections
             .guard
             .update(Arc::clone(topology), self.security.policy());
+        let own = self.security.dialling().map(|it| it.principal());
+        self.connections.guard.check_own(own.as_ref());
         self.router.set_placement(Placement::of(topology));
         self.connections
             .set_shard_count(topology.shard_count.into());

@@ -154,6 +154,15 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     assert_eq!(served(), [true; 3]);
     fleet.change("member remove n2");
     await_log(&fleet, "n2", "was removed from the cluster");
+    // It cannot follow the catalog any more, so clients must not get its list of logs.
+    let [first, second] = ["n1", "n2"].map(|it| fleet.addresses[it].clone());
+    fleet.run(&format!("log create later --endpoints {second},{first}"));
+    fleet.feed(&format!("append later --endpoints {second},{first}"), "x\n");
+    fleet.fails(
+        3,
+        &format!("read later --timeout 2s --endpoints {second}"),
+        &format!("use {first}"),
+    );
     fleet.destroy("n2");
     let removed = "node n2 was removed from the cluster";
     eventually("n1 has applied the removal", || {
