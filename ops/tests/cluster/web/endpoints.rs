@@ -88,7 +88,16 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     assert_eq!(get(address, "/api/cluster?logs_page=x").0, 400);
     for path in ["/", "/metrics", "/api/cluster", "/api/records", "/readyz"] {
         for method in ["POST", "PUT", "DELETE"] {
-            assert_eq!(send(address, &format!("{method} {path}"), "", "").0, 405);
+            assert_eq!(
+                send(
+                    address,
+                    &format!("{method} {path}"),
+                    "host: localhost\r\n",
+                    ""
+                )
+                .0,
+                405
+            );
         }
     }
 
