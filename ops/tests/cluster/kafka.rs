@@ -2,6 +2,7 @@
 
 mod batches;
 mod clients;
+mod commands;
 mod compaction;
 mod fetch;
 mod groups;

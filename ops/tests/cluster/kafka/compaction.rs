@@ -83,6 +83,11 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
     });
     assert_eq!(consume(raw, 0, 1), [2, 3, 4, 6, 7, 8]);
     assert_eq!(consume(raw, 5, 1), [6, 7, 8]);
+    let last = |count| fleet.run(&format!("topic consume t -e -f %o, --last {count}"));
+    assert_eq!(
+        [4, 5, 7].map(last),
+        ["3,4,6,8,", "2,3,4,6,8,", "2,3,4,6,8,"]
+    );
     let found = [-2, -1, -3, 0, 2500, 8001].map(|time| offset_at(raw, time));
     assert_eq!(found, [0, 9, 3, 2, 3, -1]);
 

@@ -1,6 +1,7 @@
 //! Consumer groups.
 
 mod client;
+mod edit;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;

@@ -111,6 +111,30 @@ fn list_offset(raw: &mut Raw, isolation_level: i8, time: i64) -> i64 {
 }
 
 #[test]
+fn the_last_records_are_counted_without_markers_and_aborted_or_open_transactions() {
+    let brokers = Brokers::start(1, "");
+    let mut writer = Writer::new(&brokers, 1);
+    for (values, end) in [
+        ("a b c", Commit),
+        ("x x x x x x x", Abort),
+        ("d", Commit),
+        ("x", Abort),
+        ("y", Begin),
+    ] {
+        writer.step(Begin, 1);
+        values.split(' ').for_each(|value| writer.write(1, value));
+        writer.step(end, 1);
+    }
+    let run = |args: &str| brokers.fleet.run(args).replace('\n', "");
+    for (count, expected) in (1..).zip(["d", "cd", "bcd", "abcd", "abcd"]) {
+        assert_eq!(run(&format!("read t-0 --last {count}")), expected);
+    }
+    assert_eq!(run("tail t-0 --last 2 --count 2"), "cd");
+    assert_eq!(run("topic consume t --last 3 -e"), "bcd");
+    assert_eq!(run("read t-0 --last 1 --uncommitted"), "y");
+}
+
+#[test]
 fn consumers_stop_at_the_stable_end_and_learn_which_transactions_aborted() {
     let mut brokers = Brokers::start(3, "");
     let (mut writer, mut raw) = (Writer::new(&brokers, 3), brokers.connect("n1"));

@@ -21,7 +21,7 @@ pub(crate) fn has_clients() -> bool {
 }
 
 #[track_caller]
-fn kcat(brokers: &str, args: &str, stdin: &str) -> String {
+pub(super) fn kcat(brokers: &str, args: &str, stdin: &str) -> String {
     succeed(
         &mut command("timeout", &format!("120 kcat -q -m 60 -b {brokers} {args}")),
         stdin,

@@ -222,6 +222,10 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
         ["ending", "open", "replaced"].map(|id| Producer::new(&brokers, id, LONG_TIMEOUT_MS));
     replaced.begin(&brokers, "replaced", 9);
     open.begin(&brokers, "open", 2);
+    let seek = "consumer seek g --topic t --to start";
+    brokers
+        .fleet
+        .fails(5, seek, "offsets in an open transaction");
     ending.begin(&brokers, "ending", 1);
     Producer::new(&brokers, "abandoned", 5000).add(&brokers);
 

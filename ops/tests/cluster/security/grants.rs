@@ -79,6 +79,35 @@ fn the_cleaned_part_of_a_log_has_the_grants_of_that_log() {
 }
 
 #[test]
+fn topic_commands_need_the_grants_of_the_partitions() {
+    let fleet = secure_fleet(1, "--logs other", "");
+    for right in ["read", "append", "admin"] {
+        fleet.run(&format!("cert issue --user may-{right}"));
+        fleet.run(&format!("user grant may-{right} {right} --logs app-"));
+    }
+    let as_user = |right: &str, args: &str| format!("--tls-cert certs/may-{right}.crt {args}");
+    fleet.run(&as_user("admin", "topic create app -p 2"));
+    fleet.feed(&as_user("append", "topic produce app"), "a\n");
+    assert_eq!(fleet.run(&as_user("read", "topic consume app -e")), "a\n");
+    let produced = feed(
+        &mut fleet.command(&as_user("read", "topic produce app")),
+        b"b\n",
+    );
+    assert_eq!(produced.status.code(), Some(8), "{produced:?}");
+    for (right, args) in [
+        ("admin", "topic create elsewhere"),
+        ("append", "topic consume app"),
+        ("append", "topic alter app -c retention.ms=1"),
+        ("read", "topic delete app --yes"),
+        ("admin", "consumer seek g --topic app --to end"),
+    ] {
+        fleet.fails(8, &as_user(right, args), "not authorised");
+    }
+    fleet.run("consumer seek g --topic app --to end");
+    assert_eq!(fleet.json("consumer describe g")["lag"], "0");
+}
+
+#[test]
 fn each_role_may_do_only_what_its_grants_allow() {
     let mut fleet = secure_fleet(1, "--shards 2 --logs other,app-0", "");
     let roles = ["outsider", "reader", "appender", "owner"];

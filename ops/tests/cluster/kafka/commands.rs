@@ -1,0 +1,197 @@
+//! The `topic` commands, beside Kafka clients.
+
+use std::io::BufReader;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+
+use super::Brokers;
+use super::python::{has_clients, kcat};
+use super::topics::settings;
+use crate::fleet::Fleet;
+use crate::nodes::eventually;
+use crate::{Served, feed, next_line, stderr};
+
+fn sorted(text: &str) -> Vec<&str> {
+    let mut lines = Vec::from_iter(text.lines());
+    lines.sort_unstable();
+    lines
+}
+
+#[test]
+fn topics_are_administered_with_the_rules_of_the_listener() {
+    let brokers = Brokers::start(1, "");
+    let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
+    let create = "topic create t -p 2 -c retention.ms=90500 -c max.message.bytes=100";
+    let plan = fleet.run(&format!("{create} --dry-run"));
+    assert!(plan.contains("set retention.ms to 90500"), "{plan}");
+    fleet.fails(5, "topic describe t", "has no topic t");
+    fleet.run(create);
+    fleet.run("topic create t --if-not-exists");
+    assert_eq!(settings(raw, "t")["retention.ms"], "90500");
+    raw.create("u", 1, 1, &[("cleanup.policy", "compact")]);
+    assert_eq!(fleet.column("topic list", "topics", "name"), ["t", "u"]);
+    let compacted = json!({ "cleanup.policy": "compact" });
+    assert_eq!(fleet.json("topic describe u")["settings"], compacted);
+
+    fleet.run("topic alter t -p 3");
+    let retention =
+        |log: &str| fleet.json(&format!("log describe {log} --timeout 60s"))["retention"].take();
+    eventually("the new partition has the topic's retention", || {
+        !retention("t-2").is_null() && retention("t-2") == retention("t-0")
+    });
+    fleet.run("topic alter t --reset retention.ms -c segment.ms=1000");
+    fleet.feed("topic produce t -p 2", "a\nb\n");
+    let topic = fleet.json("topic describe t --all");
+    let expected = json!({ "max.message.bytes": "100", "segment.ms": "1000" });
+    assert_eq!(topic["settings"], expected);
+    assert_eq!(topic["defaults"]["retention.ms"], "-1");
+    assert_eq!(topic["partitions"][2]["end_offset"], "2");
+    assert_ne!(topic["partitions"][2]["size_bytes"], "0");
+
+    let long = format!("short\n{}\nlater\n", "x".repeat(200));
+    for (topic, cause) in [("t", "record 2 is refused"), ("u", "with a key")] {
+        let mut produce = fleet.command(&format!("topic produce {topic} -p 0"));
+        let output = feed(&mut produce, long.as_bytes());
+        assert!(
+            output.status.code() == Some(5) && stderr(&output).contains(cause),
+            "{output:?}"
+        );
+    }
+    assert_eq!(fleet.run("read t-0"), "short\n");
+    for (code, args, cause) in [
+        (5, "topic create t", "topic t exists"),
+        (2, "topic create v -p 0", "partition count"),
+        (2, "topic create v -c retention=1", "not a topic setting"),
+        (2, "topic alter t -c retention.ms=1d", "whole number"),
+        (2, "topic alter t -c flush.ms=1 --reset flush.ms", "twice"),
+        (5, "topic alter t -p 2", "can only be added"),
+        (5, "topic produce t -p 3", "no partition 3"),
+        (2, "topic consume t -f %x", "not a field"),
+        (5, "topic delete t", "--yes"),
+        (5, "topic delete t v --yes", "no topic v"),
+        (5, "topic consume t-1", "partition 1 of topic t"),
+        (5, "topic alter a -p 2", "a is a log, not a topic"),
+    ] {
+        fleet.fails(code, args, cause);
+    }
+    for args in [
+        "read t",
+        "tail t",
+        "append t",
+        "log describe t",
+        "log alter t --retain-for 1d",
+        "log delete t --yes",
+        "log trim t --before 0",
+        "log fence t",
+        "leader transfer t n1",
+    ] {
+        fleet.fails(5, args, "t-0 to t-2");
+    }
+    fleet.run("topic delete t u --yes");
+    assert_eq!(fleet.column("log list", "logs", "name"), ["a"]);
+}
+
+#[test]
+fn kcat_and_the_commands_agree_on_partitions_nulls_and_headers() {
+    if !has_clients() {
+        return;
+    }
+    let brokers = Brokers::start(1, "");
+    let (fleet, list) = (&brokers.fleet, brokers.list());
+    fleet.run("topic create ours theirs copy -p 7");
+    let mut random = fastrand::Rng::with_seed(1);
+    let lines = (0..300).map(|number| {
+        let key = (0..=number % 13).filter_map(|_| random.choice(['a', 'Z', '7', 'é', '€']));
+        let value = if number % 9 == 0 { "" } else { "x:y" };
+        format!("{}:{value}\n", String::from_iter(key))
+    });
+    let lines = String::from_iter(lines);
+    let flags = "-K: -Z -H a=1 -H b=";
+    fleet.feed(&format!("topic produce ours {flags}"), &lines);
+    let theirs = format!("-P -t theirs -X partitioner=murmur2_random -z lz4 {flags}");
+    kcat(&list, &theirs, &lines);
+    let dump = fleet.run("topic consume theirs -e -o json");
+    fleet.feed("topic produce copy --input json", &dump);
+    let last: Value = serde_json::from_str(dump.lines().last().unwrap()).unwrap();
+    assert!(
+        last["topic"] == "theirs" && last["partition"] == 6,
+        "{last}"
+    );
+    assert_eq!(
+        fleet.run("topic consume copy -e -f %T,"),
+        fleet.run("topic consume theirs -e -f %T,")
+    );
+
+    // A null key and an empty value.
+    fleet.feed("topic produce ours -p 3 -K:", "no key\nk:\n");
+    kcat(&list, "-P -t theirs -p 3 -K:", "no key\nk:\n");
+    let format = r"-e -Z -f %p,%o,%K,%k,%S,%h\t%%\n";
+    let expected = kcat(&list, &format!("-C -t theirs {format}"), "");
+    assert_eq!(expected.lines().count(), 302);
+    for read in [
+        kcat(&list, &format!("-C -t ours {format}"), ""),
+        fleet.run(&format!("topic consume ours {format}")),
+        fleet.run(&format!("topic consume theirs {format}")),
+    ] {
+        assert_eq!(sorted(&read), sorted(&expected));
+    }
+}
+
+#[test]
+fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
+    let fleet = Fleet::start(1, "--logs t-0,t-1");
+    fleet.await_health();
+    let timed = (0..6).map(|it| {
+        format!(
+            "{{\"text\":\"{it}\",\"timestamp_ms\":{}}}\n",
+            it * 10u64.pow(12)
+        )
+    });
+    fleet.feed(
+        "topic produce t -p 0 --input json",
+        &String::from_iter(timed),
+    );
+    fleet.feed("topic produce t -p 1", "a\nb\n");
+    fleet.run("log trim t-0 --before 1");
+    for (args, expected) in [
+        ("topic consume t -e", "1 2 3 4 5 a b"),
+        ("topic consume t -n 6", "1 2 3 4 5 a"),
+        ("topic consume t -e --from end", ""),
+        ("topic consume t -e --from 4", "4 5"),
+        ("topic consume t -e --from -1", "5 b"),
+        ("topic consume t -e -p 0 --since @3000000000", "3 4 5"),
+        ("read t-0 --last 2", "4 5"),
+        ("read t-0 --last 1k --count 2", "1 2"),
+        ("read t-0 --last 0", ""),
+        ("tail t-0 --last 3 --count 2", "3 4"),
+        ("tail t-0 --from start --count 1", "1"),
+        ("tail t-0 --count 0", ""),
+    ] {
+        assert_eq!(
+            Vec::from_iter(fleet.run(args).lines()).join(" "),
+            expected,
+            "{args}"
+        );
+    }
+    fleet.fails(5, "topic consume t -p 1 --from 4", "past the end");
+
+    let mut follower = fleet.command(r"topic consume t --last 1 -n 4 -f %p:%s\n");
+    let mut follower = Served(follower.stdout(Stdio::piped()).spawn().unwrap());
+    let lines = &mut BufReader::new(follower.0.stdout.take().unwrap());
+    assert_eq!([next_line(lines), next_line(lines)], ["0:5", "1:b"]);
+    fleet.run("topic alter t -p 3");
+    for partition in [2, 0] {
+        fleet.feed(&format!("topic produce t -p {partition}"), "new\n");
+        assert_eq!(next_line(lines), format!("{partition}:new"));
+    }
+    assert_eq!(follower.await_exit(), Some(0));
+
+    let unkeyed = format!("{}\n", "x".repeat(1000)).repeat(100);
+    let produced = fleet.feed("topic produce t -o json", &unkeyed);
+    let produced: Value = serde_json::from_str(&produced).unwrap();
+    assert!(
+        produced["count"] == "100" && produced["partitions"][2].is_object(),
+        "{produced}"
+    );
+}
