@@ -379,6 +379,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("replicas"), "node"),
         (json!("disk"), "node"),
         (json!("vitals"), "node"),
+        (json!("sizes"), "node"),
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
@@ -395,6 +396,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     let for_user = |user| json!({"apply": {"id": 1, "change": {"delete_logs": ["app-0"]}, "on_behalf_of": user}});
     let mut table = vec![
         (json!("overview"), KNOWN),
+        (json!("sizes"), KNOWN),
         (json!("revision"), KNOWN),
         (json!("stamp"), KNOWN),
         (json!({"plan": null}), KNOWN),
