@@ -241,7 +241,7 @@ fn report(global: &Global, manifest: &Manifest, size: u64, done: &str) -> Result
     let (logs, id): (Vec<Value>, _) = (logs.collect(), manifest.name());
     let (from, to) = manifest.cut_ms;
     let text = format!(
-        "backup {id} of cluster {}: {} logs, {} {done}\nits logs end between {} and {} ms later\n",
+        "backup {id} of cluster {}: {} logs, {} {done}\nthe ends of the logs were read from {}, within {} ms\n",
         manifest.cluster,
         logs.len(),
         show(size),

@@ -1,5 +1,6 @@
 //! TLS and access control.
 
+mod backup;
 mod certificates;
 mod grants;
 mod kafka;
