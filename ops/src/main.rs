@@ -72,7 +72,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Check(args) => check::run(args, &global).await,
             Verb::Doctor(args) => doctor::run(&args, &global),
             Verb::Init(args) => init::run(args, &global).await,
-            Verb::Serve(args) => serve::run(args).await,
+            Verb::Serve(args) => serve::run(*args).await,
             Verb::Inspect(args) => inspect::run(&args, &global),
             Verb::Verify(args) => verify::run(&args, &global),
             Verb::Dump(args) => dump::run(&args, &global),

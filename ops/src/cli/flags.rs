@@ -66,7 +66,7 @@ pub(crate) enum Verb {
     Check(command::check::Args),
     Doctor(command::doctor::Args),
     Init(command::init::Args),
-    Serve(command::serve::Args),
+    Serve(Box<command::serve::Args>),
     Inspect(command::inspect::Args),
     Verify(command::verify::Args),
     Dump(command::dump::Args),
