@@ -19,23 +19,23 @@ pub mod catalog;
 pub mod client;
 #[doc(hidden)]
 pub mod compaction;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod frame;
 #[doc(hidden)]
 pub mod gossip;
 #[doc(hidden)]
 pub mod lease;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod log;
 #[doc(hidden)]
 pub mod pack;
 #[doc(hidden)]
 pub mod placement;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod raft;
 #[doc(hidden)]
 pub mod router;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod shard;
 #[cfg(feature = "sim")]
 pub mod sim;

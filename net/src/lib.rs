@@ -52,18 +52,18 @@
 // | `ring`, `clock` | io_uring or epoll, time and randomness; the only `unsafe` code |
 
 pub mod client;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod clock;
 pub mod config;
 mod control;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod disk;
 mod event_loop;
 pub mod failure;
 pub mod gossip;
 pub mod node;
 mod notices;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod ring;
 pub mod security;
 mod shards;

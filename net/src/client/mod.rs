@@ -63,7 +63,7 @@ pub use ringwood_core::client::{Cluster as ClusterInfo, LinkFault, LogInfo, Node
 // Inlined, its page would link to the hidden `Status`.
 #[doc(no_inline)]
 pub use ringwood_core::client::NodeReport;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub use ringwood_core::frame::client::Status;
 #[doc(inline)]
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};

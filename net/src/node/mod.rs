@@ -275,7 +275,7 @@ impl NodeBuilder {
     }
 
     /// Uses an already bound listener, so that its port can be shared before startup.
-    #[doc(hidden)]
+    #[cfg_attr(not(api_check), doc(hidden))]
     #[must_use]
     pub fn listener(mut self, listener: Socket) -> Self {
         self.listener = Some(listener);
@@ -325,7 +325,7 @@ impl NodeBuilder {
     }
 
     /// Sets the io_uring options.
-    #[doc(hidden)]
+    #[cfg_attr(not(api_check), doc(hidden))]
     #[must_use]
     pub fn ring(mut self, options: RingOptions) -> Self {
         self.ring = options;
