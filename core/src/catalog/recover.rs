@@ -8,7 +8,7 @@ use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::{CATALOG, ERA_SHIFT, Level, main_name};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
-const GROUP_GAP: u32 = 1 << 20;
+pub(super) const GROUP_GAP: u32 = 1 << 20;
 
 /// What a recovery does to the nodes and logs, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

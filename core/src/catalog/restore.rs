@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Catalog;
+use super::recover::GROUP_GAP;
 use crate::id::{GroupId, ShardId, UnixSeconds};
 use crate::placement::Placement;
 use crate::topology::{Level, Log, Topology, Voter};
@@ -21,7 +22,8 @@ impl Catalog {
         let mut new = Self::founding(Topology {
             revision: 1,
             shard_count,
-            next_group: self.topology.next_group,
+            // Consumer groups may have offsets for logs that are newer than this catalog.
+            next_group: GroupId(self.topology.next_group.0.saturating_add(GROUP_GAP)),
             move_rate_limit: self.topology.move_rate_limit,
             ..Topology::fixed(nodes, &[], &Placement::SINGLE)
         });

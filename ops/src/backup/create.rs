@@ -65,7 +65,6 @@ pub(crate) async fn create(
     store: &Store,
     is_full: bool,
 ) -> Result<Created, Failure> {
-    let mut catalog = client.catalog().await.map_err(admin::failure)?;
     let manifest = first_manifest(client, store, is_full).await?;
     let time = manifest::id_at(now().max(manifest.written_ms));
     let mut backup = Backup {
@@ -80,8 +79,13 @@ pub(crate) async fn create(
         copied_size: 0,
     };
     for _ in 0..ATTEMPT_COUNT_MAX {
+        backup.manifest.cut_ms.0 = now();
+        let catalog = client.catalog().await.map_err(admin::failure)?;
         backup.copy_all(&catalog).await?;
         let latest = client.catalog().await.map_err(admin::failure)?;
+        // A topic that was deleted meanwhile would lack some of its partitions.
+        let logs = &latest.topology().logs;
+        backup.manifest.logs.retain(|it, _| logs.contains_key(it));
         if backup.is_complete(&catalog, &latest) {
             backup.manifest.catalog = Some(catalog);
             backup.save().await?;
@@ -90,7 +94,6 @@ pub(crate) async fn create(
                 copied_size: backup.copied_size,
             });
         }
-        catalog = latest;
     }
     let cause = "the cluster's logs kept changing during the backup";
     Err(Failure::new(Exit::Refused, cause).fix("try again"))
@@ -113,11 +116,12 @@ async fn first_manifest(
         cluster_id: format!("{:032x}", cluster.id.0),
         ..Manifest::default()
     };
-    let Some(name) = manifest::names(store).await?.pop() else {
+    let names = manifest::names(store).await?;
+    let Some(name) = names.last() else {
         return Ok(manifest);
     };
-    manifest.written_ms = manifest::time_of(&name).unwrap_or_default();
-    let parent = match Manifest::load(store, &name).await {
+    manifest.written_ms = manifest::time_of(name).unwrap_or_default();
+    let parent = match Manifest::load(store, name).await {
         Err(failure) if is_full && failure.exit() == Exit::Unhealthy => return Ok(manifest),
         parent => parent?,
     };
@@ -127,9 +131,13 @@ async fn first_manifest(
         let cause = format!("{store} has the backups of another cluster: {name}, with id {id}");
         return Err(Failure::new(Exit::Refused, cause).fix("use one location for each cluster"));
     }
-    if !is_full {
-        (manifest.parent, manifest.logs) = (Some(name), parent.logs);
-        manifest.logs.values_mut().for_each(|it| it.pieces.clear());
+    // Old backups are deleted from the oldest on.
+    if !is_full && parent.root.as_ref().is_none_or(|it| names.contains(it)) {
+        manifest = Manifest {
+            cluster: manifest.cluster,
+            ..parent
+        };
+        manifest.make_child();
     }
     Ok(manifest)
 }
@@ -138,7 +146,6 @@ impl Backup<'_> {
     async fn copy_all(&mut self, catalog: &Catalog) -> Result<(), Failure> {
         let logs = &catalog.topology().logs;
         self.manifest.logs.retain(|it, _| logs.contains_key(it));
-        self.manifest.cut_ms = (now(), now());
         let main = logs.range(GroupId(1)..).filter(|(_, log)| !log.is_kept());
         let main = main.map(|(group, log)| (*group, &**log));
         // Consumer groups come first, so that no committed offset is ahead of the records.
@@ -252,8 +259,7 @@ impl Backup<'_> {
             if self.object_count >= self.progress_due {
                 self.progress_due += self.object_count.min(PROGRESS_DISTANCE_MAX);
                 self.save().await?;
-                self.manifest.parent = Some(self.manifest.name());
-                (self.manifest.logs.values_mut()).for_each(|it| it.pieces.clear());
+                self.manifest.make_child();
             }
         }
         let (object, position) = (self.object_name(), self.object.len() as u64);

@@ -32,16 +32,20 @@ pub(super) async fn cut(
     log: &Log,
     deadline: Instant,
 ) -> Result<Vec<Cut>, FetchError> {
-    let start = client.stored_start(group).await?;
-    let mut cuts = Vec::new();
-    if let Some(group) = log.kept {
-        cuts.push(Cut {
-            group,
-            start: client.stored_start(group).await?,
-            end: client.transactions(group).await?.end_offset,
+    let (mut start, mut cuts) = (client.stored_start(group).await?, Vec::new());
+    while let Some(kept) = log.kept {
+        cuts = vec![Cut {
+            group: kept,
+            start: client.stored_start(kept).await?,
+            end: client.transactions(kept).await?.end_offset,
             fence: 0,
             open: Vec::new(),
-        });
+        }];
+        // A trim of the main log is followed by one of the kept log, which only the new start explains.
+        let later = client.stored_start(group).await?;
+        if std::mem::replace(&mut start, later) == later {
+            break;
+        }
     }
     let mut state = client.transactions(group).await?;
     let awaited = state.open.clone();

@@ -25,6 +25,8 @@ pub(crate) struct Manifest {
     pub(crate) cluster_id: String,
     /// The name of the manifest that it continues.
     pub(super) parent: Option<String>,
+    /// The name of its oldest ancestor.
+    pub(super) root: Option<String>,
     /// When it was written, in milliseconds since 1970. It is above that of all earlier manifests.
     pub(crate) written_ms: u64,
     /// The ends of the logs were read between these times.
@@ -127,6 +129,14 @@ impl Manifest {
     /// For a complete backup, its id.
     pub(crate) fn name(&self) -> String {
         id_at(self.written_ms) + self.catalog.as_ref().map_or(PARTIAL, |_| "")
+    }
+
+    /// Turns a manifest that has been written into the start of the next one.
+    pub(super) fn make_child(&mut self) {
+        self.parent = Some(self.name());
+        self.root = self.root.take().or(self.parent.clone());
+        (self.format, self.catalog) = (FORMAT, None);
+        self.logs.values_mut().for_each(|it| it.pieces.clear());
     }
 
     pub(super) fn path(name: &str) -> String {

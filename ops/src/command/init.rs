@@ -192,7 +192,11 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         Some(old) => format!("ringwood member replace {} {name}", old.name),
         None => format!("ringwood member add {name}, or ringwood member replace OLD {name}"),
     };
-    let tls = principal.map_or_else(String::new, |_| format!(" --tls-cert {name}.crt"));
+    let tls = match (principal, &global.tls.tls_cert) {
+        (Some(Principal::Node(_)), Some(file)) => format!(" --tls-cert {}", file.display()),
+        (Some(_), _) => format!(" --tls-cert {name}.crt"),
+        (None, _) => String::new(),
+    };
     output::message(format!("next: ringwood serve {dir}{tls}\nthen: {then}"));
     Ok(Exit::Ok)
 }

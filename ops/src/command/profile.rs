@@ -1,6 +1,6 @@
 //! `profile`: saves, lists and deletes client profiles.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use serde_json::json;
@@ -90,7 +90,7 @@ fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
     }
     let (path, text) = (profile::path(name), table.to_string());
     if path.exists() && !replaces {
-        return Err(refused(&path, &ErrorKind::AlreadyExists.into())
+        return Err(refused(&path, &io::Error::other("the profile exists"))
             .fix("edit the file, or add --force to replace it"));
     }
     write(&path, &text).map_err(|error| {

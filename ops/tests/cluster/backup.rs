@@ -136,6 +136,20 @@ fn backups_under_load_hold_every_acknowledged_record() {
 }
 
 #[test]
+fn a_backup_does_not_continue_deleted_ones() {
+    let fleet = Fleet::start(1, "--logs a");
+    for _ in 0..2 {
+        fleet.feed("append a", "x\n");
+        fleet.run("backup create copy");
+    }
+    let oldest = &fleet.dir("copy").list("manifests")[0];
+    std::fs::remove_file(fleet.dir("copy").join(oldest)).unwrap();
+    fleet.fails(4, "backup verify copy", "is missing");
+    fleet.run("backup create copy");
+    fleet.run("backup verify copy");
+}
+
+#[test]
 fn a_cluster_that_reuses_offsets_is_copied_again() {
     let home = tempdir();
     let location = home.path().display().to_string();

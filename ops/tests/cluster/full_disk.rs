@@ -165,6 +165,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
         stderr(&feed(&mut command, b"")).contains("disk is full")
     });
     assert_eq!(fleet.run("read c --raw").len(), 6 << 20);
+    fleet.run("backup create copy");
     assert_eq!(
         fleet.run("log trim c --before 96 --timeout 2s"),
         "c begins at 96\n"

@@ -125,7 +125,9 @@ impl LogImage {
         open: &[OpenTransaction],
     ) -> (Vec<SegmentPart>, Option<Checkpoint>) {
         let mut transactions = self.producers.state().transactions.clone();
-        transactions.open = open.to_vec();
+        let mut open = open.to_vec();
+        open.sort_by_key(|it| it.first_offset);
+        transactions.open = open.clone();
         // The default ticket means that the log has never had a transaction.
         let least = Ticket {
             token: 0,
@@ -133,7 +135,7 @@ impl LogImage {
         };
         let ticket = transactions.ticket.max(least);
         for transaction in open {
-            let marker = transactions.marker(*transaction, false, ticket, self.last.next_offset);
+            let marker = transactions.marker(transaction, false, ticket, self.last.next_offset);
             transactions.apply(&Step::End(marker));
             let (header, payload) = marker.append();
             self.push_append(BlockKind::Records, &header, &payload);

@@ -125,8 +125,8 @@ impl Requests<'_> {
         }
         self.abandon_trims(slot);
         let mut log = std::mem::take(&mut self.requests.logs[slot]);
-        let refused = log.refusing.into_values().map(|(ack, _)| ack);
-        for ack in refused.chain(log.acks).chain(log.retried.take_all()) {
+        let confirming = log.confirming.into_values().map(|(ack, _)| ack);
+        for ack in confirming.chain(log.acks).chain(log.retried.take_all()) {
             self.reply_absent(ack.connection, RequestKind::Append, ack.request.0, redirect);
         }
         for fetch in log.waiting.into_iter().chain(log.reading.into_values()) {

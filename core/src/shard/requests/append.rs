@@ -2,6 +2,7 @@
 //!
 //! Consecutive appends to one log within a turn share a block. There is no linger timer.
 
+use super::conditions::Confirmed;
 use super::readmission::Sender;
 use super::retries::Ack;
 use super::{RETRY_AFTER_US, Requests};
@@ -346,7 +347,7 @@ impl Requests<'_> {
             return Err(AppendRefusal::of(NotCommittedReason::Malformed));
         }
         if let Some(reason) = self.transaction_conflict(slot, header, conditions) {
-            self.refuse_if_leader(slot, ack, reason);
+            self.reply_if_leader(slot, ack, Confirmed::Refusal(reason));
             return Ok(());
         }
         self.apply_conditions(slot, conditions)?;
@@ -443,7 +444,7 @@ impl Requests<'_> {
 
     /// The reply has the leader's term, not the block's. Clients expect a leader of that term to
     /// serve the record, and the block's own leader may not have known that it was committed.
-    fn reply_committed(&mut self, ack: Ack, term: Term) {
+    pub(super) fn reply_committed(&mut self, ack: Ack, term: Term) {
         self.cx.counters.appends_committed += 1;
         let reply = AppendReply {
             request: ack.request.0,

@@ -7,6 +7,7 @@ use super::Requests;
 use super::append::AppendRefusal;
 use super::retries::Ack;
 use crate::bugs::{self, Bug};
+use crate::frame::code::NotCommittedReason;
 use crate::frame::v2::append::{Conditions, Operation, Reason};
 use crate::id::{Index, Offset};
 use crate::log::block::AppendHeader;
@@ -14,6 +15,14 @@ use crate::log::producers::{ProducerRefusal, Verdict};
 use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
 use crate::topology::CATALOG;
+
+/// A reply to an append that stores nothing.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Confirmed {
+    Refusal(Reason),
+    /// The log's fencing token.
+    Token,
+}
 
 impl Requests<'_> {
     /// A cluster with a catalog is about to be upgraded, so its clients retry.
@@ -69,7 +78,36 @@ impl Requests<'_> {
         Ok(())
     }
 
-    /// Handles an operation without records. It always commits a block, so its answer is current.
+    /// Replies once a quorum has confirmed this leader, because a deposed one may have outdated state.
+    pub(super) fn reply_if_leader(&mut self, slot: Slot, ack: Ack, reply: Confirmed) {
+        self.replicas().close_block();
+        self.requests.next_read += 1;
+        let (id, now) = (self.requests.next_read, self.cx.now);
+        self.requests.logs[slot].confirming.insert(id, (ack, reply));
+        self.replicas()
+            .notify_raft(slot, |raft, out| raft.read(now, id, out));
+    }
+
+    /// The read with this id has ended.
+    pub(super) fn settle_reply(&mut self, slot: Slot, id: u64, is_leader: bool) {
+        let Some((ack, reply)) = self.requests.logs[slot].confirming.remove(&id) else {
+            return;
+        };
+        let refusal = match reply {
+            _ if !is_leader => AppendRefusal::of(NotCommittedReason::NotLeader),
+            Confirmed::Refusal(reason) => AppendRefusal::extended(reason, 0),
+            Confirmed::Token => {
+                let group = &self.replicas.groups[slot];
+                let offset = Offset(group.producers().committed_fence());
+                return self.reply_committed(Ack { offset, ..ack }, group.raft().term());
+            }
+        };
+        let reply = self.refusal_reply(slot, ack.request, refusal);
+        self.cx.reply(ack.connection, &reply);
+    }
+
+    /// Handles an operation without records. It commits a block, so its answer is current. Only reading the
+    /// token writes nothing, so that a backup works on a full disk.
     pub(super) fn control(
         &mut self,
         slot: Slot,
@@ -77,6 +115,10 @@ impl Requests<'_> {
         conditions: &Conditions,
         ack: Ack,
     ) -> Result<(), AppendRefusal> {
+        if (conditions.operation, conditions.token) == (Operation::Fence, 0) {
+            self.reply_if_leader(slot, ack, Confirmed::Token);
+            return Ok(());
+        }
         self.replicas().close_block();
         let group = &self.replicas.groups[slot];
         let (fence, term, end) = (

@@ -133,7 +133,7 @@ impl Requests<'_> {
     /// A quorum has confirmed this leader since the read arrived.
     pub(crate) fn on_read_ready(&mut self, slot: Slot, id: u64, index: Index) {
         assert!(self.replicas.groups[slot].raft().commit() >= index);
-        self.settle_refusal(slot, id, true);
+        self.settle_reply(slot, id, true);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
             let request = FetchRequest {
                 mode: ReadMode::Committed,
@@ -144,7 +144,7 @@ impl Requests<'_> {
     }
 
     pub(crate) fn on_read_failed(&mut self, slot: Slot, id: u64) {
-        self.settle_refusal(slot, id, false);
+        self.settle_reply(slot, id, false);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
             self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
         }

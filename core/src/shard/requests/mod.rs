@@ -22,10 +22,10 @@ use super::reader::{FetchRequest, Reader, ReaderState};
 use super::replicas::{Group, Replicas, ReplicasState};
 use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
-use crate::frame::v2::append::Reason;
 use crate::id::Offset;
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
+use conditions::Confirmed;
 use expiry::Expiry;
 pub use fetch::DeferredReply;
 use readmission::Readmissions;
@@ -46,8 +46,8 @@ struct Waiters {
     waiting: Vec<FetchRequest>,
     /// Linearizable fetches that wait for a quorum, by read id.
     reading: BTreeMap<u64, FetchRequest>,
-    /// Refused appends that wait for a quorum, by read id.
-    refusing: BTreeMap<u64, (Ack, Reason)>,
+    /// Replies to appends that wait for a quorum, by read id.
+    confirming: BTreeMap<u64, (Ack, Confirmed)>,
     trimming: Vec<TrimWait>,
     expiry: Expiry,
     /// The last block without records that this leader wrote for a client.
@@ -176,7 +176,7 @@ impl Requests<'_> {
             }
             log.acks.retain(|ack| ack.connection != connection);
             log.retried.forget_connection(connection);
-            log.refusing
+            log.confirming
                 .retain(|_, (ack, _)| ack.connection != connection);
             log.trimming.retain(|wait| !wait.is_of(connection));
             log.waiting

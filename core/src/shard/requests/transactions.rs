@@ -119,26 +119,4 @@ impl Requests<'_> {
             false => open.map(|_| Reason::InTransaction),
         }
     }
-
-    /// Sends the refusal once a quorum has confirmed this leader. A deposed one may lack the latest step.
-    pub(super) fn refuse_if_leader(&mut self, slot: Slot, ack: Ack, reason: Reason) {
-        self.replicas().close_block();
-        self.requests.next_read += 1;
-        let (id, now) = (self.requests.next_read, self.cx.now);
-        self.requests.logs[slot].refusing.insert(id, (ack, reason));
-        self.replicas()
-            .notify_raft(slot, |raft, out| raft.read(now, id, out));
-    }
-
-    /// The read with this id has ended.
-    pub(super) fn settle_refusal(&mut self, slot: Slot, id: u64, is_leader: bool) {
-        if let Some((ack, reason)) = self.requests.logs[slot].refusing.remove(&id) {
-            let refusal = match is_leader {
-                true => AppendRefusal::extended(reason, 0),
-                false => AppendRefusal::of(NotCommittedReason::NotLeader),
-            };
-            let reply = self.refusal_reply(slot, ack.request, refusal);
-            self.cx.reply(ack.connection, &reply);
-        }
-    }
 }

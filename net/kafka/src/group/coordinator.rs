@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
+use ringwood_core::topology::era_of;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
@@ -148,7 +149,13 @@ impl Broker {
         self.coordinator.groups.replace(groups);
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;
+        (self.coordinator.groups.borrow_mut()).retire_producers(self.origin());
         Some(writer)
+    }
+
+    /// Identifies the cluster, and the number of its recoveries.
+    pub(super) fn origin(&self) -> u32 {
+        self.cluster.0 as u32 ^ era_of(self.topology().revision) as u32
     }
 
     fn sweep_groups(&self, now: Instant) {

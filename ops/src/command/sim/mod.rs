@@ -280,11 +280,10 @@ fn find_bug(name: &str) -> Result<Bug, exit::Failure> {
     Bug::named(name).ok_or_else(|| exit::Failure::new(Exit::Usage, format!("unknown bug '{name}'")))
 }
 
-/// Accepts a kind of fault, or a positive fault number.
+/// Accepts a kind of fault, or a fault number.
 fn check_fault_name(name: &str) -> Result<(), exit::Failure> {
     let fault_kinds = Swarm::troubles();
-    let is_number = name.parse::<u32>().is_ok_and(|number| number > 0);
-    if is_number || fault_kinds.contains(&name) {
+    if name.parse::<u32>().is_ok() || fault_kinds.contains(&name) {
         return Ok(());
     }
     let mut options = Swarm::new(0).options().into_iter();

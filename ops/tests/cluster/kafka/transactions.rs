@@ -334,8 +334,11 @@ fn a_restore_keeps_outcomes_and_offsets_and_aborts_open_transactions() {
     brokers.fleet = Fleet::restore(location, &[unused_address()], "");
     brokers.serve("n1");
     brokers.assert_committed("committed");
-    let mut next = Producer::new(&brokers, "open", LONG_TIMEOUT_MS);
+    assert_eq!(open.end(&brokers, true), Err(Code::ProducerFenced));
     assert_eq!(brokers.stable_offset(), 1);
+    // The logs may know later epochs of the old producer id, and would take new records for retries.
+    let mut next = Producer::new(&brokers, "ended", LONG_TIMEOUT_MS);
+    assert_ne!(next.producer, ended.producer);
     for (value, offset, commits) in [("aborted", 9, false), ("next", 2, true)] {
         next.begin(&brokers, value, offset);
         next.end(&brokers, commits).unwrap();

@@ -112,6 +112,7 @@ impl Broker {
             timeout,
             expected: Some(*producer).filter(|it| *it != Producer::NONE),
             new_id: new_producer_id(),
+            origin: self.origin(),
             owner: owner(user),
         };
         let request = |it: &mut Groups| it.init_producer(id, &init, now());

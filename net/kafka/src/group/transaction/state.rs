@@ -65,6 +65,9 @@ pub(in crate::group) struct Transaction {
     committed: Option<Producer>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Owner,
+    /// See [`Init::origin`].
+    #[serde(default)]
+    pub(super) origin: u32,
     /// The newest connection to this coordinator on which the producer has begun or ended a transaction.
     #[serde(skip)]
     pub(super) connection: u64,
@@ -78,6 +81,8 @@ pub(super) struct Init {
     pub(super) expected: Option<Producer>,
     /// An unused producer id.
     pub(super) new_id: i64,
+    /// Differs after a restore or a recovery, when the logs may know later epochs than the coordinator.
+    pub(super) origin: u32,
     pub(super) owner: Owner,
 }
 
@@ -107,6 +112,7 @@ impl Transaction {
             previous: init.expected,
             committed: None,
             owner: init.owner.clone(),
+            origin: init.origin,
             connection: 0,
         }
     }
@@ -156,7 +162,7 @@ impl Transaction {
             return Err(Code::ConcurrentTransactions);
         }
         let old = std::mem::replace(self, Self::new(init));
-        if old.producer.epoch < EPOCH_MAX {
+        if old.producer.epoch < EPOCH_MAX && old.origin == init.origin {
             self.producer = old.producer;
             self.producer.epoch += 1;
         }
@@ -225,6 +231,12 @@ impl Transaction {
             self.abort();
             self.is_fenced = true;
         }
+    }
+
+    /// Stops a producer of another origin, whose latest steps may be lost.
+    pub(super) fn retire(&mut self) {
+        self.fence();
+        (self.is_fenced, self.previous) = (true, None);
     }
 
     /// All logs have the outcome. Returns the offsets that take effect.

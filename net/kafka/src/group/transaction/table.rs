@@ -299,6 +299,15 @@ impl Groups {
         })
     }
 
+    /// Fences the loaded producers of other origins. Every coordinator does this, so it need not be stored.
+    pub(in crate::group) fn retire_producers(&mut self, origin: u32) {
+        let others = (self.transactions.after(None)).filter(|(_, it)| it.origin != origin);
+        for (id, mut it) in Vec::from_iter(others.map(|(id, it)| (id.clone(), it.clone()))) {
+            it.retire();
+            self.restore_transaction(&id, Some(it));
+        }
+    }
+
     /// Continues the transactions that were loaded from the log.
     pub(in crate::group) fn resume_transactions(&mut self, now: Instant) {
         for id in Vec::from_iter(self.transactions.active.keys().cloned()) {

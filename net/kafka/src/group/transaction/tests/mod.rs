@@ -29,6 +29,7 @@ fn init(expected: Option<Producer>, new_id: i64) -> Init {
         timeout: TIMEOUT,
         expected,
         new_id,
+        origin: 0,
         owner: None,
     }
 }
