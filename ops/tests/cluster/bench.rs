@@ -261,9 +261,12 @@ fn an_interrupted_failover_bench_leaves_no_node_running_or_frozen() {
 fn nodes_in(base: &Path) -> Vec<Pid> {
     let mut homes = base.read_dir().unwrap();
     let home = homes.next().unwrap().unwrap();
-    let nodes = home.path().read_dir().unwrap();
-    let number = |node: std::io::Result<std::fs::DirEntry>| {
-        let lock = node.unwrap().path().join("lock");
+    let entries = home.path().read_dir().unwrap();
+    let nodes = entries
+        .map(|it| it.unwrap().path())
+        .filter(|it| it.is_dir());
+    let number = |node: std::path::PathBuf| {
+        let lock = node.join("lock");
         let number = std::fs::read_to_string(lock).unwrap();
         Pid::from_raw(number.trim().parse().unwrap()).unwrap()
     };
