@@ -302,6 +302,5 @@ fn dev_avoids_a_temporary_directory_in_memory() {
         .find_map(|line| Some(line.ok()?.strip_prefix("  data in ")?.to_owned()))
         .unwrap();
     served.end();
-    fs::remove_dir_all(&dir).unwrap();
     assert!(!dir.starts_with("/dev/shm"), "{dir}");
 }

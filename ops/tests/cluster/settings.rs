@@ -119,7 +119,7 @@ fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
         "--port 0 --http-port {}",
         taken.local_addr().unwrap().port()
     );
-    for (signal, args) in [(Signal::KILL, "--processes"), (Signal::HUP, "")] {
+    for (signal, args) in [(Signal::KILL, "--processes"), (Signal::TERM, "")] {
         let mut running = Served(
             dev("--port 0")
                 .args(args.split_whitespace())
