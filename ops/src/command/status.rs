@@ -213,7 +213,7 @@ fn omitted(count: usize, what: &str) -> String {
 
 fn node_table(survey: &Survey) -> String {
     let heading = [
-        "NODE", "ADDRESS", "STATE", "LEADS", "FREE", "TIMEOUT", "RTT",
+        "NODE", "ADDRESS", "STATE", "LEADS", "FREE", "RTT", "TIMEOUT",
     ];
     let mut rows = Vec::new();
     let mut nodes: Vec<&Node> = survey.nodes.iter().collect();
@@ -242,8 +242,8 @@ fn node_table(survey: &Survey) -> String {
             },
             leads.count().to_string(),
             size_or_dash(node.disk_available_bytes),
-            timeout_cell(node),
             rtt_cell(node),
+            timeout_cell(node),
         ]);
     }
     layout::table(&heading, &rows) + &omitted(survey.nodes.len() - nodes.len(), "nodes")
@@ -261,10 +261,8 @@ fn timeout_cell(node: &Node) -> String {
 
 /// The round trip to the slowest peer.
 fn rtt_cell(node: &Node) -> String {
-    let slowest = node.rtt_us.iter().max_by_key(|(_, us)| **us);
-    or_dash(
-        slowest.map(|(peer, us)| format!("{peer} {}", show_duration(Duration::from_micros(*us)))),
-    )
+    let slowest = node.rtt_us.values().max();
+    or_dash(slowest.map(|us| show_duration(Duration::from_micros(*us))))
 }
 
 /// A line for each version, abnormal gossip state, reason for epoll and form of polled mode.

@@ -12,7 +12,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
 use crate::cli::signals;
-use crate::cli::units::{parse_count, show_size};
+use crate::cli::units::{parse_age, parse_count, parse_size, show_size};
 use crate::remote::connect;
 use crate::remote::topic::{Partitions, parse_topic, unknown_topic};
 
@@ -23,7 +23,7 @@ pub(crate) enum Subcommand {
     /// Create topics
     #[command(after_help = "\
 Examples:
-  ringwood topic create orders -p 6 -c retention.ms=604800000
+  ringwood topic create orders -p 6 -c retention.ms=7d
   ringwood topic create prices -c cleanup.policy=compact")]
     Create(Create),
     /// List the topics and their sizes
@@ -40,7 +40,7 @@ Examples:
     /// Change a topic's settings or replicas, or add partitions
     #[command(after_help = "\
 Examples:
-  ringwood topic alter orders -c retention.bytes=1000000000 --reset retention.ms
+  ringwood topic alter orders -c retention.bytes=1GB --reset retention.ms
   ringwood topic alter orders -p 12")]
     Alter(Alter),
     /// Delete topics and all their records
@@ -105,10 +105,17 @@ pub(crate) struct Alter {
     flags: Flags,
 }
 
-fn parse_setting(text: &str) -> Result<Edit, &'static str> {
+/// Kafka takes plain milliseconds and bytes, so a value with a unit is converted.
+fn parse_setting(text: &str) -> Result<Edit, String> {
     let pair = text.split_once('=');
-    let (name, value) = pair.ok_or("expected NAME=VALUE, such as retention.ms=86400000")?;
-    Ok(Edit::new(name.trim(), Some(value)))
+    let (name, value) = pair.ok_or("expected NAME=VALUE, such as retention.ms=7d")?;
+    let (name, has_unit) = (name.trim(), value.ends_with(char::is_alphabetic));
+    let value = match name.rsplit('.').next() {
+        Some("ms") if has_unit => parse_age(value)?.as_millis().to_string(),
+        Some("bytes") if has_unit => parse_size(value)?.to_string(),
+        _ => value.to_owned(),
+    };
+    Ok(Edit::new(name, Some(&value)))
 }
 
 pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit, Failure> {

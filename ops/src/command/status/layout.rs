@@ -3,7 +3,7 @@
 const WIDTH: usize = 80;
 const GAP: usize = 2;
 /// A table's last column wraps, but not to less than this or its longest word.
-const LAST_WIDTH_MIN: usize = 20;
+const LAST_WIDTH_MIN: usize = 16;
 
 fn width(text: &str) -> usize {
     text.chars().count()

@@ -22,7 +22,7 @@ fn sorted(text: &str) -> Vec<&str> {
 fn topics_are_administered_with_the_rules_of_the_listener() {
     let brokers = Brokers::start(1, "");
     let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
-    let create = "topic create t -p 2 -c retention.ms=90500 -c max.message.bytes=100";
+    let create = "topic create t -p 2 -c retention.ms=90.5s -c max.message.bytes=100B";
     let plan = fleet.run(&format!("{create} --dry-run"));
     assert!(plan.contains("set retention.ms to 90500"), "{plan}");
     fleet.fails(5, "topic describe t", "has no topic t");
@@ -63,7 +63,7 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
         (5, "topic create t", "topic t exists"),
         (2, "topic create v -p 0", "partition count"),
         (2, "topic create v -c retention=1", "not a topic setting"),
-        (2, "topic alter t -c retention.ms=1d", "whole number"),
+        (2, "topic alter t -c retention.ms=1.5", "whole number"),
         (2, "topic alter t -c flush.ms=1 --reset flush.ms", "twice"),
         (5, "topic alter t -p 2", "can only be added"),
         (5, "topic produce t -p 3", "no partition 3"),
