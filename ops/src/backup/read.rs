@@ -12,7 +12,7 @@ use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
 /// Pieces that are read ahead. Each has up to 8 MiB.
-const READ_COUNT_MAX: usize = 6;
+const READ_COUNT_MAX: usize = 3;
 
 /// A complete backup. Its manifest's logs have all their pieces.
 pub(crate) struct Backup {
