@@ -68,7 +68,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Gossip(args) => gossip::run(args, &global).await,
             Verb::Backup(args) => command::backup::run(args, &global).await,
             Verb::Scrub(args) => scrub::run(args, &global).await,
-            Verb::Bench(args) => bench::run(args, &global).await,
+            Verb::Bench(args) => bench::run(*args, &global).await,
             Verb::Check(args) => check::run(args, &global).await,
             Verb::Doctor(args) => doctor::run(&args, &global),
             Verb::Init(args) => init::run(args, &global).await,

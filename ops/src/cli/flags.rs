@@ -62,7 +62,7 @@ pub(crate) enum Verb {
     Gossip(command::gossip::Args),
     Backup(command::backup::Args),
     Scrub(command::scrub::Args),
-    Bench(command::bench::Args),
+    Bench(Box<command::bench::Args>),
     Check(command::check::Args),
     Doctor(command::doctor::Args),
     Init(command::init::Args),
