@@ -101,7 +101,7 @@ impl Store {
     pub(super) fn damaged(&self, name: &str, what: &str) -> Failure {
         let location = self.location.trim_end_matches('/');
         Failure::new(Exit::Unhealthy, format!("{location}/{name} {what}")).fix(
-            "choose an earlier backup with --id, or start anew with 'ringwood backup create --full'",
+            "choose an earlier backup with --id, or take a new one: 'ringwood backup create --full'",
         )
     }
 
