@@ -85,7 +85,7 @@ spec:
       containers:
         - name: ringwood
           # Build it from the Dockerfile, and push it to your registry.
-          image: ringwood:0.1.2
+          image: ringwood:0.1.3
           args: [serve, --config, /etc/ringwood/ringwood.toml]
           envFrom:
             - configMapRef: { name: ringwood }
