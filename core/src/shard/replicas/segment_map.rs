@@ -183,7 +183,8 @@ impl SegmentMap {
             let made_at = next.header.made_at;
             let is_dated = made_at.0 > 0 && date.0 > 0;
             let age = date.0.saturating_sub(made_at.0);
-            let is_old = retention.seconds.is_some_and(|max| is_dated && age >= max);
+            // Both dates are whole seconds, so the true age may be almost one less.
+            let is_old = retention.seconds.is_some_and(|max| is_dated && age > max);
             let is_more = retention.bytes.is_some_and(|min| size - file.size >= min);
             if !is_old && !is_more {
                 break;
@@ -520,8 +521,8 @@ mod tests {
             "the active segment is kept"
         );
         // A segment's records are at least as old as the next segment.
-        assert_eq!(kept(None, Some(50), 249), None);
-        assert_eq!(kept(None, Some(50), 250), Some(16));
+        assert_eq!(kept(None, Some(50), 250), None);
+        assert_eq!(kept(None, Some(50), 251), Some(16));
         // Without a date nothing expires.
         assert_eq!(kept(None, Some(50), 999), Some(32));
         assert_eq!(kept(None, Some(50), 0), None);
