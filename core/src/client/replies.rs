@@ -193,8 +193,14 @@ impl Client {
             Some(Purpose::Request(group, token)) => {
                 let log = self.logs.get_mut(&group)?;
                 let requests = &mut log.requests;
-                let advice =
-                    requests.on_fetch_reply(now, connection, token, body, payload, effects)?;
+                // The newer metadata may name a kept log, which has the records.
+                let is_trimmed = body.outcome == FetchOutcome::Trimmed.code();
+                let advice = match is_trimmed && self.session.is_outdated() {
+                    true => requests.repeat(now, connection, token),
+                    false => {
+                        requests.on_fetch_reply(now, connection, token, body, payload, effects)?
+                    }
+                };
                 log.on_advice(now, from, term, hint, advice, &mut self.jitter);
                 // This node has no replica, and no connected one may have.
                 if let Some(holder) = hint.filter(|_| term == Term(0) && advice == Advice::None) {

@@ -385,6 +385,15 @@ impl Requests {
         self.list.iter().position(found)
     }
 
+    /// Drops the reply to a request, and sends the request again after a pause.
+    pub(super) fn repeat(&mut self, now: Nanos, connection: ConnectionId, token: u64) -> Advice {
+        if let Some(position) = self.find(connection, token) {
+            let pending = &mut self.list[position];
+            (pending.current, pending.not_before) = (None, now.after(RETRY_PAUSE));
+        }
+        Advice::None
+    }
+
     /// Handles a fetch reply. Returns `None` if its outcome code is unknown.
     pub(super) fn on_fetch_reply(
         &mut self,

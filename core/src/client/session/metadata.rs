@@ -40,15 +40,17 @@ impl Session {
             .unwrap_or(self.freshness.cursor);
     }
 
+    /// Whether a newer revision is known to exist.
+    pub(in crate::client) fn is_outdated(&self) -> bool {
+        self.freshness.wanted > self.freshness.revision
+    }
+
     /// An idle client stays connected, because all nodes that it knows may be replaced meanwhile.
     pub(super) fn refresh_at(&self) -> Option<Nanos> {
         let Freshness {
-            revision,
-            wanted,
-            retry_at,
-            ..
+            revision, retry_at, ..
         } = self.freshness;
-        (wanted > revision || revision > 0 && !self.has_open()).then_some(retry_at)
+        (self.is_outdated() || revision > 0 && !self.has_open()).then_some(retry_at)
     }
 
     /// Asks the next node for its metadata, if that is due.
