@@ -1,25 +1,30 @@
 //! Decides when a log is cleaned, and applies retention to its kept records.
 //!
-//! A record's age counts from when a cleaner first saw it, whatever its timestamp says.
+//! A record's age counts from when a cleaner first saw it, whatever its timestamp says. Sizes are
+//! stored bytes, which the cleaner counts by reading.
 
-use super::manifest::{Manifest, Snapshot};
+use std::ops::Range;
+
+use super::manifest::{History, Manifest, Witness};
 use super::marks::Marks;
-use super::run::{Goal, Sizes, run};
+use super::run::{Goal, Run, Sizes};
+use super::snapshot::Snapshot;
 use super::{Error, Host, Logs, Offsets};
+use crate::limits::FETCH_SIZE_MAX;
 use crate::topology::{Compaction, Log, Retention};
 
 /// New records are left alone until they have this many bytes, or this age.
 const BATCH_SIZE: u64 = 4 << 20;
 const BATCH_AGE_MS: u64 = 3_600_000;
-/// The newest records that are read to estimate the size of the others.
-const SAMPLE_COUNT: u64 = 16;
 /// Ages are stored this often per time limit, so that a new leader's cleaner need not start again.
 const STORE_COUNT: u64 = 8;
 /// Expired tombstones alone cause at most this many runs per retention period.
 const PURGE_COUNT: u64 = 4;
+/// A run that did not fit is tried again once there is room, or after this time: it may have shrunk.
+const NO_ROOM_PAUSE_MS: u64 = 60_000;
 
 /// The settings of a log that concern its cleaner.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     compaction: Compaction,
     retention: Retention,
@@ -51,9 +56,25 @@ pub struct Cleaner {
     /// The manifest, if the last step found nothing to do.
     manifest: Option<Manifest>,
     appended: Marks,
-    /// The estimated mean size of the main log's records below `sampled_end`.
-    record_size: u64,
-    sampled_end: u64,
+    /// The main log's records that a run would take, and all of them.
+    cleanable: Tally,
+    uncleaned: Tally,
+    shortage: Option<Shortage>,
+}
+
+/// The bytes of the main log's blocks that start at these offsets.
+#[derive(Debug, Default)]
+struct Tally {
+    offsets: Range<u64>,
+    size: u64,
+}
+
+/// A run that did not fit.
+#[derive(Clone, Copy, Debug)]
+struct Shortage {
+    needed: u64,
+    policy: Policy,
+    since: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -62,6 +83,14 @@ struct Work {
     start: Option<u64>,
     run: Option<Goal>,
     stores_ages: bool,
+}
+
+/// What one step works with.
+struct Step<'a, L, H> {
+    logs: &'a L,
+    host: &'a H,
+    policy: &'a Policy,
+    offsets: &'a Offsets,
 }
 
 impl Cleaner {
@@ -73,8 +102,9 @@ impl Cleaner {
             seed,
             manifest: None,
             appended: Marks::default(),
-            record_size: 0,
-            sampled_end: 0,
+            cleanable: Tally::default(),
+            uncleaned: Tally::default(),
+            shortage: None,
         }
     }
 
@@ -85,146 +115,270 @@ impl Cleaner {
         host: &impl Host,
         policy: &Policy,
     ) -> Result<(), Error<L::Cause>> {
+        let step = |offsets| Step {
+            logs,
+            host,
+            policy,
+            offsets,
+        };
+        let recent;
         if let Some(manifest) = self.manifest.take() {
-            let offsets = logs.offsets(false).await?;
-            self.observe(logs, host, &offsets).await?;
-            if offsets.stored.start <= manifest.end
-                && self.plan(&manifest, &offsets, policy, host.now()) == Work::default()
+            recent = logs.offsets(false).await?;
+            self.appended.add(recent.stable_end, host.now());
+            if recent.stored.start <= manifest.end
+                && self.plan(&step(&recent), &manifest, false).await? == Work::default()
             {
                 self.manifest = Some(manifest);
                 return Ok(());
             }
         }
-        let mut kept = Snapshot::load(logs).await?;
-        let offsets = logs.offsets(true).await?;
-        let before = (kept.manifest.start, kept.manifest.end);
-        if kept.manifest.end > offsets.stored.end {
-            // The main log has lost records in a recovery, and will use their offsets again.
-            let (it, first) = (&mut kept.manifest, offsets.stored.start);
-            (it.start, it.end) = (it.start.min(first), first);
-            it.cleaned.0.retain(|(offset, _)| *offset <= first);
-            it.appended.0.retain(|(offset, _)| *offset <= first);
-            self.appended = Marks::default();
+        let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
+        let step = step(&offsets);
+        let has_changed = self.update(&step, &mut kept).await?;
+        // Without older chunks before them, those of an unfinished run are freed at once.
+        if kept.manifest.chunk_count == 0 && kept.has_unfinished_run() {
+            return self.commit(&step, &mut kept).await;
         }
-        kept.manifest.follow_trim(offsets.stored.start);
-        kept.manifest.release(logs).await?;
-        let it = &mut kept.manifest;
-        let has_changed = before != (it.start, it.end)
-            || it.first_tombstone.is_some() && it.cleaned.last().0 < it.end;
-        it.cleaned.add(it.end, host.now());
-        let own = std::mem::replace(&mut self.appended, kept.manifest.appended.clone());
-        for (offset, time) in own.0 {
-            self.appended.add(offset, time);
-        }
-        self.observe(logs, host, &offsets).await?;
-
-        let work = self.plan(&kept.manifest, &offsets, policy, host.now());
+        let work = (self.plan(&step, &kept.manifest, kept.has_unfinished_run())).await?;
         if work == Work::default() && !has_changed {
             self.manifest = Some(kept.manifest);
             return Ok(());
         }
-        kept.manifest.appended = self.appended.clone();
         kept.manifest.raise_start(work.start.unwrap_or(0));
-        if let Some(goal) = work.run {
-            run(logs, host, &mut kept, goal, self.sizes, self.seed).await?;
+        let result = match work.run {
+            Some(goal) => self.run(&step, &mut kept, goal).await,
+            None => Ok(()),
+        };
+        match result {
+            Ok(()) => {}
+            // Retention may free the room.
+            Err(Error::NoRoom(_)) if work.start.is_some() || has_changed => {}
+            Err(error) => return Err(error),
         }
+        self.commit(&step, &mut kept).await?;
+        result
+    }
+
+    /// Finishes what the last writer has left, and merges its ages with this cleaner's. Returns whether
+    /// the manifest should be stored.
+    async fn update<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        kept: &mut Snapshot,
+    ) -> Result<bool, Error<L::Cause>> {
+        let (logs, stored) = (step.logs, &step.offsets.stored);
+        let (start, was_measured) = (kept.manifest.start, kept.manifest.is_measured);
+        kept.manifest.follow_trim(stored.start);
+        kept.manifest.release(logs).await?;
+        if !kept.manifest.is_measured {
+            kept.measure(logs, step.host, self.sizes.read).await?;
+        }
+        let it = &mut kept.manifest;
+        let has_changed = start != it.start
+            || !was_measured
+            || it.first_tombstone.is_some() && it.cleaned.last().0 < it.end;
+        it.cleaned.add(it.end, step.host.now());
+        let own = std::mem::take(&mut self.appended);
+        for (offset, time) in it.appended.0.iter().chain(&own.0) {
+            if *offset <= stored.end {
+                self.appended.add(*offset, *time);
+            }
+        }
+        self.appended.add(step.offsets.stable_end, step.host.now());
+        Ok(has_changed)
+    }
+
+    /// Puts the run's manifest in `kept`.
+    async fn run<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        kept: &mut Snapshot,
+        goal: Goal,
+    ) -> Result<(), Error<L::Cause>> {
+        let (logs, host, sizes) = (step.logs, step.host, self.sizes);
+        if let Some(it) = self.shortage
+            && it.policy == *step.policy
+            && host.now().saturating_sub(it.since) < NO_ROOM_PAUSE_MS
+            && it.needed > host.room().await
+        {
+            return Err(Error::NoRoom(it.needed));
+        }
+        let run = Run {
+            logs,
+            host,
+            sizes,
+            kept,
+        };
+        let result = run.run(goal, self.seed).await;
+        self.shortage = match result {
+            Err(Error::NoRoom(needed)) => Some(Shortage {
+                needed,
+                policy: *step.policy,
+                since: host.now(),
+            }),
+            _ => None,
+        };
+        let mut manifest = result?;
+        // A trim of the main log during the run has also trimmed the kept records.
+        let first = logs.offsets(true).await?.stored.start;
+        kept.end = manifest.chunks_end();
+        if first > kept.manifest.end {
+            manifest.raise_start(first);
+        }
+        kept.manifest = manifest;
+        Ok(())
+    }
+
+    async fn commit<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        kept: &mut Snapshot,
+    ) -> Result<(), Error<L::Cause>> {
+        let (logs, it) = (step.logs, &mut kept.manifest);
+        let first = logs.offsets(true).await?.stored.start;
+        let witness = Witness::of(logs, first, self.appended.last().0.max(it.end)).await?;
+        (it.appended, it.history) = (self.appended.clone(), History::Known(witness));
         kept.commit(logs).await?;
         kept.manifest.release(logs).await
     }
 
-    /// Notes the time and the size of the records that are new.
-    async fn observe<L: Logs>(
+    async fn plan<L: Logs>(
         &mut self,
-        logs: &L,
-        host: &impl Host,
-        it: &Offsets,
-    ) -> Result<(), Error<L::Cause>> {
-        let (first, end) = (it.stored.start, it.stable_end);
-        self.appended.add(end, host.now());
-        let known_end = self.sampled_end.max(first);
-        if known_end < end {
-            let from = known_end.max(end.saturating_sub(SAMPLE_COUNT));
-            let sample = logs.read(from, 1).await?.messages;
-            let size: usize = sample.iter().map(|it| it.message.size() + 4).sum();
-            let size = (size.checked_div(sample.len())).map_or(self.record_size, |it| it as u64);
-            let total = u128::from(self.record_size) * u128::from(known_end - first)
-                + u128::from(size) * u128::from(end - known_end);
-            self.record_size = total.div_ceil(u128::from(end - first)) as u64;
-            self.sampled_end = end;
-        }
-        Ok(())
-    }
-
-    fn plan(&self, manifest: &Manifest, offsets: &Offsets, policy: &Policy, now: u64) -> Work {
+        step: &Step<'_, L, impl Host>,
+        manifest: &Manifest,
+        has_unfinished_run: bool,
+    ) -> Result<Work, Error<L::Cause>> {
+        let (policy, now) = (step.policy, step.host.now());
         let settings = &policy.compaction;
-        let start = self.retained_from(manifest, offsets, policy, now);
+        let start = self.retained_from(step, manifest).await?;
         let mut work = Work {
             start: Some(start).filter(|it| *it > manifest.start),
             ..Work::default()
         };
+        let must_copy =
+            has_unfinished_run || manifest.waste > self.sizes.waste.max(manifest.size / 2);
         if settings.is_on() {
-            work.run = self.goal(manifest, offsets.stable_end, policy, now);
+            let goal = self.goal(step, manifest);
+            if must_copy || self.is_due(step, manifest, &goal).await? {
+                work.run = Some(goal);
+            }
             let limits = [settings.lag_min_ms, settings.lag_max_ms, policy.age_max()];
             let shortest = limits.into_iter().flatten().filter(|it| *it > 0).min();
             let (stored_end, stored_at) = manifest.appended.last();
             work.stores_ages = self.appended.last().0 > stored_end
                 && shortest.is_some_and(|it| now.saturating_sub(stored_at) >= it / STORE_COUNT);
+        } else if must_copy {
+            // This run removes no record.
+            work.run = Some(Goal {
+                replacing_end: manifest.end,
+                end: manifest.end,
+                tombstone_end: 0,
+                lag_min_ms: u64::MAX,
+                tombstone_ms: u64::MAX,
+            });
         }
-        work
+        Ok(work)
     }
 
     /// The start that retention demands among the kept records. The shard applies it to the main log.
-    fn retained_from(&self, it: &Manifest, offsets: &Offsets, policy: &Policy, now: u64) -> u64 {
-        let by_age = policy
-            .age_max()
-            .map(|age| self.appended.older_than(age, now));
-        let by_size = policy.retention.bytes.map(|limit| {
-            let new_size = self.size_between(it.end, offsets.stored.end);
-            let excess = it.size.saturating_sub(limit.saturating_sub(new_size));
-            let span_count = excess / it.size_of(it.stride).max(1);
-            match it.index.get(span_count as usize) {
-                _ if excess == 0 => 0,
-                Some(span) if excess < it.size => span.first_offset,
-                _ => it.end,
-            }
-        });
-        by_age.max(by_size).unwrap_or(0).min(it.end)
+    async fn retained_from<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        it: &Manifest,
+    ) -> Result<u64, Error<L::Cause>> {
+        let by_age =
+            (step.policy.age_max()).map(|age| self.appended.older_than(age, step.host.now()));
+        let mut start = by_age.unwrap_or(0);
+        if let Some(limit) = step.policy.retention.bytes.filter(|_| it.chunk_count > 0) {
+            let (offsets, is_enough) = (it.end..step.offsets.stored.end, |size| size >= limit);
+            let mut size = it.size + self.uncleaned.count(step, offsets, is_enough).await?;
+            // A span goes only if the later records alone reach the limit.
+            let first_kept = it.index.iter().position(|span| {
+                size -= span.size;
+                size < limit
+            });
+            start = start.max(match first_kept {
+                Some(0) => 0,
+                Some(number) => it.index[number].first_offset,
+                None => it.end,
+            });
+        }
+        Ok(start.min(it.end))
     }
 
-    fn goal(
-        &self,
-        manifest: &Manifest,
-        stable_end: u64,
-        policy: &Policy,
-        now: u64,
-    ) -> Option<Goal> {
-        let settings = &policy.compaction;
-        let older_than = |age| self.appended.older_than(age, now).min(stable_end);
-        let replacing_end = older_than(settings.lag_min_ms.unwrap_or(0)).max(manifest.end);
+    fn goal<L>(&self, step: &Step<'_, L, impl Host>, manifest: &Manifest) -> Goal {
+        let (settings, now) = (&step.policy.compaction, step.host.now());
+        let (lag_min_ms, tombstone_ms) = (
+            settings.lag_min_ms.unwrap_or(0),
+            settings.tombstone_millis(),
+        );
+        let stable_end = step.offsets.stable_end;
+        let replacing_end = self.appended.older_than(lag_min_ms, now).min(stable_end);
         // The last record stays in the main log. A consumer reaches the end only by reading it.
-        let end = (replacing_end.min(stable_end.saturating_sub(1))).max(manifest.end);
-        let has_waited = |age| older_than(age) > manifest.end + 1;
-        let size = self.size_between(manifest.end, end);
-        let is_worthwhile = (size >= policy.batch_size || has_waited(policy.batch_age))
-            && size as f64 >= settings.dirty_ratio() * (size as f64 + manifest.size as f64);
-        let is_due =
-            end > manifest.end && (is_worthwhile || settings.lag_max_ms.is_some_and(has_waited));
-
-        let period = settings.tombstone_millis();
-        let tombstone_end = manifest.cleaned.older_than(period, now);
-        let must_purge = manifest
-            .first_tombstone
-            .is_some_and(|it| it < tombstone_end)
-            && now.saturating_sub(manifest.cleaned.last().1) >= period / PURGE_COUNT;
-        (is_due || must_purge).then_some(Goal {
-            replacing_end,
-            end,
-            tombstone_end,
-            record_size: self.record_size,
-        })
+        let end = replacing_end.min(stable_end.saturating_sub(1));
+        Goal {
+            replacing_end: replacing_end.max(manifest.end),
+            end: end.max(manifest.end),
+            tombstone_end: manifest.cleaned.older_than(tombstone_ms, now),
+            lag_min_ms,
+            tombstone_ms,
+        }
     }
 
-    fn size_between(&self, from: u64, end: u64) -> u64 {
-        end.saturating_sub(from).saturating_mul(self.record_size)
+    async fn is_due<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        manifest: &Manifest,
+        goal: &Goal,
+    ) -> Result<bool, Error<L::Cause>> {
+        let (policy, now) = (step.policy, step.host.now());
+        if (manifest.first_tombstone).is_some_and(|it| it < goal.tombstone_end)
+            && now.saturating_sub(manifest.cleaned.last().1) >= goal.tombstone_ms / PURGE_COUNT
+        {
+            return Ok(true);
+        } else if goal.end == manifest.end {
+            return Ok(false);
+        }
+        let has_waited = |age| self.appended.older_than(age, now) > manifest.end + 1;
+        if policy.compaction.lag_max_ms.is_some_and(has_waited) {
+            return Ok(true);
+        }
+        let size_min = match has_waited(policy.batch_age) {
+            true => 0,
+            false => policy.batch_size,
+        };
+        let ratio = policy.compaction.dirty_ratio();
+        let is_enough =
+            |size: u64| size >= size_min && size as f64 >= ratio * (size + manifest.size) as f64;
+        let size = (self
+            .cleanable
+            .count(step, manifest.end..goal.end, is_enough))
+        .await?;
+        Ok(is_enough(size))
+    }
+}
+
+impl Tally {
+    /// Counts the blocks that start at `offsets`, or stops once there are enough. It reads only those
+    /// that it has not counted before.
+    async fn count<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        offsets: Range<u64>,
+        is_enough: impl Fn(u64) -> bool,
+    ) -> Result<u64, Error<L::Cause>> {
+        if self.offsets.start != offsets.start || self.offsets.end > offsets.end {
+            (self.offsets, self.size) = (offsets.start..offsets.start, 0);
+        }
+        while self.offsets.end < offsets.end && !is_enough(self.size) {
+            let rest = self.offsets.end..offsets.end;
+            let extents = step.logs.extents(rest.start, FETCH_SIZE_MAX).await?;
+            let end = extents.last().ok_or(Error::Overtaken)?.offsets.end;
+            let counted = extents.iter().filter(|it| rest.contains(&it.offsets.start));
+            self.size += counted.map(|it| it.size).sum::<u64>();
+            self.offsets.end = end.min(rest.end);
+            step.host.pause().await;
+        }
+        Ok(self.size)
     }
 }

@@ -2,8 +2,9 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::manifest::{Manifest, Span};
+use super::manifest::{History, Manifest, Span, Witness};
 use super::marks::Marks;
+use super::run::{Attempt, Goal};
 use crate::client::{Message, StoredMessage};
 
 /// An entry is split into two records, because a chunk with a largest record exceeds the record limit.
@@ -13,8 +14,14 @@ const MANIFEST: u8 = 2;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// The position of the manifest that was current when it was written, and at least one record.
-    Chunk(Option<u64>, Vec<StoredMessage>),
+    Chunk {
+        /// The position of the manifest that was current when it was written.
+        manifest_at: Option<u64>,
+        /// The run that wrote it. Release 0.1.2 does not store that.
+        attempt: Option<Attempt>,
+        /// At least one.
+        records: Vec<StoredMessage>,
+    },
     Manifest(Manifest),
 }
 
@@ -35,6 +42,7 @@ impl Chunk {
             span: Span {
                 first_offset,
                 time_max: None,
+                size: 0,
             },
         }
     }
@@ -59,13 +67,27 @@ impl Chunk {
         self.span.time_max = self.span.time_max.max(message.timestamp);
     }
 
-    pub(super) fn finish(self) -> [Bytes; 2] {
-        split(self.bytes)
+    /// The offset after its last record.
+    pub(super) fn end(&self) -> u64 {
+        self.last_offset + 1
+    }
+
+    pub(super) fn finish(self, attempt: &Attempt) -> [Message; 2] {
+        let (mut key, goal) = (Vec::new(), &attempt.goal);
+        put_witness(&mut key, attempt.witness);
+        let offsets = [goal.replacing_end, goal.end, goal.tombstone_end];
+        for number in [attempt.base, goal.lag_min_ms, goal.tombstone_ms]
+            .into_iter()
+            .chain(offsets)
+        {
+            put_number(&mut key, number);
+        }
+        split(Some(key), self.bytes)
     }
 }
 
 impl Manifest {
-    pub(super) fn encode(&self) -> [Bytes; 2] {
+    pub(super) fn encode(&self) -> [Message; 2] {
         let mut out = vec![MANIFEST];
         for number in [self.start, self.end, self.base, self.chunk_count, self.size] {
             put_number(&mut out, number);
@@ -83,30 +105,55 @@ impl Manifest {
                 put_number(&mut out, *time);
             }
         }
-        split(out)
+        split(self.encode_key(), out)
+    }
+
+    /// The fields that release 0.1.2 lacks. It ignores keys, and drops them when it rewrites a manifest.
+    fn encode_key(&self) -> Option<Vec<u8>> {
+        let (History::Known(witness), mut key) = (self.history, Vec::new()) else {
+            return None;
+        };
+        put_witness(&mut key, witness);
+        if self.is_measured {
+            put_number(&mut key, self.waste);
+            (self.index.iter()).for_each(|span| put_number(&mut key, span.size));
+        }
+        Some(key)
     }
 }
 
 impl Entry {
-    pub(super) fn decode(records: &[Bytes]) -> Option<Self> {
-        let [_, _] = records else { return None };
-        let mut input = Input(records.concat().into());
+    pub(super) fn decode([first, second]: &[Message; 2]) -> Option<Self> {
+        let halves = [first.value.as_deref()?, second.value.as_deref()?];
+        let (mut input, key) = (Input(halves.concat().into()), first.key.clone().map(Input));
         let entry = match input.0.try_get_u8().ok()? {
-            CHUNK => input.chunk()?,
-            MANIFEST => Self::Manifest(input.manifest()?),
+            CHUNK => input.chunk(key.and_then(|mut it| it.attempt()))?,
+            MANIFEST => Self::Manifest(input.manifest(key)?),
             _ => return None,
         };
         input.0.is_empty().then_some(entry)
     }
 }
 
-fn split(bytes: Vec<u8>) -> [Bytes; 2] {
-    let mut first = Bytes::from(bytes);
-    let second = first.split_off(first.len() / 2);
-    [first, second]
+/// Whether an entry that starts with these bytes is a manifest.
+pub(super) fn is_manifest(first: &[u8]) -> bool {
+    first.first() == Some(&MANIFEST)
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn split(key: Option<Vec<u8>>, bytes: Vec<u8>) -> [Message; 2] {
+    let mut first = Bytes::from(bytes);
+    let second = first.split_off(first.len() / 2);
+    let mut first = Message::new(first);
+    first.key = key.map(Bytes::from);
+    [first, Message::new(second)]
+}
+
+fn put_witness(out: &mut Vec<u8>, witness: Witness) {
+    put_number(out, witness.end);
+    out.put_u32_le(witness.sum);
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -170,7 +217,28 @@ impl Input {
         }
     }
 
-    fn chunk(&mut self) -> Option<Entry> {
+    fn witness(&mut self) -> Option<Witness> {
+        Some(Witness {
+            end: self.bounded()?,
+            sum: self.0.try_get_u32_le().ok()?,
+        })
+    }
+
+    fn attempt(&mut self) -> Option<Attempt> {
+        Some(Attempt {
+            witness: self.witness()?,
+            base: self.bounded()?,
+            goal: Goal {
+                lag_min_ms: self.number()?,
+                tombstone_ms: self.number()?,
+                replacing_end: self.bounded()?,
+                end: self.bounded()?,
+                tombstone_end: self.bounded()?,
+            },
+        })
+    }
+
+    fn chunk(&mut self, attempt: Option<Attempt>) -> Option<Entry> {
         let (manifest_at, mut offset, mut records) = (self.optional()?, 0_u64, Vec::new());
         while records.is_empty() || !self.0.is_empty() {
             offset = Some(offset + self.bounded()?).filter(|it| *it < 1 << 60)?;
@@ -189,10 +257,14 @@ impl Input {
                 message,
             });
         }
-        Some(Entry::Chunk(manifest_at, records))
+        Some(Entry::Chunk {
+            manifest_at,
+            attempt,
+            records,
+        })
     }
 
-    fn manifest(&mut self) -> Option<Manifest> {
+    fn manifest(&mut self, key: Option<Self>) -> Option<Manifest> {
         let mut it = Manifest {
             start: self.bounded()?,
             end: self.bounded()?,
@@ -207,11 +279,24 @@ impl Input {
             it.index.push(Span {
                 first_offset: self.bounded()?,
                 time_max: self.time()?,
+                size: 0,
             });
         }
         for marks in [&mut it.appended, &mut it.cleaned] {
             for _ in 0..self.number()? {
                 marks.add(self.bounded()?, self.number()?);
+            }
+        }
+        (it.history, it.is_measured) = (History::Unknown, it.chunk_count == 0);
+        if let Some(mut key) = key {
+            it.history = History::Known(key.witness()?);
+            if !key.0.is_empty() {
+                (it.is_measured, it.waste) = (true, key.bounded()?);
+                for span in &mut it.index {
+                    span.size = key.bounded()?;
+                }
+                let sum = (it.index.iter()).try_fold(0_u64, |sum, it| sum.checked_add(it.size));
+                (sum == Some(it.size)).then_some(())?;
             }
         }
         Some(it)

@@ -1,9 +1,11 @@
 //! The manifest: which chunks of the kept log are current, and which offsets they replace.
 
+use std::ops::Range;
+
 use super::entry::{Entry, RECORD_COUNT};
 use super::marks::Marks;
 use super::{Error, Logs};
-use crate::client::StoredMessage;
+use crate::client::{Message, StoredMessage};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
@@ -14,8 +16,13 @@ pub(super) struct Manifest {
     /// The position of the first chunk in the kept log. The others follow it directly.
     pub(super) base: u64,
     pub(super) chunk_count: u64,
-    /// Bytes in the chunks.
+    /// Bytes in the chunks, as stored.
     pub(super) size: u64,
+    /// Bytes between the last chunk and this manifest. Only a run frees them.
+    pub(super) waste: u64,
+    /// Whether `size`, `waste` and the sizes of the spans are known. Release 0.1.2 stores an estimate.
+    pub(super) is_measured: bool,
+    pub(super) history: History,
     pub(super) first_tombstone: Option<u64>,
     /// Chunks per element of `index`.
     pub(super) stride: u64,
@@ -32,15 +39,62 @@ pub(super) struct Span {
     pub(super) first_offset: u64,
     /// The highest timestamp of their records.
     pub(super) time_max: Option<i64>,
+    /// Their bytes, as stored.
+    pub(super) size: u64,
 }
 
-/// The kept log at one moment.
-pub(super) struct Snapshot {
-    pub(super) manifest: Manifest,
-    /// The manifest's position; `None` before the first.
-    pub(super) at: Option<u64>,
-    /// The position of the next entry.
+pub(super) struct StoredChunk {
+    /// At least one.
+    pub(super) records: Vec<StoredMessage>,
+    pub(super) size: u64,
+}
+
+/// What a manifest knows about the main log's blocks. After a recovery that lost records, the main
+/// log uses their offsets again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum History {
+    /// Release 0.1.2 wrote the manifest.
+    Unknown,
+    /// The witness covers all offsets that the manifest names, unless they were already trimmed.
+    Known(Witness),
+}
+
+/// Identifies the main log's records below `end`, by the checksum of the block that holds the last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Witness {
     pub(super) end: u64,
+    pub(super) sum: u32,
+}
+
+impl Witness {
+    /// The main log must hold the record before `end`.
+    pub(super) async fn read<L: Logs>(logs: &L, end: u64) -> Result<Self, Error<L::Cause>> {
+        let extents = logs.extents(end - 1, 1).await?;
+        let sum = extents.first().ok_or(Error::Overtaken)?.sum;
+        Ok(Self { end, sum })
+    }
+
+    /// Covers nothing if the records below `end` are trimmed.
+    pub(super) async fn of<L: Logs>(
+        logs: &L,
+        first_offset: u64,
+        end: u64,
+    ) -> Result<Self, Error<L::Cause>> {
+        match end > first_offset {
+            true => Self::read(logs, end).await,
+            false => Ok(Self::default()),
+        }
+    }
+
+    /// Whether the main log, which has these offsets, still has the same records.
+    pub(super) async fn holds<L: Logs>(
+        self,
+        logs: &L,
+        stored: &Range<u64>,
+    ) -> Result<bool, Error<L::Cause>> {
+        Ok(self.end <= stored.start
+            || self.end <= stored.end && Self::read(logs, self.end).await? == self)
+    }
 }
 
 impl Default for Manifest {
@@ -51,6 +105,9 @@ impl Default for Manifest {
             base: 0,
             chunk_count: 0,
             size: 0,
+            waste: 0,
+            is_measured: true,
+            history: History::Known(Witness::default()),
             first_tombstone: None,
             stride: 1,
             index: Vec::new(),
@@ -62,9 +119,10 @@ impl Default for Manifest {
 
 impl Manifest {
     /// Adds a chunk. A full index merges its elements in pairs.
-    pub(super) fn add_chunk(&mut self, span: Span, size: usize, index_count_max: usize) {
+    pub(super) fn add_chunk(&mut self, span: Span, index_count_max: usize) {
         let merge = |first: &Span, last: &Span| Span {
             time_max: first.time_max.max(last.time_max),
+            size: first.size + last.size,
             ..*first
         };
         if self.chunk_count == index_count_max as u64 * self.stride {
@@ -79,7 +137,7 @@ impl Manifest {
             _ => self.index.push(span),
         }
         self.chunk_count += 1;
-        self.size += size as u64;
+        self.size += span.size;
     }
 
     /// The element of the index at which a search for `offset` begins.
@@ -97,15 +155,17 @@ impl Manifest {
             false => self.span_of(self.start),
         };
         let count = self.chunk_count.min(span_count as u64 * self.stride);
-        self.index.drain(..span_count);
-        self.size -= self.size_of(count);
+        self.size -= (self.index.drain(..span_count).map(|it| it.size)).sum::<u64>();
         self.chunk_count -= count;
         self.base += count * RECORD_COUNT;
+        if self.chunk_count == 0 {
+            (self.size, self.is_measured, self.first_tombstone) = (0, true, None);
+        }
     }
 
-    /// The approximate bytes in this many chunks.
-    pub(super) fn size_of(&self, count: u64) -> u64 {
-        (u128::from(self.size) * u128::from(count) / u128::from(self.chunk_count.max(1))) as u64
+    /// The position after its last chunk.
+    pub(super) fn chunks_end(&self) -> u64 {
+        self.base + self.chunk_count * RECORD_COUNT
     }
 
     /// Accounts for a trim of the main log that did not go through the manifest.
@@ -115,23 +175,32 @@ impl Manifest {
         }
     }
 
-    /// Reads about `size` bytes of chunks, and at least the one with this number.
+    /// Reads chunks that decompress to about `size` bytes, and at least the one with this number.
     pub(super) async fn read_chunks<L: Logs>(
         &self,
         logs: &L,
         number: u64,
         size: u32,
-    ) -> Result<Vec<Vec<StoredMessage>>, Error<L::Cause>> {
-        let records = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
-        let entries = records.chunks(RECORD_COUNT as usize);
-        let chunks: Option<Vec<_>> = entries
-            .take((self.chunk_count - number) as usize)
-            .map(|entry| match Entry::decode(entry)? {
-                Entry::Chunk(_, records) => Some(records),
-                Entry::Manifest(_) => None,
-            })
-            .collect();
-        chunks.filter(|it| !it.is_empty()).ok_or(Error::Malformed)
+    ) -> Result<Vec<StoredChunk>, Error<L::Cause>> {
+        let appends = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
+        let (mut chunks, mut plain_size) = (Vec::new(), 0);
+        for append in appends.iter().take((self.chunk_count - number) as usize) {
+            let halves = append.records().ok_or(Error::Malformed)?;
+            let Some(Entry::Chunk { records, .. }) = Entry::decode(&halves) else {
+                return Err(Error::Malformed);
+            };
+            chunks.push(StoredChunk {
+                records,
+                size: append.size(),
+            });
+            plain_size += halves.iter().map(Message::size).sum::<usize>();
+            if plain_size >= size as usize {
+                break;
+            }
+        }
+        Some(chunks)
+            .filter(|it| !it.is_empty())
+            .ok_or(Error::Malformed)
     }
 
     /// Frees what a committed manifest has replaced. This is safe at any later time, because `end`
@@ -143,36 +212,6 @@ impl Manifest {
         if self.base > 0 {
             logs.trim_kept(self.base).await?;
         }
-        Ok(())
-    }
-}
-
-impl Snapshot {
-    /// Reads the last entry, which is the current manifest or names it.
-    pub(super) async fn load<L: Logs>(logs: &L) -> Result<Self, Error<L::Cause>> {
-        let end = logs.kept_end().await?;
-        let (mut at, mut manifest) = (end.checked_sub(RECORD_COUNT), Manifest::default());
-        while let Some(position) = at {
-            let records = logs.read_kept(position, 1).await?;
-            match records.get(..RECORD_COUNT as usize).and_then(Entry::decode) {
-                Some(Entry::Chunk(named, _)) if named < at => at = named,
-                Some(Entry::Manifest(found)) => {
-                    manifest = found;
-                    break;
-                }
-                _ => return Err(Error::Malformed),
-            }
-        }
-        Ok(Self { manifest, at, end })
-    }
-
-    /// Makes `self.manifest` current, unless another writer has appended since `self.end`.
-    pub(super) async fn commit<L: Logs>(&mut self, logs: &L) -> Result<(), Error<L::Cause>> {
-        if self.manifest.chunk_count == 0 {
-            self.manifest.base = self.end;
-        }
-        logs.append_kept(self.end, self.manifest.encode()).await?;
-        (self.at, self.end) = (Some(self.end), self.end + RECORD_COUNT);
         Ok(())
     }
 }

@@ -5,7 +5,8 @@
 //! replicas therefore hold the same bytes, and none can miss a tombstone.
 //!
 //! One *run* of the [`Cleaner`] appends the survivors as *chunks*, and then a *manifest* that makes
-//! them current. Every append names the kept log's end, so a crash or a second cleaner only wastes a run.
+//! them current. Every append names the kept log's end, so a second cleaner cannot disturb a run.
+//! After a crash, the next run continues the chunks of the unfinished one.
 //!
 //! ```text
 //! kept log   | chunk | chunk | manifest | chunk of an unfinished run |
@@ -17,22 +18,25 @@
 //!
 //! The procedures are futures that wait only for [`Logs`] and [`Host`], so tests run them step by step.
 
+mod append;
 mod cleaner;
 mod entry;
 mod keys;
 mod manifest;
 mod marks;
 mod reader;
+mod restore;
 mod run;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
+pub use self::append::Append;
 pub use self::cleaner::{Cleaner, Policy};
 pub use self::reader::{Kept, find_time, read, start, trim};
+pub use self::restore::Restoration;
 use crate::client::StoredMessage;
 
 /// Why a procedure stopped.
@@ -42,7 +46,7 @@ pub enum Error<E> {
     Overtaken,
     /// The kept log holds something other than chunks and manifests.
     Malformed,
-    /// A run needs about this many free bytes. One that stopped halfway would leave them occupied.
+    /// A run needs this many free bytes.
     NoRoom(u64),
     /// A request failed.
     Request(E),
@@ -56,6 +60,16 @@ pub struct Page {
     pub next: u64,
 }
 
+/// A block of the main log that holds records.
+#[derive(Clone, Debug)]
+pub struct Extent {
+    pub offsets: Range<u64>,
+    /// Its bytes, as stored.
+    pub size: u64,
+    /// Its checksum, which also covers all earlier blocks.
+    pub sum: u32,
+}
+
 /// A compacted log and its kept log. Reading trimmed records fails with [`Error::Overtaken`].
 #[expect(async_fn_in_trait, reason = "callers know the implementation")]
 pub trait Logs {
@@ -67,16 +81,19 @@ pub trait Logs {
     /// Reads about `size` bytes of the main log.
     async fn read(&self, from: u64, size: u32) -> Result<Page, Error<Self::Cause>>;
 
+    /// Describes about `size` bytes of blocks, from the one that holds `from`, and at least that one.
+    async fn extents(&self, from: u64, size: u32) -> Result<Vec<Extent>, Error<Self::Cause>>;
+
     async fn trim(&self, before: u64) -> Result<(), Error<Self::Cause>>;
 
     /// The kept log's end, read linearizably.
     async fn kept_end(&self) -> Result<u64, Error<Self::Cause>>;
 
     /// Reads about `size` bytes of whole appends linearizably, and at least one.
-    async fn read_kept(&self, from: u64, size: u32) -> Result<Vec<Bytes>, Error<Self::Cause>>;
+    async fn read_kept(&self, from: u64, size: u32) -> Result<Vec<Append>, Error<Self::Cause>>;
 
-    /// Appends both records atomically, if the first gets the offset `at`.
-    async fn append_kept(&self, at: u64, records: [Bytes; 2]) -> Result<(), Error<Self::Cause>>;
+    /// Appends atomically, if the first record gets the offset `at`.
+    async fn append_kept(&self, at: u64, append: Append) -> Result<(), Error<Self::Cause>>;
 
     async fn trim_kept(&self, before: u64) -> Result<(), Error<Self::Cause>>;
 }
@@ -87,8 +104,8 @@ pub trait Host {
     /// Wall-clock milliseconds since 1970.
     fn now(&self) -> u64;
 
-    /// The free bytes on its disk.
-    fn room(&self) -> u64;
+    /// The bytes that the kept log may still take, on this node and on a majority of its replicas.
+    async fn room(&self) -> u64;
 
     /// Called between the steps of a run, to limit its share of the node.
     async fn pause(&self);

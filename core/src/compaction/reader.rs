@@ -3,7 +3,8 @@
 //! `first_offset` is the main log's, and must be read before the call: a manifest that is loaded
 //! afterwards has reached it, unless the main log was trimmed directly.
 
-use super::manifest::{Manifest, Snapshot};
+use super::manifest::Manifest;
+use super::snapshot::Snapshot;
 use super::{Error, Logs};
 use crate::client::StoredMessage;
 use crate::limits::FETCH_SIZE_MAX;
@@ -34,6 +35,8 @@ macro_rules! retry {
 async fn current<L: Logs>(logs: &L, first_offset: u64) -> Result<Manifest, Error<L::Cause>> {
     let mut manifest = Snapshot::load(logs).await?.manifest;
     manifest.follow_trim(first_offset);
+    // The main log decides wherever it has records. They differ from the kept ones after a recovery.
+    manifest.end = first_offset;
     Ok(manifest)
 }
 
@@ -94,7 +97,7 @@ async fn search<L: Logs>(
     let mut after = manifest.chunk_count.min(number + manifest.stride);
     while number + 1 < after {
         let middle = number.midpoint(after);
-        match manifest.read_chunks(logs, middle, 1).await?[0][0].offset <= from {
+        match manifest.read_chunks(logs, middle, 1).await?[0].records[0].offset <= from {
             true => number = middle,
             false => after = middle,
         }
@@ -102,28 +105,27 @@ async fn search<L: Logs>(
     let mut records = Vec::new();
     while records.is_empty() && number < manifest.chunk_count {
         let chunks = manifest.read_chunks(logs, number, size).await?;
+        if chunks[0].records[0].offset >= manifest.end {
+            break;
+        }
         number += chunks.len() as u64;
-        let all = chunks.into_iter().flatten();
+        let all = chunks.into_iter().flat_map(|it| it.records);
         records.extend(all.filter(|it| (from..manifest.end).contains(&it.offset) && matches(it)));
     }
     Ok(records)
 }
 
 /// Discards the records below `before`, which the main log must have reached. Returns the log's start.
-pub async fn trim<L: Logs>(
-    logs: &L,
-    first_offset: u64,
-    before: u64,
-) -> Result<u64, Error<L::Cause>> {
+pub async fn trim<L: Logs>(logs: &L, before: u64) -> Result<u64, Error<L::Cause>> {
     retry!(async {
-        let mut kept = Snapshot::load(logs).await?;
+        let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
         if before > kept.manifest.end {
             // This frees both logs without an append, which a full disk would refuse.
             logs.trim(before).await?;
             logs.trim_kept(kept.at.unwrap_or(0)).await?;
         }
         let known_start = kept.manifest.start;
-        kept.manifest.follow_trim(first_offset);
+        kept.manifest.follow_trim(offsets.stored.start);
         kept.manifest.raise_start(before);
         if kept.manifest.start > known_start {
             kept.commit(logs).await?;

@@ -2,20 +2,30 @@
 
 use super::entry::{Chunk, RECORD_COUNT};
 use super::keys::{Keys, SLOT_COUNT_MAX};
-use super::manifest::{Manifest, Snapshot};
-use super::{Error, Host, Logs};
+use super::manifest::{Manifest, Span, Witness};
+use super::snapshot::Snapshot;
+use super::{Append, Error, Host, Logs};
 use crate::client::StoredMessage;
+
+/// A chunk that compresses well holds up to this many times [`Sizes::chunk`].
+const CHUNK_GROWTH_MAX: usize = 8;
+/// Within that bound, a chunk has room for this many records, so that large ones compress too.
+const CHUNK_RECORD_COUNT: usize = 16;
+/// A record takes at most this much more in a chunk than in the main log, if it has a chunk of its own.
+const RECORD_OVERHEAD_MAX: u64 = 128;
 
 /// Tests use small ones.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     pub(super) slot_count: usize,
-    /// Bytes in a chunk. Appends of the same shard may wait for its write.
+    /// Stored bytes in a chunk. Appends of the same shard may wait for its write.
     pub(super) chunk: usize,
     /// Elements in a manifest's index; even.
     pub(super) index_count: usize,
     /// Bytes in a read.
     pub(super) read: u32,
+    /// Outdated manifests alone start no run until they have this many bytes.
+    pub(super) waste: u64,
 }
 
 impl Sizes {
@@ -24,6 +34,7 @@ impl Sizes {
         chunk: 128 << 10,
         index_count: 8192,
         read: 512 << 10,
+        waste: 1 << 20,
     };
 }
 
@@ -36,142 +47,266 @@ pub(super) struct Goal {
     pub(super) end: u64,
     /// Tombstones below this offset are dropped.
     pub(super) tombstone_end: u64,
-    /// The estimated mean size of the new records.
-    pub(super) record_size: u64,
+    /// The settings from which these offsets follow.
+    pub(super) lag_min_ms: u64,
+    pub(super) tombstone_ms: u64,
 }
 
-struct Run<'a, L, H> {
-    logs: &'a L,
-    host: &'a H,
-    sizes: Sizes,
-    goal: Goal,
+/// What another cleaner needs to continue a run. Each of its chunks has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Attempt {
+    pub(super) goal: Goal,
+    /// The position of its first chunk.
+    pub(super) base: u64,
+    /// Covers the records that it has indexed.
+    pub(super) witness: Witness,
+}
+
+/// What a run reads.
+pub(super) struct Run<'a, L, H> {
+    pub(super) logs: &'a L,
+    pub(super) host: &'a H,
+    pub(super) sizes: Sizes,
+    pub(super) kept: &'a Snapshot,
+}
+
+/// The new records of a run.
+struct Index {
     keys: Keys,
-    /// Holds the new manifest, and still names the old one.
-    kept: &'a mut Snapshot,
-    chunk: Option<Chunk>,
+    /// The offset of the first that survives.
+    first_survivor: u64,
+    /// They take at most this many bytes in chunks.
+    size_max: u64,
 }
 
-/// Appends chunks, and puts their manifest in `kept`. The caller commits it.
-pub(super) async fn run<L: Logs>(
-    logs: &L,
-    host: &impl Host,
-    kept: &mut Snapshot,
-    goal: Goal,
-    sizes: Sizes,
-    seed: u64,
-) -> Result<(), Error<L::Cause>> {
-    let old = std::mem::take(&mut kept.manifest);
-    (kept.manifest.start, kept.manifest.base) = (old.start, kept.end);
-    let mut run = Run {
-        logs,
-        host,
-        sizes,
-        goal,
-        keys: Keys::new(seed, old.end, sizes.slot_count),
-        kept,
-        chunk: None,
-    };
-    let first_survivor = run.index(old.end).await?;
-    let needed = old.size.max(run.keys.count as u64 * goal.record_size);
-    if needed > host.room() {
-        return Err(Error::NoRoom(needed));
-    }
-    run.copy_kept(&old).await?;
-    run.copy_new(first_survivor).await?;
-    run.flush().await?;
-    let new = &mut run.kept.manifest;
-    (new.end, new.appended, new.cleaned) = (run.goal.end, old.appended, old.cleaned);
-    Ok(())
+/// What a run has written.
+#[derive(Clone)]
+struct Output {
+    attempt: Attempt,
+    manifest: Manifest,
+    /// The chunks hold all survivors below this offset.
+    written_end: u64,
+    /// The bytes of records at which the next chunk ends.
+    chunk_size: usize,
+    /// It only counts the bytes.
+    is_dry: bool,
 }
 
 impl<L: Logs, H: Host> Run<'_, L, H> {
-    /// Fills the table of keys, and lowers the goal to what was indexed. Returns the offset of the
-    /// first new record that survives.
-    async fn index(&mut self, mut next: u64) -> Result<u64, Error<L::Cause>> {
-        let mut first_keyless = None;
-        while next < self.goal.replacing_end {
-            let page = self.logs.read(next, self.sizes.read).await?;
-            // A new leader may not know yet that these records are committed.
-            if page.next <= next {
-                return Err(Error::Overtaken);
-            }
-            for it in &page.messages {
-                match &it.message.key {
-                    _ if it.offset >= self.goal.replacing_end => break,
-                    None => first_keyless = first_keyless.or(Some(it.offset)),
-                    Some(key) if self.keys.insert(key, it.offset) => {}
-                    Some(_) => self.goal.replacing_end = it.offset,
-                }
-            }
-            next = page.next;
-            self.host.pause().await;
-        }
-        self.goal.end = self.goal.end.min(self.goal.replacing_end);
-        let survivors = first_keyless.into_iter().chain(self.keys.lowest());
-        Ok(survivors.fold(self.goal.end, u64::min))
+    /// Appends chunks, and returns their manifest. The caller commits it.
+    ///
+    /// It continues an unfinished run if the settings still allow what that has removed. If the room runs
+    /// out among the new records, it leaves the rest of them to the next run.
+    pub(super) async fn run(&self, goal: Goal, seed: u64) -> Result<Manifest, Error<L::Cause>> {
+        let old = &self.kept.manifest;
+        let resumed = self.resumable(&goal).await?;
+        let mut goal = resumed.map_or(goal, |it| it.goal);
+        let index = self.index(&mut goal, seed).await?;
+        let attempt = match resumed.filter(|it| it.goal == goal) {
+            Some(attempt) => attempt,
+            None => Attempt {
+                goal,
+                base: self.kept.end,
+                witness: Witness::of(self.logs, old.end, goal.replacing_end).await?,
+            },
+        };
+        let mut output = self.adopt(attempt).await?;
+        let end = match self.write(&index, &mut output).await {
+            Ok(()) => goal.end,
+            Err(Error::NoRoom(_)) if output.written_end > old.end => output.written_end,
+            Err(error) => return Err(error),
+        };
+        Ok(Manifest {
+            start: old.start,
+            end,
+            history: old.history,
+            appended: old.appended.clone(),
+            cleaned: old.cleaned.clone(),
+            ..output.manifest
+        })
     }
 
-    async fn copy_kept(&mut self, old: &Manifest) -> Result<(), Error<L::Cause>> {
-        let mut number = 0;
+    async fn resumable(&self, goal: &Goal) -> Result<Option<Attempt>, Error<L::Cause>> {
+        let is_allowed = |it: &Attempt| {
+            it.goal.lag_min_ms >= goal.lag_min_ms
+                && it.goal.tombstone_ms >= goal.tombstone_ms
+                && it.goal.end >= self.kept.manifest.end
+                && it.base < self.kept.end
+        };
+        let Some(attempt) = self.kept.attempt.filter(is_allowed) else {
+            return Ok(None);
+        };
+        let stored = self.logs.offsets(true).await?.stored;
+        Ok((attempt.witness.holds(self.logs, &stored).await?).then_some(attempt))
+    }
+
+    /// Reads the keys of the new records, and lowers the goal to what fits in the table.
+    async fn index(&self, goal: &mut Goal, seed: u64) -> Result<Index, Error<L::Cause>> {
+        let mut next = self.kept.manifest.end;
+        let mut keys = Keys::new(seed, next, self.sizes.slot_count);
+        let (mut first_keyless, mut size_max) = (None, 0);
+        while next < goal.replacing_end {
+            for it in &self.read_new(&mut next).await? {
+                match &it.message.key {
+                    _ if it.offset >= goal.replacing_end => break,
+                    None => first_keyless = first_keyless.or(Some(it.offset)),
+                    Some(key) if keys.insert(key, it.offset) => {}
+                    Some(_) => goal.replacing_end = it.offset,
+                }
+                size_max += it.message.size() as u64 + RECORD_OVERHEAD_MAX;
+            }
+        }
+        goal.end = goal.end.min(goal.replacing_end);
+        let survivors = first_keyless.into_iter().chain(keys.lowest());
+        Ok(Index {
+            first_survivor: survivors.fold(goal.end, u64::min),
+            keys,
+            size_max,
+        })
+    }
+
+    async fn read_new(&self, next: &mut u64) -> Result<Vec<StoredMessage>, Error<L::Cause>> {
+        self.host.pause().await;
+        let page = self.logs.read(*next, self.sizes.read).await?;
+        // A new leader may not know yet that these records are committed.
+        if page.next <= *next {
+            return Err(Error::Overtaken);
+        }
+        *next = page.next;
+        Ok(page.messages)
+    }
+
+    /// Takes over the chunks that the attempt has written so far.
+    async fn adopt(&self, attempt: Attempt) -> Result<Output, Error<L::Cause>> {
+        let empty = Manifest {
+            base: attempt.base,
+            ..Manifest::default()
+        };
+        let written = Manifest {
+            chunk_count: (self.kept.end - attempt.base) / RECORD_COUNT,
+            ..empty.clone()
+        };
+        let mut output = Output {
+            attempt,
+            manifest: empty,
+            written_end: 0,
+            chunk_size: self.sizes.chunk,
+            is_dry: false,
+        };
+        while output.manifest.chunk_count < written.chunk_count {
+            let number = output.manifest.chunk_count;
+            for chunk in (written.read_chunks(self.logs, number, self.sizes.read)).await? {
+                let mut span = Span {
+                    first_offset: chunk.records[0].offset,
+                    time_max: None,
+                    size: chunk.size,
+                };
+                for record in &chunk.records {
+                    output.note_tombstone(record);
+                    span.time_max = span.time_max.max(record.message.timestamp);
+                    output.written_end = record.offset + 1;
+                }
+                output.manifest.add_chunk(span, self.sizes.index_count);
+            }
+            self.host.pause().await;
+        }
+        Ok(output)
+    }
+
+    /// Writes the remaining chunks, if they fit. Where that is in doubt, it first counts their bytes.
+    async fn write(&self, index: &Index, output: &mut Output) -> Result<(), Error<L::Cause>> {
+        // The kept records may compress less well among other neighbours.
+        if 2 * self.kept.manifest.size + index.size_max > self.host.room().await {
+            let mut dry = Output {
+                is_dry: true,
+                ..output.clone()
+            };
+            self.copy_all(index, &mut dry).await?;
+            let needed = dry.manifest.size - output.manifest.size;
+            if needed > self.host.room().await {
+                return Err(Error::NoRoom(needed));
+            }
+        }
+        self.copy_all(index, output).await
+    }
+
+    async fn copy_all(&self, index: &Index, output: &mut Output) -> Result<(), Error<L::Cause>> {
+        let (old, end, mut chunk) = (&self.kept.manifest, output.attempt.goal.end, None);
+        let from = output.written_end.max(old.start);
+        let mut number = old.span_of(from) as u64 * old.stride;
         while number < old.chunk_count {
             let chunks = old.read_chunks(self.logs, number, self.sizes.read).await?;
             number += chunks.len() as u64;
-            for record in chunks.iter().flatten() {
-                if (old.start..old.end).contains(&record.offset) {
-                    self.copy(record).await?;
-                }
+            let records = chunks.iter().flat_map(|it| &it.records);
+            for record in records.filter(|it| (from..old.end).contains(&it.offset)) {
+                self.copy(record, index, &mut chunk, output).await?;
             }
             self.host.pause().await;
         }
-        Ok(())
-    }
-
-    async fn copy_new(&mut self, mut next: u64) -> Result<(), Error<L::Cause>> {
-        let end = self.goal.end;
+        let mut next = from.max(index.first_survivor);
         while next < end {
-            let page = self.logs.read(next, self.sizes.read).await?;
-            if page.next <= next {
-                return Err(Error::Overtaken);
+            let records = self.read_new(&mut next).await?;
+            for record in records.iter().take_while(|it| it.offset < end) {
+                self.copy(record, index, &mut chunk, output).await?;
             }
-            for record in page.messages.iter().take_while(|it| it.offset < end) {
-                self.copy(record).await?;
-            }
-            next = page.next;
-            self.host.pause().await;
         }
-        Ok(())
+        self.flush(chunk, output).await
     }
 
-    /// Adds the record to a chunk, if it survives.
-    async fn copy(&mut self, record: &StoredMessage) -> Result<(), Error<L::Cause>> {
+    /// Adds the record to the chunk, if it survives.
+    async fn copy(
+        &self,
+        record: &StoredMessage,
+        index: &Index,
+        chunk: &mut Option<Chunk>,
+        output: &mut Output,
+    ) -> Result<(), Error<L::Cause>> {
         let (offset, message) = (record.offset, &record.message);
-        if let Some(key) = &message.key {
-            let is_tombstone = message.value.is_none();
-            if self.keys.latest(key) > Some(offset)
-                || is_tombstone && offset < self.goal.tombstone_end
-            {
-                return Ok(());
-            }
-            if is_tombstone {
-                self.kept.manifest.first_tombstone.get_or_insert(offset);
-            }
+        if let Some(key) = &message.key
+            && (index.keys.latest(key) > Some(offset)
+                || message.value.is_none() && offset < output.attempt.goal.tombstone_end)
+        {
+            return Ok(());
         }
-        if (self.chunk.as_ref()).is_some_and(|it| it.size() + message.size() > self.sizes.chunk) {
-            self.flush().await?;
-        }
+        let size_max = (output.chunk_size.max(CHUNK_RECORD_COUNT * message.size()))
+            .min(CHUNK_GROWTH_MAX * self.sizes.chunk);
+        let full = chunk.take_if(|it| it.size() + message.size() > size_max);
+        self.flush(full, output).await?;
+        output.note_tombstone(record);
         let new = || Chunk::new(self.kept.at, offset);
-        self.chunk.get_or_insert_with(new).push(record);
+        chunk.get_or_insert_with(new).push(record);
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), Error<L::Cause>> {
-        if let Some(chunk) = self.chunk.take() {
-            let manifest = &mut self.kept.manifest;
-            manifest.add_chunk(chunk.span, chunk.size(), self.sizes.index_count);
-            self.logs.append_kept(self.kept.end, chunk.finish()).await?;
-            self.kept.end += RECORD_COUNT;
-            self.host.pause().await;
+    async fn flush(
+        &self,
+        chunk: Option<Chunk>,
+        output: &mut Output,
+    ) -> Result<(), Error<L::Cause>> {
+        let Some(chunk) = chunk else { return Ok(()) };
+        let (span, plain_size, end) = (chunk.span, chunk.size(), chunk.end());
+        let append = Append::smallest(chunk.finish(&output.attempt));
+        let size = append.size();
+        if !output.is_dry {
+            // Other logs may have taken the room meanwhile.
+            if size > self.host.room().await {
+                return Err(Error::NoRoom(size));
+            }
+            let at = output.manifest.chunks_end();
+            self.logs.append_kept(at, append).await?;
         }
+        (output.manifest).add_chunk(Span { size, ..span }, self.sizes.index_count);
+        output.written_end = end;
+        output.chunk_size = self.sizes.chunk * (plain_size / size as usize).max(1);
+        self.host.pause().await;
         Ok(())
+    }
+}
+
+impl Output {
+    fn note_tombstone(&mut self, record: &StoredMessage) {
+        if record.message.key.is_some() && record.message.value.is_none() {
+            self.manifest.first_tombstone.get_or_insert(record.offset);
+        }
     }
 }

@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use ringwood_core::catalog::Disk;
+use ringwood_core::catalog::call::Local;
 use ringwood_core::client::{Isolation, Part};
-use ringwood_core::compaction::{self, Error, Kept, Logs, Offsets, Page};
-use ringwood_core::id::GroupId;
+use ringwood_core::compaction::{self, Append, Error, Extent, Kept, Logs, Offsets, Page};
+use ringwood_core::id::{GroupId, NodeId, Offset};
+use ringwood_core::log::block::Block;
 use ringwood_core::topology::kept_name;
 
 use super::{
@@ -78,10 +80,37 @@ impl Client {
             .await?
             .stored
             .start;
-        match self.compacted(log) {
+        match self.compacted_below(log, group, first).await? {
             Some(it) => it.finish(compaction::start(&it, first)).await,
             None => Ok(first),
         }
+    }
+
+    /// Like [`compacted`](Self::compacted), but also finds a kept log that was only just created, and
+    /// has already taken the records below `first_offset`.
+    pub(super) async fn compacted_below(
+        &self,
+        log: &str,
+        group: GroupId,
+        first_offset: u64,
+    ) -> Result<Option<Compacted>, FetchError> {
+        if first_offset > 0 && !self.has_kept_log(log) {
+            // A client reports a trim only once it has the metadata that the nodes have announced.
+            let mut asked =
+                self.start_fetch(Some(group), 0, 0, Duration::ZERO, ReadMode::Linearizable)?;
+            match asked.blocks().await {
+                Ok(_) | Err(FetchError::Trimmed { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self.compacted(log).filter(|it| it.is_of(Some(group))))
+    }
+
+    /// The free space of a node, if it answers. This needs a node's rights.
+    pub(crate) async fn node_disk(&self, node: NodeId) -> Option<Disk> {
+        let cluster = self.shared().cluster();
+        let address = &cluster.nodes.iter().find(|it| it.id == node)?.address;
+        self.shared().calls.call_local(address, Local::Disk).await?
     }
 
     pub(super) async fn offsets(
@@ -121,10 +150,14 @@ impl Client {
         F: Future<Output = Result<T, FetchError>> + Send,
         S: Fn(&Self, Option<GroupId>, u64) -> F + Send + Sync,
     {
-        let (first, compacted) = (fetch(self, self.group(log), from), self.compacted(log));
+        let (client, log, group) = (self.clone(), log.to_owned(), self.group(log));
+        let first = fetch(self, group, from);
         async move {
             let (mut result, mut from) = (first.await, from);
-            let Some(it) = compacted else { return result };
+            // Compaction may have been turned on while the fetch was under way.
+            let Some(it) = client.compacted(&log).filter(|it| it.is_of(group)) else {
+                return result;
+            };
             while let Err(FetchError::Trimmed { first_offset }) = result {
                 from = match Box::pin(it.below(first_offset, from, size_max)).await? {
                     Below::Records(read) => return Ok(T::from_kept(read)),
@@ -190,7 +223,7 @@ impl Compacted {
             let end_offset = stored.end;
             return Err(FetchError::BeyondEnd { end_offset });
         }
-        let trim = compaction::trim(self, stored.start, before);
+        let trim = compaction::trim(self, before);
         let result = self.finish(trim).await;
         if result != Err(FetchError::TimedOut) {
             return result;
@@ -244,6 +277,22 @@ impl Logs for Compacted {
         })
     }
 
+    async fn extents(&self, from: u64, size: u32) -> Outcome<Vec<Extent>> {
+        let read = self.client.fetch_stored(self.main, from, size);
+        let read = read.await.map_err(failed)?;
+        let blocks = read.checked(self.main, Offset(from));
+        let extent = |block: &Block<'_>| {
+            let it = block.header();
+            Extent {
+                offsets: it.first_offset.0..it.next_offset().0,
+                size: it.size.into(),
+                sum: it.sum,
+            }
+        };
+        let blocks = blocks.map_err(FetchError::BadBlocks).map_err(failed)?;
+        Ok(blocks.iter().map(extent).collect())
+    }
+
     async fn trim(&self, before: u64) -> Outcome<()> {
         let trimmed = self.client.trim_group(self.main, before).await;
         trimmed.map(drop).map_err(failed)
@@ -258,23 +307,25 @@ impl Logs for Compacted {
         }
     }
 
-    async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Bytes>> {
-        let (log, mode) = (Some(self.kept), ReadMode::Linearizable);
-        let asked = (self.client).start_fetch(log, from, size, Duration::ZERO, mode);
-        let records = asked
-            .map_err(failed)?
-            .answer()
-            .await
-            .map_err(failed)?
-            .records;
-        Ok(records.into_iter().map(|it| it.bytes).collect())
+    async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
+        let read = self.client.fetch_stored(self.kept, from, size);
+        let parts = read.await.map_err(failed)?.parts(self.kept, Offset(from));
+        let parts = parts.map_err(FetchError::BadBlocks).map_err(failed)?;
+        Append::of_parts(parts).ok_or(Error::Malformed)
     }
 
-    async fn append_kept(&self, at: u64, records: [Bytes; 2]) -> Outcome<()> {
+    async fn append_kept(&self, at: u64, append: Append) -> Outcome<()> {
+        let batch = match append {
+            Append::Plain(records) => Batch::new(*records),
+            Append::Compressed(it) => Batch::encoded(
+                it.to_payload(it.attributes(), it.max_timestamp()),
+                it.count(),
+            ),
+        };
         // A fencing token is for the main log.
         let client = self.client.with_token(0);
         let appended = match client.group(&self.kept_name) == Some(self.kept) {
-            true => (client.append_batch(&self.kept_name, Batch::new(records).if_end(at))).await,
+            true => (client.append_batch(&self.kept_name, batch.if_end(at))).await,
             false => Err(AppendError::NotCommitted(NotCommittedReason::UnknownLog)),
         };
         appended.map(drop).map_err(|error| match error {

@@ -358,7 +358,11 @@ impl Client {
             return Box::pin(compacted.trim_both(before)).await;
         }
         let group = self.group(log).ok_or(FetchError::UnknownLog)?;
-        self.trim_group(group, before).await
+        let first = self.trim_group(group, before).await?;
+        match self.compacted_below(log, group, first).await? {
+            Some(compacted) => Box::pin(compacted.trim_both(before)).await,
+            None => Ok(first),
+        }
     }
 
     async fn trim_group(&self, group: GroupId, before: u64) -> Result<u64, FetchError> {

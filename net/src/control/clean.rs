@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use ringwood_core::compaction::{Cleaner, Error, Host, Policy};
-use ringwood_core::id::GroupId;
+use ringwood_core::id::{GroupId, NodeId};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
 use crate::client::compacted::Cause;
-use crate::client::{ClientBuilder, FetchError, loopback};
+use crate::client::{Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
 use crate::notices::Notices;
@@ -36,6 +37,13 @@ const NICENESS: i32 = 10;
 const WORK_MIN: Duration = Duration::from_millis(2);
 /// Time spent waiting for an election needs no rest.
 const REST_MAX: Duration = Duration::from_millis(100);
+/// A step ends within this time after the log's settings or its leader have changed.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
+/// A run leaves this much of a disk free, for the headers of its blocks and for other logs.
+const SPARE_SIZE: u64 = 16 << 20;
+/// The replicas are asked for their free space this often, and get this long to answer.
+const ROOM_AGE_MAX: Duration = Duration::from_secs(1);
+const ROOM_WAIT_MAX: Duration = Duration::from_millis(300);
 
 struct Cleaners {
     shared: Arc<Shared>,
@@ -46,12 +54,19 @@ struct Cleaners {
 
 struct Turn {
     cleaner: Cleaner,
+    policy: Policy,
     failure_count: u32,
+    /// Steps in a row that lacked disk space.
+    shortage_count: u32,
     retry_at: Instant,
 }
 
 struct Node<'a> {
     dir: &'a Path,
+    client: &'a Client,
+    voters: &'a [NodeId],
+    /// The free bytes that a majority of them has, and when they said so.
+    quorum_room: Cell<Option<(u64, Instant)>>,
     working_since: Cell<Instant>,
 }
 
@@ -140,23 +155,45 @@ impl Cleaners {
                 let Some(logs) = logs.filter(|it| it.is_of(Some(group))) else {
                     continue;
                 };
+                let policy = Policy::of(&log);
                 let turn = turns.entry(group).or_insert_with(|| Turn {
                     cleaner: Cleaner::new(clock::random_u64()),
+                    policy,
                     failure_count: 0,
+                    shortage_count: 0,
                     retry_at: Instant::now(),
                 });
-                if turn.retry_at > Instant::now() {
+                if std::mem::replace(&mut turn.policy, policy) == policy
+                    && turn.retry_at > Instant::now()
+                {
                     continue;
                 }
                 let node = Node {
                     dir: &self.dir,
+                    client: &client,
+                    voters: &log.voters,
+                    quorum_room: Cell::new(None),
                     working_since: Cell::new(Instant::now()),
                 };
-                let result = turn.cleaner.step(&logs, &node, &Policy::of(&log)).await;
+                let result = tokio::select! {
+                    result = turn.cleaner.step(&logs, &node, &policy) => result,
+                    () = self.await_change(group, policy) => continue,
+                };
                 if let Some(cause) = turn.on_result(result) {
                     let text = format!("cannot compact log {}: {cause}; retrying", log.name);
                     self.notices.report(text);
                 }
+            }
+        }
+    }
+
+    /// Ends once this node does not lead the log, or the log has another policy.
+    async fn await_change(&self, group: GroupId, policy: Policy) {
+        let current = || (self.shared.published.borrow().logs.get(&group)).map(|it| Policy::of(it));
+        loop {
+            sleep(CANCEL_PAUSE).await;
+            if current() != Some(policy) || !self.shared.leaderships.leads(group) {
+                return;
             }
         }
     }
@@ -168,15 +205,18 @@ impl Turn {
         let cause = match result {
             Ok(())
             | Err(Error::Overtaken | Error::Request(Cause::Fetch(FetchError::UnknownLog))) => {
-                self.failure_count = 0;
+                (self.failure_count, self.shortage_count) = (0, 0);
                 return None;
             }
             Err(Error::Malformed) => "its kept log holds foreign records".into(),
             Err(Error::NoRoom(size)) => {
-                format!(
-                    "it needs about {} MiB of free disk space",
-                    size.div_ceil(1 << 20)
-                )
+                // Retention goes on, so there is no pause, and the report is repeated only rarely.
+                self.shortage_count += 1;
+                let count = self.shortage_count;
+                let mib = (size + SPARE_SIZE).div_ceil(1 << 20);
+                return (count % (1 << BACKOFF_COUNT_MAX) == REPORTED_FAILURE_COUNT).then(|| {
+                    format!("it needs {mib} MiB of free disk space on a majority of its replicas, including the leader")
+                });
             }
             Err(Error::Request(cause)) => cause.to_string(),
         };
@@ -187,14 +227,34 @@ impl Turn {
     }
 }
 
+impl Node<'_> {
+    /// The free bytes that a majority of the voters has. One that does not answer sets no limit.
+    async fn ask_voters(&self) -> u64 {
+        let ask = async |node: &NodeId| {
+            let disk = timeout(ROOM_WAIT_MAX, self.client.node_disk(*node)).await;
+            disk.ok().flatten().map_or(u64::MAX, |it| it.available)
+        };
+        let mut rooms = join_all(self.voters.iter().map(ask)).await;
+        rooms.sort_unstable();
+        (rooms.iter().rev().nth(rooms.len() / 2)).map_or(u64::MAX, |it| *it)
+    }
+}
+
 impl Host for Node<'_> {
     fn now(&self) -> u64 {
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed();
         since_1970.map_or(0, |it| it.as_millis() as u64)
     }
 
-    fn room(&self) -> u64 {
-        disk_space(self.dir).map_or(u64::MAX, |(available, _)| available)
+    async fn room(&self) -> u64 {
+        let recent = (self.quorum_room.get()).filter(|(_, at)| at.elapsed() < ROOM_AGE_MAX);
+        let (of_quorum, at) = match recent {
+            Some(known) => known,
+            None => (self.ask_voters().await, Instant::now()),
+        };
+        self.quorum_room.set(Some((of_quorum, at)));
+        let own = disk_space(self.dir).map_or(u64::MAX, |(available, _)| available);
+        own.min(of_quorum).saturating_sub(SPARE_SIZE)
     }
 
     async fn pause(&self) {

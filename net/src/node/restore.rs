@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ringwood_core::compaction::Restoration;
 use ringwood_core::id::{GroupId, Index, Offset, ShardId, Term};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::checkpoint::Checkpoint;
@@ -35,6 +36,8 @@ pub struct Restore {
 pub struct LogRestore<'a> {
     files: Segments,
     image: LogImage,
+    /// For a kept log.
+    kept: Option<Restoration>,
     checkpoints: &'a mut Vec<Checkpoint>,
 }
 
@@ -117,6 +120,7 @@ impl Restore {
                 active: None,
             },
             image: LogImage::new(header, log.voters.clone(), segment_size, logs.len()),
+            kept: log.is_kept().then(Restoration::default),
             checkpoints: &mut self.checkpoints[usize::from(log.shard.0)],
         })
     }
@@ -163,7 +167,10 @@ impl Drop for Restore {
 impl LogRestore<'_> {
     /// Writes the blocks that continue the log.
     pub fn push(&mut self, blocks: &[Block<'_>]) -> Result<(), DiskError> {
-        blocks.iter().for_each(|block| self.image.push(block));
+        for block in blocks {
+            self.image.push(block);
+            self.kept.iter_mut().for_each(|it| it.push(block));
+        }
         self.files.write(self.image.take_parts())
     }
 
@@ -174,6 +181,9 @@ impl LogRestore<'_> {
         fence: u64,
         open: &[OpenTransaction],
     ) -> Result<(), DiskError> {
+        if let Some(manifest) = self.kept.and_then(Restoration::finish) {
+            self.image.push_messages(&manifest);
+        }
         let (parts, checkpoint) = self.image.finish(Offset(start), fence, open);
         self.files.write(parts)?;
         self.checkpoints.extend(checkpoint);

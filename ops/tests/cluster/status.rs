@@ -2,6 +2,8 @@
 
 use std::process::Output;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -71,8 +73,12 @@ fn sizes_follow_appends_trims_and_compaction() {
         fleet.json("log describe c")["compaction"]["min_dirty_ratio"],
         0.25
     );
-    let value = "v".repeat(10_000);
-    let record = |number| format!("{{\"key\":\"{}\",\"text\":\"{value}\"}}\n", number % 50);
+    // Compaction would compress any text.
+    let mut rng = fastrand::Rng::with_seed(1);
+    let record = |number| {
+        let value = STANDARD.encode(Vec::from_iter((0..10_000).map(|_| rng.u8(..))));
+        format!("{{\"key\":\"{}\",\"base64\":\"{value}\"}}\n", number % 50)
+    };
     fleet.feed(
         "append c --input json",
         &String::from_iter((0..200).map(record)),

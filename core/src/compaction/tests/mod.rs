@@ -1,14 +1,19 @@
 //! Runs writers, cleaners, readers and trims against model logs, in seeded orders and with crashes.
 
+mod sizes;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
+
 use super::entry::{Chunk, Entry};
-use super::manifest::Snapshot;
-use super::run::Sizes;
+use super::manifest::{History, Witness};
+use super::run::{Attempt, Goal, Sizes};
+use super::snapshot::Snapshot;
 use super::*;
 use crate::client::Message;
 use crate::log::test_rng::Rng;
@@ -17,9 +22,10 @@ use crate::topology::{Compaction, Log, Retention};
 const TOMBSTONE_MS: u64 = 2000;
 const SMALL: Sizes = Sizes {
     slot_count: 16,
-    chunk: 40,
+    chunk: 5,
     index_count: 2,
     read: 100,
+    waste: 2000,
 };
 
 /// An injected failure of a request, which may have taken effect.
@@ -37,9 +43,10 @@ struct World {
     history: RefCell<Vec<(Option<Message>, u64)>>,
     first: Cell<u64>,
     stable_end: Cell<u64>,
-    kept: RefCell<Vec<Bytes>>,
+    kept: RefCell<Vec<Append>>,
     kept_first: Cell<u64>,
-    room: Cell<u64>,
+    /// The bytes that the kept log may take in all.
+    disk_size: Cell<u64>,
 }
 
 impl World {
@@ -53,7 +60,7 @@ impl World {
             stable_end: Cell::new(0),
             kept: RefCell::default(),
             kept_first: Cell::new(0),
-            room: Cell::new(u64::MAX),
+            disk_size: Cell::new(u64::MAX),
         }
     }
 
@@ -100,6 +107,22 @@ impl World {
             term: offset / 7,
             message,
         })
+    }
+
+    /// Each record has its own block.
+    fn extent(&self, offset: u64) -> Extent {
+        let message = self.stored(offset).map(|it| it.message).unwrap_or_default();
+        Extent {
+            offsets: offset..offset + 1,
+            size: message.size() as u64 + 4,
+            sum: crate::frame::sum::crc32c(message.value.as_deref().unwrap_or_default()),
+        }
+    }
+
+    /// The bytes of the kept log that are not trimmed.
+    fn kept_size(&self) -> u64 {
+        let first = self.kept_first.get() as usize / 2;
+        self.kept.borrow()[first..].iter().map(Append::size).sum()
     }
 
     /// Lets other tasks run before and after the operation.
@@ -199,20 +222,31 @@ impl Logs for World {
         .await
     }
 
+    async fn extents(&self, from: u64, _: u32) -> Outcome<Vec<Extent>> {
+        self.request(|| {
+            let offsets = from..self.end().min(from + 1 + self.below(20));
+            (from >= self.first.get())
+                .then(|| offsets.map(|it| self.extent(it)).collect())
+                .ok_or(Error::Overtaken)
+        })
+        .await
+    }
+
     async fn trim(&self, before: u64) -> Outcome<()> {
         assert!(before <= self.end());
         self.raise(&self.first, before).await
     }
 
     async fn kept_end(&self) -> Outcome<u64> {
-        self.request(|| Ok(self.kept.borrow().len() as u64)).await
+        self.request(|| Ok(2 * self.kept.borrow().len() as u64))
+            .await
     }
 
-    async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Bytes>> {
+    async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
         self.request(|| {
-            let count = 2 + size as usize / 40 * 2;
+            let count = 1 + size as usize / 40;
             let kept = self.kept.borrow();
-            let records = kept[from as usize..].iter().take(count).cloned();
+            let records = kept[from as usize / 2..].iter().take(count).cloned();
             (from >= self.kept_first.get())
                 .then(|| records.collect())
                 .ok_or(Error::Overtaken)
@@ -220,11 +254,11 @@ impl Logs for World {
         .await
     }
 
-    async fn append_kept(&self, at: u64, records: [Bytes; 2]) -> Outcome<()> {
+    async fn append_kept(&self, at: u64, append: Append) -> Outcome<()> {
         self.request(|| {
             let mut kept = self.kept.borrow_mut();
-            (kept.len() as u64 == at)
-                .then(|| kept.extend(records))
+            (2 * kept.len() as u64 == at)
+                .then(|| kept.push(append))
                 .ok_or(Error::Overtaken)
         })
         .await
@@ -240,8 +274,8 @@ impl Host for World {
         self.now.get()
     }
 
-    fn room(&self) -> u64 {
-        self.room.get()
+    async fn room(&self) -> u64 {
+        self.disk_size.get().saturating_sub(self.kept_size())
     }
 
     async fn pause(&self) {
@@ -342,10 +376,10 @@ fn simulate(seed: u64) -> usize {
     };
     let cut = || -> Task<'_> {
         Box::pin(async move {
-            let (first, before) = (world.first.get(), world.below(world.stable_end.get() + 1));
+            let before = world.below(world.stable_end.get() + 1);
             match world.below(200) {
                 0 if has_trims => {
-                    let start = trim(world, first, before).await.unwrap_or(0);
+                    let start = trim(world, before).await.unwrap_or(0);
                     trimmed_to.set(trimmed_to.get().max(start));
                 }
                 // As retention, or a released client.
@@ -365,6 +399,8 @@ fn simulate(seed: u64) -> usize {
             25..35 => world.stable_end.set(world.end()),
             35 => tasks[at] = makers[at](),
             36 => stalled = at,
+            37 if world.below(4) == 0 => world.disk_size.set(world.kept_size() + world.below(2000)),
+            37 => world.disk_size.set(u64::MAX),
             _ if at == stalled => {}
             _ if poll(tasks[at].as_mut()).is_ready() => tasks[at] = makers[at](),
             _ => {}
@@ -374,6 +410,7 @@ fn simulate(seed: u64) -> usize {
 
     // Without faults, only the live records remain, and both logs are trimmed.
     world.failure_odds.set(0);
+    world.disk_size.set(u64::MAX);
     world.put("last", Some(""));
     let mut cleaner = cleaner(seed);
     for _ in 0..8 {
@@ -486,56 +523,6 @@ fn the_ratio_and_the_lags_decide_when_a_run_starts() {
 }
 
 #[test]
-fn retention_applies_to_kept_records_also_with_compaction_off() {
-    let (world, mut cleaner) = (World::new(0), cleaner(0));
-    for key in 0..40 {
-        world.put(&key.to_string(), Some("a value of some size"));
-        settle(&world, &mut cleaner, &eager(|_| {}));
-        world.pass(1000);
-    }
-    let mut offsets_with = |bytes, seconds| {
-        let policy = eager(|log| {
-            log.compaction.on = None;
-            log.retention = Some(Retention { bytes, seconds });
-        });
-        settle(&world, &mut cleaner, &policy);
-        world.offsets_read()
-    };
-    world.put("0", Some("stays beside the first"));
-    assert_eq!(offsets_with(None, None), Vec::from_iter(0..41));
-    assert_eq!(offsets_with(None, Some(36)), Vec::from_iter(5..41));
-    assert_eq!(offsets_with(Some(10_000), None), Vec::from_iter(5..41));
-    // The index has two spans.
-    assert_eq!(offsets_with(Some(100), None), Vec::from_iter(32..41));
-    assert_eq!(offsets_with(Some(1), None), [39, 40]);
-}
-
-#[test]
-fn a_run_without_room_writes_nothing() {
-    let world = World::new(0);
-    (0..100).for_each(|key| world.put(&(key % 10).to_string(), Some("value")));
-    world.room.set(100);
-    let result = finish(cleaner(0).step(&world, &world, &eager(|_| {})));
-    assert_eq!(result, Err(Error::NoRoom(150)));
-    assert!(world.kept.borrow().is_empty());
-}
-
-#[test]
-fn offsets_that_a_recovery_has_freed_are_cleaned_again() {
-    let (world, policy) = (World::new(0), eager(|_| {}));
-    (0..10).for_each(|key| world.put(&key.to_string(), Some("lost")));
-    settle(&world, &mut cleaner(0), &policy);
-    world.history.borrow_mut().truncate(4);
-    world.first.set(0);
-    world.stable_end.set(4);
-    let mut cleaner = cleaner(1);
-    settle(&world, &mut cleaner, &policy);
-    (0..10).for_each(|key| world.put(&format!("new {key}"), Some("")));
-    settle(&world, &mut cleaner, &policy);
-    world.check(0..14, &finish(world.read_from(0)).unwrap().0, 0);
-}
-
-#[test]
 fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
     let message = Message::new("v").with_key("k").with_header("n", "");
     let record = StoredMessage {
@@ -545,29 +532,57 @@ fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
     };
     let mut chunk = Chunk::new(Some(4), 300);
     chunk.push(&record);
-    let mut manifest = manifest::Manifest::default();
-    manifest.add_chunk(chunk.span, chunk.size(), 2);
+    let witness = Witness { end: 302, sum: 7 };
+    let goal = Goal {
+        replacing_end: 302,
+        end: 301,
+        tombstone_end: 1,
+        lag_min_ms: 2,
+        tombstone_ms: 3,
+    };
+    let attempt = Attempt {
+        goal,
+        base: 6,
+        witness,
+    };
+    let (mut manifest, size) = (manifest::Manifest::default(), chunk.size() as u64);
+    manifest.add_chunk(manifest::Span { size, ..chunk.span }, 2);
     (manifest.start, manifest.end, manifest.base) = (3, 301, 6);
+    (manifest.history, manifest.waste) = (History::Known(witness), 5);
     manifest.appended.add(302, 9);
-    let entries = [chunk.finish(), manifest.encode()];
+    let entries = [chunk.finish(&attempt), manifest.encode()];
+    let keys: [&[u8]; 2] = [
+        b"\xae\x02\x07\0\0\0\x06\x02\x03\xae\x02\xad\x02\x01",
+        b"\xae\x02\x07\0\0\0\x05\x16",
+    ];
     let golden: [&[u8]; 2] = [
         b"\x01\x05\xac\x02\x02\x01\x02\x01\0\0\0\0\0\0\x02k\x02v\x01\x02n\x01",
         b"\x02\x03\xad\x02\x06\x01\x16\0\x01\xac\x02\x01\x02\x01\0\0\0\0\0\0\x01\xae\x02\x09\0",
     ];
-    assert_eq!(entries.each_ref().map(|it| it.concat()), golden);
-    let decoded = [
-        Entry::Chunk(Some(4), vec![record]),
-        Entry::Manifest(manifest),
-    ];
+    let value = |it: &[Message; 2]| it.clone().map(|it| it.value.unwrap()).concat();
+    assert_eq!(entries.each_ref().map(value), golden);
+    assert_eq!(
+        entries.each_ref().map(|it| it[0].key.clone().unwrap()),
+        keys
+    );
+    let chunk = Entry::Chunk {
+        manifest_at: Some(4),
+        attempt: Some(attempt),
+        records: vec![record],
+    };
+    let decoded = [chunk, Entry::Manifest(manifest)];
     assert_eq!(entries.map(|it| Entry::decode(&it)), decoded.map(Some));
 
     let (mut rng, mut refused_count) = (Rng::new(1), 0);
     for round in 0..20_000 {
-        let mut bytes = golden[round % 2].to_vec();
+        let mut fields = [golden, keys].map(|it| it[round % 2].to_vec());
+        let bytes = &mut fields[usize::from(round % 5 == 0)];
         let at = rng.below(bytes.len() as u64) as usize;
         let noise = vec![rng.next() as u8; rng.below(12) as usize];
         bytes.splice(at..=at, noise);
-        refused_count += usize::from(Entry::decode(&[bytes.into(), Bytes::new()]).is_none());
+        let [value, key] = fields;
+        let records = [Message::new(value).with_key(key), Message::new("")];
+        refused_count += usize::from(Entry::decode(&records).is_none());
     }
     assert!((10_000..20_000).contains(&refused_count));
 }

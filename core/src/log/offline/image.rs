@@ -6,9 +6,10 @@
 use bytes::{Bytes, BytesMut};
 
 use super::rebuild::{base_of, entry_of};
-use crate::id::{Index, NodeId, Offset, Term};
+use crate::id::{Epoch, Index, NodeId, Offset, ProducerId, Term};
 use crate::limits::SECTOR_SIZE;
 use crate::log::block::builder::{BlockBuilder, BlockStart, block_size};
+use crate::log::block::message::Message;
 use crate::log::block::{AppendHeader, Block, BlockKind, opaque_append, trim_append};
 use crate::log::journal::checkpoint::Checkpoint;
 use crate::log::recovery::{Identity, recover};
@@ -103,6 +104,23 @@ impl LogImage {
         let footer = self.footer.as_mut().expect("a segment has begun");
         footer.push(&entry_of(block.header()), index, position, self.last.term);
         self.last = base_of(block.header());
+    }
+
+    /// Adds one append of these records.
+    pub fn push_messages(&mut self, messages: &[Message]) {
+        let mut payload = Vec::new();
+        for message in messages {
+            message.encode_prefix(&mut payload);
+            payload.extend_from_slice(message.value.as_deref().unwrap_or_default());
+        }
+        let header = AppendHeader {
+            // An earlier restore has used another id.
+            producer: ProducerId(self.last.next_offset.0 + 1),
+            epoch: Epoch(1),
+            record_count: messages.len() as u32,
+            ..opaque_append(&payload)
+        };
+        self.push_append(BlockKind::Records, &header, &payload);
     }
 
     /// Removes the bytes that are ready to be written.
