@@ -24,6 +24,8 @@ pub(crate) struct Fleet {
     pub(crate) addresses: BTreeMap<String, String>,
     /// The user in `certs` as whom clients connect; `None` for plaintext.
     pub(crate) tls: Option<String>,
+    /// It runs the nodes and the commands.
+    pub(crate) binary: String,
     home: TempDir,
 }
 
@@ -45,30 +47,46 @@ impl Fleet {
             running,
             addresses: names.zip(nodes.addresses).collect(),
             tls: None,
+            binary: CURRENT.into(),
             home,
         }
     }
 
     /// Like `start`, but starts no node.
     pub(crate) fn init(count: usize, init_args: &str) -> Self {
+        Self::init_with(CURRENT, count, init_args)
+    }
+
+    pub(crate) fn init_with(binary: &str, count: usize, init_args: &str) -> Self {
         let home = tempdir();
-        let nodes = Nodes::init(CURRENT, home.path(), count, init_args);
+        let nodes = Nodes::init(binary, home.path(), count, init_args);
         let names = (1..).map(|number| format!("n{number}"));
         Self {
             running: BTreeMap::new(),
             addresses: names.zip(nodes.addresses).collect(),
             tls: None,
+            binary: binary.into(),
             home,
         }
     }
 
     /// Restores the nodes `n1`, `n2`, ... of a cluster that is named like all others. Starts none.
     pub(crate) fn restore(location: &str, addresses: &[String], args: &str) -> Self {
+        Self::restore_with(CURRENT, location, addresses, args)
+    }
+
+    pub(crate) fn restore_with(
+        binary: &str,
+        location: &str,
+        addresses: &[String],
+        args: &str,
+    ) -> Self {
         let names = (1..).map(|number| format!("n{number}"));
         let fleet = Self {
             running: BTreeMap::new(),
             addresses: names.zip(addresses.to_vec()).collect(),
             tls: None,
+            binary: binary.into(),
             home: tempdir(),
         };
         let voters = fleet
@@ -163,7 +181,7 @@ impl Fleet {
 
     /// A command that runs in the directory that holds the nodes.
     pub(crate) fn command(&self, args: &str) -> Command {
-        let mut command = command(CURRENT, args);
+        let mut command = command(&self.binary, args);
         command.current_dir(self.home.path());
         command.envs(
             self.tls

@@ -9,14 +9,14 @@ use crate::nodes::eventually;
 use crate::{feed, stderr};
 
 /// A cluster in which some nodes have small file systems of their own.
-struct Mounted {
-    fleet: Fleet,
-    disks: Vec<FileSystem>,
+pub(crate) struct Mounted {
+    pub(crate) fleet: Fleet,
+    pub(crate) disks: Vec<FileSystem>,
 }
 
 impl Mounted {
     /// The nodes must not have started. `None` if this process cannot mount.
-    fn new(fleet: Fleet, names: &[&str], size: u64) -> Option<Self> {
+    pub(crate) fn new(fleet: Fleet, names: &[&str], size: u64) -> Option<Self> {
         let disks = file_systems_of_size(&fleet.dir(""), names.len(), size)?;
         for (name, number) in names.iter().zip(1..) {
             let (old, new) = (fleet.dir(name), fleet.dir(&format!("node-{number}")));

@@ -30,6 +30,7 @@ mod leases;
 mod logs;
 mod members;
 mod misconfigured;
+mod model;
 mod nodes;
 mod offline;
 mod polled;

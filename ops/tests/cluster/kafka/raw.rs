@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -45,6 +46,15 @@ fn open(address: &str) -> TcpStream {
 impl Raw {
     pub(crate) fn connect(address: &str) -> Self {
         Self(Box::new(open(address)))
+    }
+
+    /// For a broker that may be down or paused. `timeout` applies to each read and write.
+    pub(crate) fn try_connect(address: &str, timeout: Duration) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        stream.set_nodelay(true)?;
+        Ok(Self(Box::new(stream)))
     }
 
     /// Connects with the certificate of `user` in the folder `certs`.

@@ -1,0 +1,89 @@
+//! The nodes of a model test, each with a Kafka listener and a server log.
+
+use std::fs::File;
+
+use super::Mix;
+use crate::compat::release;
+use crate::fleet::Fleet;
+use crate::full_disk::Mounted;
+use crate::nodes::{CURRENT, skip_journal_fill, start};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+pub(super) struct Cluster {
+    pub(super) nodes: Mounted,
+    brokers: Vec<String>,
+}
+
+/// `MODEL_BINARY` tests another build, such as a release.
+pub(super) fn binary() -> String {
+    std::env::var("MODEL_BINARY").unwrap_or(CURRENT.into())
+}
+
+impl Cluster {
+    /// Takes out of the mix what this machine cannot do.
+    pub(super) fn start(mix: &mut Mix, brokers: &[String]) -> Self {
+        let old = mix.upgrade.then(|| release("0.1.2")).flatten();
+        mix.upgrade = old.is_some();
+        let args = format!("--logs fenced --shards {}", mix.shards);
+        let init = || Fleet::init_with(&old.clone().unwrap_or_else(binary), NODES.len(), &args);
+        let size = (300 + 256 * u64::from(mix.shards)) << 20;
+        let mounted = (mix.full_disks)
+            .then(|| Mounted::new(init(), &NODES, size))
+            .flatten();
+        mix.full_disks = mounted.is_some();
+        Self::of(
+            mounted.unwrap_or_else(|| Mounted::new(init(), &[], 0).unwrap()),
+            brokers,
+        )
+    }
+
+    /// Restores a backup, and starts its nodes.
+    pub(super) fn restore(
+        location: &str,
+        addresses: &[String],
+        args: &str,
+        brokers: &[String],
+    ) -> Self {
+        let fleet = Fleet::restore_with(&binary(), location, addresses, args);
+        Self::of(Mounted::new(fleet, &[], 0).unwrap(), brokers)
+    }
+
+    fn of(nodes: Mounted, brokers: &[String]) -> Self {
+        let brokers = brokers.into();
+        let mut it = Self { nodes, brokers };
+        for name in Vec::from_iter(it.fleet().addresses.keys().cloned()) {
+            it.serve(&name);
+        }
+        it.fleet().await_health();
+        it
+    }
+
+    pub(super) fn fleet(&mut self) -> &mut Fleet {
+        &mut self.nodes.fleet
+    }
+
+    /// The address of a node's Kafka listener.
+    pub(super) fn broker(&self, name: &str) -> &str {
+        &self.brokers[name[1..].parse::<usize>().unwrap() - 1]
+    }
+
+    pub(super) fn serve(&mut self, name: &str) {
+        let broker = self.broker(name);
+        let args = format!(
+            "serve {name} --spin never --cpus none --kafka {broker} --kafka-initial-rebalance-delay 0s"
+        );
+        let fleet = self.fleet();
+        let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
+        skip_journal_fill(&fleet.dir(name));
+        let served = start(fleet.command(&args).stderr(log.unwrap()));
+        fleet.running.insert(name.into(), served);
+    }
+
+    pub(super) fn last_warnings(&mut self) -> String {
+        let log = std::fs::read_to_string(self.fleet().dir("server.log")).unwrap_or_default();
+        let lines = Vec::from_iter(log.lines().filter(|it| !it.contains(" INFO ")));
+        let last = lines[lines.len().saturating_sub(8)..].iter();
+        last.map(|it| format!("{it:.250}\n")).collect()
+    }
+}

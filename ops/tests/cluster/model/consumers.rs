@@ -1,0 +1,214 @@
+//! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group.
+
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    JoinGroupRequest, ListOffsetsRequest, OffsetCommitRequest, SyncGroupRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::data::pick;
+use super::kafka::{Connection, check_fetched, partition_of};
+use super::{Era, LOGS, World, lock};
+use crate::kafka::raw::{fetch, text};
+
+const GROUP: &str = "group";
+
+/// Fetches once, and checks the result. Returns the offsets that need no further reading. After
+/// `OFFSET_OUT_OF_RANGE`, they end at the log's start.
+fn advance(
+    world: &World,
+    broker: &mut Connection<'_>,
+    log: &str,
+    from: u64,
+    size: i32,
+) -> Result<std::ops::Range<u64>, String> {
+    let ((topic, partition), began) = (partition_of(log), Instant::now());
+    let mut request = fetch(topic, &[from as i64], size).with_isolation_level(1);
+    request.topics[0].partitions[0].partition = partition;
+    match broker.call(12, &request.with_max_wait_ms(100), |it| {
+        it.responses[0].partitions[0].error_code
+    })? {
+        Ok(it) => {
+            return Ok(from..check_fetched(
+                world,
+                log,
+                from,
+                &it.responses[0].partitions[0],
+                began,
+            ));
+        }
+        Err(code) => assert_eq!(code, Code::OffsetOutOfRange, "a fetch of {log}"),
+    }
+    let earliest = ListOffsetsPartition::default()
+        .with_partition_index(partition)
+        .with_timestamp(-2);
+    let topic = ListOffsetsTopic::default()
+        .with_name(text(topic))
+        .with_partitions(vec![earliest]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id((-1).into())
+        .with_topics(vec![topic]);
+    let response = broker.call(7, &request, |it| it.topics[0].partitions[0].error_code)?;
+    let start = response.unwrap().topics[0].partitions[0].offset as u64;
+    world.reference().check_start(log, start);
+    Ok(0..start)
+}
+
+/// Reads each log in turn, and now and then again from its start.
+pub(super) fn consume(world: &World, mut rng: Rng) {
+    let mut broker = Connection::new(world, rng.usize(..3));
+    let (mut positions, mut known_era) = ([0; LOGS.len()], Era::default());
+    let mut step = |at: usize, size, rewinds: bool| {
+        world.persist("a fetch", |era| {
+            if std::mem::replace(&mut known_era, era) != era {
+                positions.fill(0);
+            }
+            let from = if rewinds { 0 } else { positions[at] };
+            positions[at] = advance(world, &mut broker, LOGS[at], from, size)?.end;
+            Ok(positions[at])
+        })
+    };
+    while world.reads() {
+        step(
+            rng.usize(..LOGS.len()),
+            pick(&mut rng, &[1000, 1 << 20]),
+            rng.u8(..40) == 0,
+        );
+        std::thread::sleep(Duration::from_millis(30));
+    }
+    for (at, log) in LOGS.into_iter().enumerate() {
+        let (end, began) = (world.reference().log(log).end(), Instant::now());
+        while step(at, 1 << 20, false) < end {
+            assert!(
+                began.elapsed() < crate::HANG_TIMEOUT,
+                "it does not reach the end of {log}"
+            );
+        }
+    }
+}
+
+struct Member<'a> {
+    coordinator: Connection<'a>,
+    id: StrBytes,
+    /// `None` while it must join.
+    generation: Option<i32>,
+}
+
+impl Member<'_> {
+    fn join(&mut self) -> Result<(), String> {
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(text("range"))
+            .with_metadata((&b"\0\0\0\0\0\x01\0\x01a\xff\xff\xff\xff"[..]).into());
+        // As a static member, it need not wait for its earlier self to expire.
+        let request = JoinGroupRequest::default()
+            .with_group_id(text(GROUP))
+            .with_group_instance_id(Some(text("member")))
+            .with_session_timeout_ms(30_000)
+            .with_rebalance_timeout_ms(1000)
+            .with_protocol_type(text("consumer"))
+            .with_protocols(vec![protocol]);
+        let joined = self.coordinator.call(5, &request, |it| it.error_code)?;
+        let joined = joined.map_err(|it| it.to_string())?;
+        let assignment =
+            SyncGroupRequestAssignment::default().with_member_id(joined.member_id.clone());
+        let request = SyncGroupRequest::default()
+            .with_group_id(text(GROUP))
+            .with_group_instance_id(request.group_instance_id)
+            .with_generation_id(joined.generation_id)
+            .with_member_id(joined.member_id.clone())
+            .with_assignments(vec![assignment]);
+        let synced = self.coordinator.call(3, &request, |it| it.error_code)?;
+        synced.map_err(|it| it.to_string())?;
+        (self.id, self.generation) = (joined.member_id, Some(joined.generation_id));
+        Ok(())
+    }
+
+    fn commit(&mut self, offset: u64) -> Result<(), String> {
+        let partition =
+            OffsetCommitRequestPartition::default().with_committed_offset(offset as i64);
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(text("a"))
+            .with_partitions(vec![partition]);
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text(GROUP))
+            .with_generation_id_or_member_epoch(self.generation.unwrap())
+            .with_member_id(self.id.clone())
+            .with_topics(vec![topic]);
+        let result =
+            (self.coordinator).call(7, &request, |it| it.topics[0].partitions[0].error_code)?;
+        result.map(drop).map_err(|code| {
+            self.generation = None;
+            code.to_string()
+        })
+    }
+}
+
+/// Reads `a-0` and commits its position. It does not know of restores, so the cluster must tell it.
+pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
+    let mut member = Member {
+        coordinator: Connection::new(world, 0),
+        id: text(""),
+        generation: None,
+    };
+    let (log, mut broker) = (LOGS[0], Connection::new(world, rng.usize(..3)));
+    // The last commit that was acknowledged, with the number of restores before it.
+    let (mut position, mut committed, mut restores) = (None, (0, 0), 0);
+    let mut step = || {
+        world.persist("the group", |era| {
+            // Writers often return first.
+            if std::mem::replace(&mut restores, era.restores) < era.restores {
+                std::thread::sleep(Duration::from_secs(2));
+            }
+            if member.generation.is_none() {
+                position = None;
+                member.join()?;
+            }
+            let from = match position {
+                Some(position) => position,
+                None => {
+                    let stored = member.coordinator.committed(GROUP)?.max(0) as u64;
+                    assert!(
+                        (era.restores, stored) >= committed,
+                        "the group went back from {} to {stored}",
+                        committed.1
+                    );
+                    stored
+                }
+            };
+            let read = advance(world, &mut broker, log, from, 1 << 20)?;
+            let mut end = lock(&world.group_end);
+            if read.start <= *end {
+                *end = read.end.max(*end);
+            }
+            position = Some(read.end);
+            member.commit(read.end)?;
+            assert!(
+                read.end <= *end,
+                "the group has committed {}, but has read only up to {end}",
+                read.end
+            );
+            committed = (era.restores, read.end);
+            Ok(read.end)
+        })
+    };
+    while world.reads() {
+        step();
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let (end, began) = (world.reference().log(log).end(), Instant::now());
+    while step() < end {
+        assert!(
+            began.elapsed() < crate::HANG_TIMEOUT,
+            "it does not reach the end of {log}"
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! A Kafka connection that moves to another broker after each failure.
+
+use std::time::Instant;
+
+use bytes::{Buf, Bytes};
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::OffsetFetchRequest;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::protocol::Request;
+use kafka_protocol::records::RecordBatchDecoder;
+use ringwood_core::log::block::batch::{ATTRIBUTES_AT, Batch, CODEC_MASK, HEADER_SIZE, seal};
+
+use super::reference::Read;
+use super::{TIMEOUT, World};
+use crate::kafka::raw::{Raw, text};
+
+pub(super) struct Connection<'a> {
+    world: &'a World,
+    raw: Option<Raw>,
+    broker: usize,
+}
+
+/// The topic and the partition of a log.
+pub(super) fn partition_of(log: &str) -> (&str, i32) {
+    let (topic, partition) = log.rsplit_once('-').unwrap();
+    (topic, partition.parse().unwrap())
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn new(world: &'a World, broker: usize) -> Self {
+        let raw = None;
+        Self { world, raw, broker }
+    }
+
+    /// Sends a request once. The outer error is one that clients retry.
+    pub(super) fn call<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        error_code: impl Fn(&R::Response) -> i16,
+    ) -> Result<Result<R::Response, Code>, String> {
+        let address = &self.world.brokers[self.broker % self.world.brokers.len()];
+        let raw = (self.raw.take()).map_or_else(|| Raw::try_connect(address, TIMEOUT), Ok);
+        let reply = raw.and_then(|mut raw| {
+            raw.send(version, request);
+            Ok((raw.receive::<R>(version)?, raw))
+        });
+        let cause = match reply {
+            Ok((response, raw)) => match Code::try_from_code(error_code(&response)) {
+                Some(Code::ConcurrentTransactions) => {
+                    self.raw = Some(raw);
+                    return Err("the last transaction has not ended".into());
+                }
+                Some(code) if code.is_retriable() => code.to_string(),
+                code => {
+                    self.raw = Some(raw);
+                    return Ok(code.map_or(Ok(response), Err));
+                }
+            },
+            Err(error) => error.to_string(),
+        };
+        self.broker += 1;
+        Err(format!("{address}: {cause}"))
+    }
+
+    /// A group's offset in `a-0`, once no transaction can change it.
+    pub(super) fn committed(&mut self, group: &str) -> Result<i64, String> {
+        let topic = OffsetFetchRequestTopic::default()
+            .with_name(text("a"))
+            .with_partition_indexes(vec![0]);
+        let request = OffsetFetchRequest::default()
+            .with_group_id(text(group))
+            .with_require_stable(true)
+            .with_topics(Some(vec![topic]));
+        let response = self.call(7, &request, |it| match it.error_code {
+            0 => it.topics[0].partitions[0].error_code,
+            code => code,
+        })?;
+        Ok(response.unwrap().topics[0].partitions[0].committed_offset)
+    }
+}
+
+/// Checks a `read_committed` fetch as a consumer sees it. Returns the offset at which that continues.
+pub(super) fn check_fetched(
+    world: &World,
+    log: &str,
+    from: u64,
+    data: &PartitionData,
+    began: Instant,
+) -> u64 {
+    let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
+    let (mut rest, mut next, mut read) =
+        (data.records.clone().unwrap_or_default(), from, Vec::new());
+    while !rest.is_empty() {
+        let size = 12 + (&rest[8..]).get_u32() as usize;
+        let batch = decompress(rest.split_to(size));
+        let end = (&batch[..]).get_u64() + u64::from((&batch[ATTRIBUTES_AT + 2..]).get_u32()) + 1;
+        for it in RecordBatchDecoder::decode(&mut batch.clone())
+            .unwrap()
+            .records
+        {
+            let began_at =
+                |first: i64, producer: i64| producer == it.producer_id && first <= it.offset;
+            let is_aborted = aborted
+                .iter()
+                .any(|it| began_at(it.first_offset, it.producer_id.0));
+            if it.control {
+                aborted.retain(|it| !began_at(it.first_offset, it.producer_id.0));
+            } else if it.offset as u64 >= from && !(it.transactional && is_aborted) {
+                read.push(Read {
+                    offset: it.offset as u64,
+                    timestamp: it.timestamp,
+                    key: it.key,
+                    value: it.value,
+                });
+            }
+        }
+        next = next.max(end);
+    }
+    world.reference().check_read(log, from..next, &read, began);
+    next
+}
+
+fn decompress(batch: Bytes) -> Bytes {
+    if u16::from(batch[ATTRIBUTES_AT + 1]) & CODEC_MASK == 0 {
+        return batch;
+    }
+    let parsed = Batch::parse(batch.clone()).unwrap();
+    assert!(parsed.is_intact());
+    let mut plain = [&batch[..HEADER_SIZE], &parsed.plain().unwrap()].concat();
+    plain[ATTRIBUTES_AT + 1] &= !(CODEC_MASK as u8);
+    seal((&batch[..]).get_u64(), &mut plain);
+    plain.into()
+}

@@ -1,0 +1,274 @@
+//! The model test: real nodes, with all features at once and under faults, against a reference model.
+//!
+//! A seed draws a mix of features, data and faults. Clients run on their own threads, and the test's
+//! thread acts as the operator. A seed fixes the choices, but not their timing.
+
+mod audit;
+mod cluster;
+mod consumers;
+mod data;
+mod kafka;
+mod native;
+mod operator;
+mod producers;
+mod reference;
+mod settings;
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+
+use self::cluster::Cluster;
+use self::operator::Operator;
+use self::reference::Reference;
+use crate::HANG_TIMEOUT;
+use crate::nodes::unused_address;
+
+/// How long the operator acts in one seed.
+const DURATION: Duration = Duration::from_secs(20);
+/// How long a client waits for one reply.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The topics and their partitions. Groups use the first, so it is never deleted.
+const TOPICS: [(&str, &[&str]); 3] = [("a", &["a-0"]), ("b", &["b-0", "b-1"]), ("c", &["c-0"])];
+const LOGS: [&str; 4] = ["a-0", "b-0", "b-1", "c-0"];
+/// The operator's actions that a failure shows.
+const HISTORY_COUNT: usize = 30;
+
+/// The features and faults of one seed. Retention, compaction and changed settings are in all.
+#[derive(Clone, Copy, Debug)]
+struct Mix {
+    shards: u8,
+    transactions: bool,
+    groups: bool,
+    leases: bool,
+    backups: bool,
+    /// The cluster is lost, and restored at its addresses.
+    disaster: bool,
+    recreations: bool,
+    member_changes: bool,
+    /// The nodes start with release 0.1.2.
+    upgrade: bool,
+    kills: bool,
+    pauses: bool,
+    full_disks: bool,
+}
+
+/// Counts the events after which a client may get an error, and must start again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Era {
+    restores: u32,
+    recreations: u32,
+}
+
+/// What the threads share.
+struct World {
+    mix: Mix,
+    began: Instant,
+    reference: Mutex<Reference>,
+    /// A client holds it during each request and its check. The operator locks it to change the era.
+    era: RwLock<Era>,
+    endpoints: Mutex<Vec<String>>,
+    /// The address of the Kafka listener of each node that there can be.
+    brokers: Vec<String>,
+    /// The group has read all records below this offset.
+    group_end: Mutex<u64>,
+    /// While it is set, clients avoid the faults of release 0.1.2.
+    has_old_nodes: AtomicBool,
+    stops_writers: AtomicBool,
+    stops_readers: AtomicBool,
+    failure: Mutex<Option<String>>,
+    history: Mutex<Vec<String>>,
+}
+
+/// A failed check poisons the lock, but the history is still needed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Mix {
+    fn draw(rng: &mut Rng) -> Self {
+        let mut odds = |percent| rng.u8(..100) < percent;
+        let backups = odds(70);
+        Self {
+            shards: 1 + u8::from(odds(30)),
+            transactions: odds(70),
+            groups: odds(70),
+            leases: odds(50),
+            backups,
+            disaster: odds(50) && backups,
+            recreations: odds(50),
+            member_changes: odds(30),
+            upgrade: odds(25),
+            kills: odds(70),
+            pauses: odds(50),
+            full_disks: odds(30),
+        }
+    }
+}
+
+impl World {
+    fn reference(&self) -> MutexGuard<'_, Reference> {
+        lock(&self.reference)
+    }
+
+    fn note(&self, event: impl std::fmt::Display) {
+        let time = self.began.elapsed().as_secs_f64();
+        lock(&self.history).push(format!("{time:6.1} s  {event}"));
+    }
+
+    /// Makes one attempt, during which the era cannot change. Ends the thread if another has failed.
+    fn attempt<T>(&self, attempt: impl FnOnce(Era) -> T) -> T {
+        if lock(&self.failure).is_some() {
+            resume_unwind(Box::new(()));
+        }
+        attempt(*self.era.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Repeats an attempt until it succeeds. An error says why it has not.
+    fn persist<T>(&self, what: &str, mut attempt: impl FnMut(Era) -> Result<T, String>) -> T {
+        let began = Instant::now();
+        loop {
+            match self.attempt(&mut attempt) {
+                Ok(result) => return result,
+                Err(cause) => assert!(
+                    began.elapsed() < HANG_TIMEOUT,
+                    "{what} makes no progress: {cause}"
+                ),
+            }
+            std::thread::sleep(Duration::from_millis(30));
+        }
+    }
+
+    fn writes(&self) -> bool {
+        !self.stops_writers.load(Ordering::Relaxed)
+    }
+
+    fn reads(&self) -> bool {
+        !self.stops_readers.load(Ordering::Relaxed)
+    }
+
+    /// Records the first failure.
+    fn guard(&self, name: &str, work: impl FnOnce()) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+            let text = (panic.downcast_ref::<String>().map(String::as_str))
+                .or(panic.downcast_ref::<&str>().copied());
+            let time = self.began.elapsed().as_secs_f64();
+            let text = format!("{time:6.1} s  {name}: {:.1500}", text.unwrap_or("stopped"));
+            lock(&self.failure).get_or_insert(text);
+        }
+    }
+}
+
+type Actor = fn(&World, Rng);
+
+/// Returns the history, if the seed fails.
+fn run(seed: u64) -> Result<(), String> {
+    let mut rng = Rng::with_seed(seed);
+    let mut mix = Mix::draw(&mut rng);
+    let brokers = Vec::from_iter((0..4).map(|_| unused_address()));
+    let mut cluster = Cluster::start(&mut mix, &brokers);
+    let world = &World {
+        mix,
+        began: Instant::now(),
+        reference: Mutex::default(),
+        era: RwLock::default(),
+        endpoints: Mutex::new(cluster.fleet().endpoints()),
+        brokers,
+        group_end: Mutex::default(),
+        has_old_nodes: mix.upgrade.into(),
+        stops_writers: false.into(),
+        stops_readers: false.into(),
+        failure: Mutex::default(),
+        history: Mutex::default(),
+    };
+    let writers: [(_, Actor, _); 5] = [
+        ("native writer", native::write, true),
+        ("Kafka producer", producers::produce, true),
+        (
+            "transactional producers",
+            producers::transact,
+            mix.transactions,
+        ),
+        (
+            "more transactional producers",
+            producers::transact_briefly,
+            mix.transactions,
+        ),
+        ("lease holders", native::hold_leases, mix.leases),
+    ];
+    let readers: [(_, Actor, _); 4] = [
+        ("native reader", native::read, true),
+        ("native reader", native::read, true),
+        ("Kafka consumer", consumers::consume, true),
+        ("group member", consumers::consume_in_group, mix.groups),
+    ];
+    let mut operator = Operator::new(world, &mut cluster, rng.fork());
+    std::thread::scope(|scope| {
+        let mut spawn = |actors: &[(&'static str, Actor, bool)]| {
+            let threads = actors.iter().filter(|it| it.2).map(|&(name, actor, _)| {
+                let rng = rng.fork();
+                scope.spawn(move || world.guard(name, || actor(world, rng)))
+            });
+            Vec::from_iter(threads)
+        };
+        world.guard("operator", || {
+            operator.create_topics();
+            let (writers, readers) = (spawn(&writers), spawn(&readers));
+            operator.act();
+            for (stop, threads) in [
+                (&world.stops_writers, writers),
+                (&world.stops_readers, readers),
+            ] {
+                stop.store(true, Ordering::Relaxed);
+                threads.into_iter().for_each(|it| it.join().unwrap());
+            }
+            operator.settle();
+        });
+    });
+    drop(operator);
+    let Some(failure) = lock(&world.failure).take() else {
+        let count: usize = world
+            .reference()
+            .logs
+            .values()
+            .map(|it| it.records.len())
+            .sum();
+        println!(
+            "seed {seed} holds: {count} records, {} actions, {:.0?}",
+            lock(&world.history).len(),
+            world.began.elapsed()
+        );
+        return Ok(());
+    };
+    let history = lock(&world.history);
+    let recent = history[history.len().saturating_sub(HISTORY_COUNT)..].join("\n");
+    let warnings = cluster.last_warnings();
+    Err(format!(
+        "MODEL_SEED={seed} fails with {mix:?}\n{recent}\n{failure}\n\n{warnings}"
+    ))
+}
+
+/// `MODEL_SEED` is the first seed, or `fresh`. Further seeds start until `MODEL_SECONDS` have passed.
+#[test]
+fn records_disappear_only_by_documented_rules() {
+    let variable = |name| std::env::var(name).ok();
+    let first = match variable("MODEL_SEED").as_deref() {
+        Some("fresh") => fastrand::u64(..1 << 40),
+        seed => seed.map_or(0, |it| it.parse().unwrap()),
+    };
+    let seconds = variable("MODEL_SECONDS").map_or(0, |it| it.parse().unwrap());
+    let (began, mut failures) = (Instant::now(), Vec::new());
+    for seed in first.. {
+        if let Err(history) = run(seed) {
+            println!("{history}");
+            failures.push(seed);
+        }
+        if began.elapsed().as_secs() >= seconds {
+            break;
+        }
+    }
+    assert!(failures.is_empty(), "these seeds fail: {failures:?}");
+}

@@ -1,0 +1,458 @@
+//! The operator: changes settings, topics and members, takes and restores backups, and causes faults.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use kafka_protocol::messages::MetadataRequest;
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use super::cluster::{Cluster, binary};
+use super::data::{Record, pick};
+use super::native::Session;
+use super::reference::{Log, Reference};
+use super::settings::Settings;
+use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
+use crate::kafka::raw::Raw;
+use crate::nodes::{eventually, unused_address};
+use crate::{feed, stderr, tempdir};
+
+enum Fault {
+    Killed(String),
+    Paused(String),
+    Filled(Vec<PathBuf>),
+}
+
+/// A backup that has succeeded.
+struct Backup {
+    id: String,
+    time: Range<Instant>,
+}
+
+pub(super) struct Operator<'a> {
+    world: &'a World,
+    cluster: &'a mut Cluster,
+    rng: Rng,
+    fault: Option<Fault>,
+    /// The nodes that still run release 0.1.2.
+    old_nodes: Vec<String>,
+    home: TempDir,
+    running_backup: Option<JoinHandle<Result<Backup, String>>>,
+    /// Those of the present cluster and topics.
+    backups: Vec<Backup>,
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(world: &'a World, cluster: &'a mut Cluster, rng: Rng) -> Self {
+        let nodes = cluster.fleet().running.keys().cloned();
+        Self {
+            world,
+            old_nodes: nodes.filter(|_| world.mix.upgrade).collect(),
+            cluster,
+            rng,
+            fault: None,
+            home: tempdir(),
+            running_backup: None,
+            backups: Vec::new(),
+        }
+    }
+
+    /// Repeats a command until it succeeds. A fault that keeps it from that ends.
+    fn run(&mut self, args: &str) {
+        let (world, began) = (self.world, Instant::now());
+        loop {
+            let output = feed(&mut self.cluster.fleet().command(args), b"");
+            if output.status.success() {
+                return;
+            }
+            world.note(format_args!("  exit code {:?}", output.status.code()));
+            assert!(
+                began.elapsed() < crate::HANG_TIMEOUT,
+                "{args}: {}",
+                stderr(&output)
+            );
+            self.heal();
+        }
+    }
+
+    pub(super) fn create_topics(&mut self) {
+        TOPICS.into_iter().for_each(|it| self.create(it));
+    }
+
+    fn create(&mut self, (topic, logs): (&str, &[&str])) {
+        let settings = Settings::draw(&mut self.rng, self.old_nodes.is_empty());
+        self.world
+            .note(format_args!("create {topic} with {settings:?}"));
+        for log in logs {
+            (self.world.reference().logs).insert((*log).into(), Log::new(settings));
+        }
+        let (count, flags) = (logs.len(), settings.flags());
+        let segments = format!(
+            "-c segment.bytes={} -c segment.ms=1000",
+            pick(&mut self.rng, &[50_000, 1 << 20])
+        );
+        self.run(&format!(
+            "topic create {topic} -p {count} --if-not-exists {flags} {segments}"
+        ));
+    }
+
+    /// Acts for [`DURATION`], and ends without a fault.
+    pub(super) fn act(&mut self) {
+        let (mix, began) = (self.world.mix, Instant::now());
+        let mut disaster_at = mix
+            .disaster
+            .then(|| DURATION.mul_f64(0.5 + self.rng.f64() / 3.0));
+        while began.elapsed() < DURATION || disaster_at.is_some() {
+            self.world.attempt(|_| self.check_nodes());
+            if self.fault.is_some() && self.rng.u8(..3) == 0 {
+                self.heal();
+            }
+            let is_new = self.old_nodes.is_empty();
+            match self.rng.u8(..20) {
+                _ if is_new && disaster_at.take_if(|it| began.elapsed() > *it).is_some() => {
+                    self.lose_and_restore();
+                }
+                0..3 => self.change_settings(),
+                3 => self.trim(),
+                4..9 => self.cause_fault(),
+                9..20 if !is_new && began.elapsed() > DURATION / 4 => self.upgrade_node(),
+                9..13 if mix.backups && is_new => self.start_backup(),
+                13..15 if !self.backups.is_empty() => self.drill(),
+                15 if mix.recreations => self.recreate_topic(),
+                16 if mix.member_changes && is_new => self.replace_node(),
+                _ => {}
+            }
+            std::thread::sleep(Duration::from_millis(self.rng.u64(100..600)));
+            if (self.running_backup.as_ref()).is_some_and(JoinHandle::is_finished) {
+                self.await_backup();
+            }
+        }
+        self.heal();
+        while !self.old_nodes.is_empty() {
+            self.upgrade_node();
+        }
+        self.await_backup();
+    }
+
+    fn check_nodes(&mut self) {
+        for (name, node) in &mut self.cluster.fleet().running {
+            assert_eq!(node.0.try_wait().unwrap(), None, "{name} has exited");
+        }
+    }
+
+    fn any_node(&mut self) -> String {
+        self.rng
+            .choice(self.cluster.fleet().running.keys())
+            .unwrap()
+            .clone()
+    }
+
+    fn cause_fault(&mut self) {
+        let (mix, name) = (self.world.mix, self.any_node());
+        let fleet = self.cluster.fleet();
+        self.fault = match self.rng.u8(..7) {
+            _ if self.fault.is_some() => return,
+            0 if mix.kills => {
+                self.world.note("kill and restart all nodes");
+                let names = Vec::from_iter(std::mem::take(&mut fleet.running).into_keys());
+                return names.iter().for_each(|it| self.serve(it));
+            }
+            1..3 if mix.kills => {
+                self.world.note(format_args!("kill {name}"));
+                fleet.kill(&name);
+                Some(Fault::Killed(name))
+            }
+            3..5 if mix.pauses => {
+                self.world.note(format_args!("pause {name}"));
+                fleet.signal(&name, Signal::STOP);
+                Some(Fault::Paused(name))
+            }
+            5.. if !self.cluster.nodes.disks.is_empty() => {
+                let count = self.rng.usize(1..=3);
+                self.world.note(format_args!("fill {count} disks"));
+                let disks = self.rng.choose_multiple(&self.cluster.nodes.disks, count);
+                Some(Fault::Filled(disks.iter().map(|it| it.fill()).collect()))
+            }
+            _ => None,
+        };
+    }
+
+    fn heal(&mut self) {
+        let Some(fault) = self.fault.take() else {
+            return;
+        };
+        self.world.note("end the fault");
+        match fault {
+            Fault::Killed(name) => self.serve(&name),
+            Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
+            Fault::Filled(files) => files
+                .iter()
+                .for_each(|it| std::fs::remove_file(it).unwrap()),
+        }
+    }
+
+    fn serve(&mut self, name: &str) {
+        let is_old = self.old_nodes.iter().any(|it| it == name);
+        let fleet = self.cluster.fleet();
+        fleet.binary = match is_old {
+            true => crate::compat::release("0.1.2").unwrap(),
+            false => binary(),
+        };
+        self.cluster.serve(name);
+    }
+
+    fn upgrade_node(&mut self) {
+        self.heal();
+        let name = self.old_nodes.remove(0);
+        self.world.note(format_args!("upgrade {name}"));
+        self.cluster.fleet().running.remove(&name).unwrap().end();
+        self.serve(&name);
+        if self.old_nodes.is_empty() {
+            self.run("cluster upgrade");
+            self.world.has_old_nodes.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn change_settings(&mut self) {
+        let (topic, logs) = pick(&mut self.rng, &TOPICS);
+        let settings = self.world.reference().log(logs[0]).settings();
+        let settings = settings.changed(&mut self.rng, self.old_nodes.is_empty());
+        self.alter(topic, logs, settings);
+    }
+
+    fn alter(&mut self, topic: &str, logs: &[&str], settings: Settings) {
+        let world = self.world;
+        world.note(format_args!("alter {topic} to {settings:?}"));
+        logs.iter()
+            .for_each(|it| world.reference().log(it).begin_change(settings));
+        self.run(&format!("topic alter {topic} {} --yes", settings.flags()));
+        logs.iter()
+            .for_each(|it| world.reference().log(it).finish_change());
+    }
+
+    fn trim(&mut self) {
+        let name = pick(&mut self.rng, &LOGS);
+        let before = {
+            let mut reference = self.world.reference();
+            let log = reference.log(name);
+            let before = self.rng.u64(..=log.end());
+            log.trimmed_to = log.trimmed_to.max(before);
+            before
+        };
+        self.world.note(format_args!("trim {name} before {before}"));
+        self.run(&format!("log trim {name} --before {before}"));
+    }
+
+    fn recreate_topic(&mut self) {
+        self.heal();
+        self.await_backup();
+        self.cluster.fleet().await_health();
+        let (world, (topic, logs)) = (self.world, pick(&mut self.rng, &TOPICS[1..]));
+        let mut era = world.era.write().unwrap_or_else(PoisonError::into_inner);
+        era.recreations += 1;
+        self.backups.clear();
+        world.note(format_args!("delete {topic}"));
+        self.cluster
+            .fleet()
+            .run(&format!("topic delete {topic} --yes --timeout 60s"));
+        for name in Vec::from_iter(self.cluster.fleet().running.keys().cloned()) {
+            let mut raw = Raw::connect(self.cluster.broker(&name));
+            eventually("each listener forgets the topic", || {
+                let topics = raw
+                    .call(9, &MetadataRequest::default().with_topics(None))
+                    .topics;
+                topics
+                    .iter()
+                    .all(|it| it.name.as_ref().unwrap().as_str() != topic)
+            });
+        }
+        self.create((topic, logs));
+    }
+
+    /// Replaces a founder, dead or alive, with `n4`.
+    fn replace_node(&mut self) {
+        if self.cluster.fleet().addresses.contains_key("n4") {
+            return;
+        }
+        self.heal();
+        self.cluster.fleet().await_health();
+        let (name, is_dead) = (self.any_node(), self.rng.bool());
+        self.world
+            .note(format_args!("replace {name}; dead: {is_dead}"));
+        self.cluster.fleet().register("n4", "");
+        self.serve("n4");
+        let fleet = self.cluster.fleet();
+        fleet.await_gossip();
+        if is_dead {
+            fleet.kill(&name);
+        }
+        fleet.change(&format!("member replace {name} n4"));
+        fleet.running.remove(&name);
+        *lock(&self.world.endpoints) = fleet.endpoints();
+    }
+
+    fn location(&self) -> String {
+        let restores = self.world.attempt(|era| era.restores);
+        format!("{}/{restores}", self.home.path().display())
+    }
+
+    /// It runs beside the next actions.
+    fn start_backup(&mut self) {
+        if self.running_backup.is_some() {
+            return;
+        }
+        self.world.note("start a backup");
+        let args = format!("backup create {} -o json", self.location());
+        let mut command = self.cluster.fleet().command(&args);
+        self.running_backup = Some(std::thread::spawn(move || {
+            let (began, output) = (Instant::now(), feed(&mut command, b""));
+            output
+                .status
+                .success()
+                .then_some(())
+                .ok_or_else(|| stderr(&output))?;
+            Ok(Backup {
+                id: crate::json(&output)["id"].as_str().unwrap().into(),
+                time: began..Instant::now(),
+            })
+        }));
+    }
+
+    fn await_backup(&mut self) {
+        match self.running_backup.take().map(|it| it.join().unwrap()) {
+            Some(Ok(backup)) => {
+                self.world
+                    .note(format_args!("backup {} is complete", backup.id));
+                self.backups.push(backup);
+            }
+            Some(Err(error)) => self
+                .world
+                .note(format_args!("the backup fails: {:.200}", error.trim())),
+            None => {}
+        }
+    }
+
+    /// Restores any backup, and turns `reference` into the new cluster's model.
+    fn restore(
+        &mut self,
+        location: &str,
+        addresses: &[String],
+        brokers: &[String],
+        reference: &Mutex<Reference>,
+    ) -> (Cluster, Session) {
+        let backup = self.rng.choice(&self.backups).unwrap();
+        self.world.note(format_args!(
+            "restore backup {} on {} nodes",
+            backup.id,
+            addresses.len()
+        ));
+        let (args, restored_at) = (format!("--id {} --shards 1", backup.id), Instant::now());
+        let mut cluster = Cluster::restore(location, addresses, &args, brokers);
+        let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
+        let end = |log: &str| {
+            session
+                .runtime
+                .block_on(session.client.end_offset(log))
+                .unwrap()
+        };
+        let ends = BTreeMap::from_iter(LOGS.map(|it| (it.to_owned(), end(it))));
+        lock(reference).restore(backup.time.clone(), restored_at, &ends);
+        (cluster, session)
+    }
+
+    /// Restores a backup beside the running cluster, and reads it before and after its cleaner has looked.
+    fn drill(&mut self) {
+        self.heal();
+        let reference = Mutex::new(self.world.reference().clone());
+        let (_cluster, session) = self.restore(
+            &self.location(),
+            &[unused_address()],
+            &[unused_address()],
+            &reference,
+        );
+        for pause in [0, 1500] {
+            std::thread::sleep(Duration::from_millis(pause));
+            for log in LOGS {
+                self.world.persist("the restored cluster", |_| {
+                    audit::read_all(&session, &reference, log)
+                });
+            }
+        }
+    }
+
+    /// Loses all nodes, and restores a backup at their addresses. The clients keep their state.
+    fn lose_and_restore(&mut self) {
+        self.heal();
+        self.await_backup();
+        if self.backups.is_empty() {
+            self.start_backup();
+            self.await_backup();
+            assert!(!self.backups.is_empty(), "a backup fails without a fault");
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        let (world, location) = (self.world, self.location());
+        let mut era = world.era.write().unwrap_or_else(PoisonError::into_inner);
+        era.restores += 1;
+        let addresses = self.cluster.fleet().endpoints();
+        self.cluster.fleet().running.clear();
+        let (cluster, _) = self.restore(&location, &addresses, &world.brokers, &world.reference);
+        *self.cluster = cluster;
+        self.backups.clear();
+        let end = world.reference().log(LOGS[0]).restored_end;
+        let mut group_end = lock(&world.group_end);
+        *group_end = end.min(*group_end);
+        // The backup may have any of the settings that the model now allows.
+        for (topic, logs) in TOPICS {
+            let settings = world.reference().log(logs[0]).settings();
+            self.alter(topic, logs, settings);
+        }
+    }
+
+    /// Without faults and writers, everything that must disappear does, and nothing else.
+    pub(super) fn settle(&mut self) {
+        let world = self.world;
+        self.cluster.fleet().await_health();
+        let connect = |era| Session::connect(lock(&world.endpoints).clone(), era);
+        let mut session = world.persist("connecting", connect);
+        for (topic, logs) in TOPICS {
+            let mut settings = world.reference().log(logs[0]).settings();
+            settings.lag_max = Some(settings.lag_min + 1);
+            self.alter(topic, logs, settings);
+            // The last record is never cleaned, and starts no run.
+            for log in logs {
+                session.append(
+                    world,
+                    log,
+                    vec![Record::small(u32::MAX), Record::small(u32::MAX - 1)],
+                );
+            }
+        }
+        for log in LOGS {
+            world.persist("settling", |_| {
+                let offsets = audit::read_all(&session, &world.reference, log)?;
+                audit::check_settled(&world.reference(), log, &offsets)?;
+                audit::check_disks(
+                    self.cluster.fleet(),
+                    &session,
+                    &world.reference(),
+                    log,
+                    &offsets,
+                )
+            });
+        }
+        self.check_nodes();
+    }
+}
+
+impl Drop for Operator<'_> {
+    fn drop(&mut self) {
+        // A running backup ends with its cluster.
+        self.cluster.fleet().running.clear();
+    }
+}
