@@ -108,6 +108,10 @@ pub enum FetchError {
     /// The user lacks the grant: `read` to fetch, `admin` to trim.
     #[error("not authorised")]
     Denied,
+    /// No node of the cluster answers, and another cluster does at its address, as after a restore from
+    /// a backup. Offsets may mean other records there.
+    #[error("another cluster has taken this one's place")]
+    OtherCluster,
 }
 
 /// Why a fetch, trim or transfer has no answer.
@@ -147,6 +151,7 @@ impl FetchError {
             | Self::Damaged
             | Self::BadBlocks(_)
             | Self::Rewound { .. }
+            | Self::OtherCluster
             | Self::Denied
             | Self::Closed => false,
         }

@@ -38,6 +38,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::client::{self as protocol, FetchRequest, Isolation, Wish};
+use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::log::transactions::Stability;
@@ -324,6 +326,25 @@ impl Client {
             self.survey(Wish::AcceptLoss(kept)).await;
         }
         Ok(self.survey(Wish::AcceptLoss(group)).await)
+    }
+
+    /// To a request, a node that refuses the connection only looks unreachable.
+    #[doc(hidden)]
+    pub async fn why_unreachable(&self) -> FetchError {
+        let faults = self.status().await.into_iter().map(|it| it.result.err());
+        let faults = faults.collect::<Option<Vec<_>>>().unwrap_or_default();
+        let is_other = |fault: &LinkFault| match fault {
+            LinkFault::Refused { reason, .. } => *reason == Some(RefusedReason::WrongCluster),
+            LinkFault::Garbled(refusal) => matches!(refusal, Refusal::WrongCluster { .. }),
+            fault => matches!(fault, LinkFault::OtherCluster { .. }),
+        };
+        if faults.iter().any(LinkFault::is_denied) {
+            FetchError::Denied
+        } else if faults.iter().any(is_other) {
+            FetchError::OtherCluster
+        } else {
+            FetchError::Unreachable
+        }
     }
 
     async fn survey(&self, wish: Wish) -> Vec<NodeReport> {

@@ -125,8 +125,8 @@ impl Tail {
     /// Waits for the next committed record, retrying transient errors. Cancel safe.
     ///
     /// # Errors
-    /// An unknown log, an offset out of range, corruption, a log that has gone backwards, or a
-    /// closed client. The position is unchanged, so the call can be repeated.
+    /// An unknown log, an offset out of range, corruption, a log that has gone backwards, another
+    /// cluster, or a closed client. The position is unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Record, FetchError> {
         loop {
             if let Some(record) = self.fetched.pop_front() {
@@ -189,21 +189,17 @@ impl Tail {
 
     /// Makes one request, and pauses after a retryable error.
     async fn fetch(&mut self) -> Result<(), FetchError> {
-        match self.advance().await {
-            Err(FetchError::Unreachable) if self.is_denied().await => Err(FetchError::Denied),
+        let mut result = self.advance().await;
+        if result == Err(FetchError::Unreachable) {
+            result = Err(self.client.why_unreachable().await);
+        }
+        match result {
             Err(error) if error.is_retryable() => {
                 tokio::time::sleep(RETRY).await;
                 Ok(())
             }
             result => result,
         }
-    }
-
-    /// Whether no node answers and one denies the connection, which a fetch takes for unreachable.
-    async fn is_denied(&mut self) -> bool {
-        let reports = self.client.status().await;
-        let faults: Option<Vec<_>> = reports.into_iter().map(|it| it.result.err()).collect();
-        faults.is_some_and(|all| all.iter().any(|it| it.is_denied()))
     }
 
     fn compacted(&self) -> Option<Compacted> {

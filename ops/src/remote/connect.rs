@@ -253,6 +253,8 @@ pub(crate) fn fetch_failure(log: &str, from: u64, error: FetchError) -> Failure 
             .fix("'ringwood status' lists the damaged blocks and their state on each node"),
         FetchError::Rewound { .. } => failure(Exit::Refused)
             .fix("it may have been restored from a backup; start again with an earlier --from"),
+        FetchError::OtherCluster => failure(Exit::Refused)
+            .fix("if it was restored from a backup, start again, at most from the backup's end"),
         // The user cannot cause or fix the remaining errors.
         error => Failure::new(Exit::Internal, format!("{log}: {error}")),
     }

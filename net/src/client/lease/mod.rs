@@ -19,8 +19,8 @@ mod keeper;
 
 use std::time::Duration;
 
-use ringwood_core::catalog::Check;
 use ringwood_core::catalog::call::Request;
+use ringwood_core::catalog::{Check, Refusal};
 use ringwood_core::lease::{Answer, Command, NAMED_CLAIM, Tenure, Until};
 #[doc(inline)]
 pub use ringwood_core::lease::{LeaseInfo, LeaseRefusal, Owner};
@@ -28,6 +28,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 
 pub(super) use self::keeper::Keeper;
+use super::FetchError;
 use super::{CatalogError, Client, nanos};
 use crate::clock;
 
@@ -101,7 +102,10 @@ impl Client {
                     error
                     @ (LeaseError::Refused(_) | LeaseError::Catalog(CatalogError::Refused(_))),
                 ) => return Err(error),
-                Err(_) => continue,
+                Err(_) => {
+                    self.require_same_cluster().await?;
+                    continue;
+                }
             };
             while lease.is_held() {
                 if let Some(info) = info.filter(|info| info.claim == lease.claim) {
@@ -116,6 +120,17 @@ impl Client {
                 }
                 info = watched.ok().and_then(|(info, _)| info);
             }
+        }
+    }
+
+    /// Waiting is pointless once another cluster has taken this one's place.
+    async fn require_same_cluster(&self) -> Result<(), CatalogError> {
+        let fix = "if it was restored from a backup, connect again";
+        match self.why_unreachable().await {
+            error @ FetchError::OtherCluster => {
+                Err(Refusal::new(Check::Outdated, error.to_string(), fix).into())
+            }
+            _ => Ok(()),
         }
     }
 
@@ -359,10 +374,12 @@ impl Observer {
     /// is free. Short tenures may be skipped, but tokens never go back. Cancel safe.
     pub async fn next(&mut self) -> Result<Option<LeaseInfo>, LeaseError> {
         loop {
-            let (info, offset) = self
-                .client
-                .watch_lease(&self.name, self.offset, Until::TokenIsNot(self.token))
-                .await?;
+            let until = Until::TokenIsNot(self.token);
+            let watched = (self.client.watch_lease(&self.name, self.offset, until)).await;
+            if watched.is_err() {
+                self.client.require_same_cluster().await?;
+            }
+            let (info, offset) = watched?;
             self.offset = offset;
             let token = info.as_ref().map_or(0, |info| info.token);
             if std::mem::replace(&mut self.token, token) != token {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX};
-use ringwood_net::client::{AppendError, Durability, Message};
+use ringwood_net::client::{AppendError, Durability, FetchError, Message};
 use ringwood_net::client::{Client, Outcome, Pending};
 use tokio::io::Stdin;
 use tokio::time::{Instant, sleep_until};
@@ -153,6 +153,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         _ if tally.has_unknown() => {
             let why = if connect::is_any_reachable(&client).await {
                 "no leader confirmed the append"
+            } else if client.why_unreachable().await == FetchError::OtherCluster {
+                "another cluster has taken this one's place"
             } else if refusal::require_admitted(&client).await.is_err() {
                 "the nodes now deny the connection, as 'ringwood status' explains"
             } else {
@@ -171,6 +173,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             if !reached && let Err(denial) = refusal::require_admitted(&client).await {
                 output::message(tally.resume());
                 return Err(denial);
+            }
+            if !reached && client.why_unreachable().await == FetchError::OtherCluster {
+                let cause = format!("{}: {}", tally.refused_prefix(), FetchError::OtherCluster);
+                let fix =
+                    "if it was restored from a backup, check which records it has, and run again";
+                return Err(Failure::new(Exit::Unreachable, cause).fix(fix));
             }
             Err(tally.refused_failure(reason, waited, reached))
         }
