@@ -166,6 +166,18 @@ pub struct Log {
     /// Its kept log, once compaction has been turned on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<GroupId>,
+    /// The restores that it has been through, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<RestorePoint>,
+}
+
+/// Where a restore has cut a log. Readers of the earlier cluster may know other records from there on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePoint {
+    /// Kafka's leader epoch from then on. It is 0 before the first restore.
+    pub epoch: i32,
+    /// The log's end in the backup.
+    pub offset: u64,
 }
 
 /// Whether and when a log is compacted. `None` stands for the default.

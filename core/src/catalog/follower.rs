@@ -238,9 +238,7 @@ impl Follower {
     /// Takes another node's state if it is newer, and returns whether it was.
     pub fn install(&mut self, me: NodeId, other: Catalog) -> Result<bool, FollowError> {
         let own = &self.catalog;
-        let is_other_instance =
-            own.instance != other.instance && own.instance.min(other.instance) > 0;
-        if other.founding != own.founding || is_other_instance {
+        if other.founding != own.founding || own.is_foreign(&other) {
             return Err(FollowError::OtherFounding);
         }
         if other.topology.level > Level::LATEST {

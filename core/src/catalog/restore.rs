@@ -1,21 +1,26 @@
 //! The catalog of a new cluster that is restored from a backup.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Catalog;
 use super::recover::GROUP_GAP;
 use crate::id::{GroupId, ShardId, UnixSeconds};
 use crate::placement::Placement;
-use crate::topology::{Level, Log, Topology, Voter};
+use crate::topology::{Level, Log, RestorePoint, Topology, Voter};
+
+/// Epochs count the seconds from 2020 to the backup, so that restores of different backups differ.
+const EPOCH_ORIGIN: u64 = 1_577_836_800;
 
 impl Catalog {
-    /// Has this catalog's logs, settings and users, on other nodes. No lease is held. The result depends
-    /// only on the arguments, so that each node can compute it.
+    /// Has this catalog's logs, settings, users and revocations, on other nodes. No lease is held. The logs
+    /// had these `ends` at `time`. The result depends only on the arguments, so that each node can compute it.
     #[must_use]
     pub fn restored(
         &self,
         nodes: &[Voter],
         shard_count: u16,
+        ends: &BTreeMap<GroupId, u64>,
         time: UnixSeconds,
         summary: String,
     ) -> Self {
@@ -32,7 +37,10 @@ impl Catalog {
         // The cluster id already distinguishes it from earlier clusters.
         new.instance = 1;
         new.replace_dead_after_ms = self.replace_dead_after_ms;
-        Arc::make_mut(&mut new.policy).users = self.policy.users.clone();
+        new.policy = Arc::clone(&self.policy);
+        let revoked = &mut Arc::make_mut(&mut new.policy).removed_nodes;
+        revoked.retain(|name| nodes.iter().all(|it| it.name != *name));
+        let epoch = i32::try_from(time.0.saturating_sub(EPOCH_ORIGIN)).unwrap_or(0);
         new.leases = self.leases.restored();
         new.record(time, summary);
         for (at, (group, wanted)) in self.wanted_counts().enumerate() {
@@ -43,6 +51,12 @@ impl Catalog {
             for group in [Some(group), self.topology.logs[&group].kept] {
                 let Some(group) = group else { continue };
                 let old = &self.topology.logs[&group];
+                let mut restores = old.restores.clone();
+                let last = restores.last().map_or(0, |it| it.epoch);
+                restores.extend(ends.get(&group).map(|&offset| RestorePoint {
+                    epoch: epoch.max(last.saturating_add(1)),
+                    offset,
+                }));
                 let log = Log {
                     name: old.name.clone(),
                     retention: old.retention,
@@ -51,12 +65,19 @@ impl Catalog {
                     settings: old.settings.clone(),
                     compaction: old.compaction,
                     kept: old.kept,
+                    restores,
                     ..placed.clone()
                 };
                 new.topology.logs.insert(group, Arc::new(log));
             }
         }
         new
+    }
+
+    /// Whether the two are known to be of different clusters, which may have the same id.
+    #[must_use]
+    pub fn is_foreign(&self, other: &Self) -> bool {
+        self.instance != other.instance && self.instance.min(other.instance) > 0
     }
 
     /// Deletes the logs that a backup does not hold.

@@ -41,6 +41,10 @@ pub struct Overview {
     /// The user is not an administrator, so `operations` has only the running one.
     #[serde(default)]
     pub is_history_hidden: bool,
+    /// The node's clock, in seconds since 1970.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub time: Option<u64>,
 }
 
 /// A node.
@@ -259,6 +263,7 @@ impl Catalog {
             settings: log.settings.clone(),
         });
         Overview {
+            time: None,
             revision: self.topology.revision,
             level: self.topology.level.0,
             has_catalog: self.is_enabled(),

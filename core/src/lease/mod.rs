@@ -35,7 +35,9 @@ pub const TEXT_SIZE_MAX: usize = 255;
 pub const CLAIM_COUNT_MAX: usize = 100_000;
 /// Starts the names of the Kafka listeners' leases.
 pub const KAFKA_LEASE_PREFIX: &str = "kafka/";
-/// Further claims that only those leases may use, from feature level 2 on. A listener has an address and is a
+/// While a backup holds this lease, no run of compaction starts.
+pub const BACKUP_LEASE: &str = "kafka/backup";
+/// Further claims that only the listeners' leases may use, from feature level 2 on. A listener has an address and is a
 /// candidate for coordinator, and claims from before its restart may not have expired.
 const KAFKA_CLAIM_COUNT: usize = 4 * NODE_COUNT_MAX;
 /// Claims in one renewal or expiry, which must fit in a record.

@@ -80,8 +80,10 @@ impl Broker {
                 is_committed_only,
             } => encode(
                 header,
-                self.list_offsets(user, topics, is_committed_only).await,
+                self.list_offsets(user, topics, is_committed_only, version >= 4)
+                    .await,
             ),
+            Query::EpochEnds(topics) => encode(header, self.epoch_ends(user, topics).await),
             Query::DeleteRecords(topics) => encode(header, self.delete_records(user, topics).await),
             Query::CreateTopics { topics, is_dry_run } => {
                 let response = self.create_topics(user, topics, is_dry_run).await;

@@ -16,13 +16,13 @@ use ringwood_net::security::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::Broker;
 use crate::access::User;
 use crate::memory::Charge;
 use crate::names::log_name;
 use crate::tails::Offsets;
 use crate::wire::request::Fetch;
 use crate::wire::{Code, batch, text};
+use crate::{Broker, epochs};
 
 /// A response takes at most this part of the memory that is left for records. Responses therefore
 /// shrink as slow consumers use it up.
@@ -45,6 +45,7 @@ pub(crate) struct Fetcher {
 struct Partition {
     log: String,
     group: GroupId,
+    leader_epoch: i32,
     next: u64,
     size_max: usize,
     format: batch::Format,
@@ -194,7 +195,8 @@ impl Partition {
         self.offsets = Some(offsets);
     }
 
-    fn into_data(self) -> PartitionData {
+    fn into_data(mut self) -> PartitionData {
+        epochs::stamp(&mut self.records, self.leader_epoch);
         let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
         let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
             AbortedTransaction::default()
@@ -215,7 +217,7 @@ impl Response<'_> {
     async fn add_topic(
         &mut self,
         name: &Result<String, Code>,
-        wanted: &[(i32, (i64, usize))],
+        wanted: &[(i32, (i32, i64, usize))],
         reads_zstd: bool,
     ) {
         let (broker, mut format) = (self.broker, batch::Format::default());
@@ -230,7 +232,7 @@ impl Response<'_> {
                 reads_zstd,
             };
         }
-        for &(index, (offset, size_max)) in wanted {
+        for &(index, (leader_epoch, offset, size_max)) in wanted {
             let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
                 let log = log_name(name, index);
                 Ok(Partition {
@@ -238,6 +240,7 @@ impl Response<'_> {
                         .client
                         .log_id(&log)
                         .ok_or(Code::UnknownTopicOrPartition)?,
+                    leader_epoch: epochs::check(&broker.restores(&log), leader_epoch)?,
                     log,
                     next: u64::try_from(offset).map_err(|_| Code::OffsetOutOfRange)?,
                     size_max,

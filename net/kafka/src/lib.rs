@@ -21,6 +21,7 @@
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
+//! | `epochs` | how consumers learn of a restore |
 //! | `topic` | the rules for topics that the command line shares |
 //! | `topics`, `settings`, `configs`, `replicas` | administration |
 //! | `group` | consumer groups, their offsets, and transactions |
@@ -29,6 +30,7 @@ mod access;
 mod configs;
 mod connection;
 mod dispatch;
+mod epochs;
 mod fetch;
 mod group;
 mod login;
@@ -68,6 +70,8 @@ use tokio::sync::{mpsc, watch};
 #[doc(hidden)]
 pub use self::group::edit::{EditError, GroupEdit, Seek, edit_group};
 pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
+#[doc(hidden)]
+pub use self::group::transaction::decided::{Decided, Decision, decided};
 pub use self::scram::set_password;
 pub use self::survey::brokers;
 #[doc(hidden)]

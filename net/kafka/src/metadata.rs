@@ -19,12 +19,12 @@ use ringwood_net::client::ReplicaState;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::security::Right;
 
-use crate::Broker;
 use crate::access::User;
 use crate::names::{check_topic, log_name};
 use crate::survey::{View, broker_id, is_up, lacks_quorum};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
+use crate::{Broker, epochs};
 
 const NO_BROKER: BrokerId = BrokerId(-1);
 
@@ -238,6 +238,7 @@ impl View {
                 )
         };
         let partition = MetadataResponsePartition::default()
+            .with_leader_epoch(epochs::current(&log.restores))
             .with_replica_nodes(select(&|_| true))
             .with_isr_nodes(select(&is_in_sync))
             .with_offline_replicas(select(&|node| !is_online(node)));

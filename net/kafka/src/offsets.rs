@@ -24,7 +24,7 @@ use crate::names::log_name;
 use crate::settings;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, text};
-use crate::{Broker, lock};
+use crate::{Broker, epochs, lock};
 
 /// The special times of ListOffsets.
 const LATEST: i64 = -1;
@@ -47,12 +47,12 @@ type Found = Option<(u64, Option<i64>)>;
 
 impl Broker {
     /// Checks a right, and then runs `operation` on each partition's log.
-    async fn on_partitions<T>(
+    pub(crate) async fn on_partitions<V, T>(
         &self,
         allowed: Result<(), Code>,
         topic: &str,
-        partitions: Vec<(i32, i64)>,
-        operation: impl AsyncFn(&str, i64) -> Result<T, Code>,
+        partitions: Vec<(i32, V)>,
+        operation: impl AsyncFn(&str, V) -> Result<T, Code>,
     ) -> Vec<(i32, Result<T, Code>)> {
         if allowed.is_ok() {
             self.expect_named(partitions.iter().map(|it| log_name(topic, it.0)))
@@ -76,6 +76,7 @@ impl Broker {
         user: &User,
         topics: ByPartition<i64>,
         is_committed_only: bool,
+        has_epochs: bool,
     ) -> ListOffsetsResponse {
         let mut response = ListOffsetsResponse::default();
         for (name, partitions) in topics {
@@ -92,6 +93,9 @@ impl Broker {
                 let mut it = ListOffsetsPartitionResponse::default().with_error_code(code(&found));
                 if let Ok(Some((offset, time))) = found {
                     (it.offset, it.timestamp) = (offset.cast_signed(), time.unwrap_or(-1));
+                    if has_epochs {
+                        it.leader_epoch = epochs::current(&self.restores(&log_name(&name, index)));
+                    }
                 }
                 it.with_partition_index(index)
             });

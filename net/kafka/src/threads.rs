@@ -213,11 +213,12 @@ impl Broker {
         query: Query,
         user: &User,
     ) -> Option<Frame> {
-        let Some(first) = self
-            .first_thread
-            .as_ref()
-            .filter(|_| header.key != ApiKey::ListOffsets)
-        else {
+        let Some(first) = self.first_thread.as_ref().filter(|_| {
+            !matches!(
+                header.key,
+                ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
+            )
+        }) else {
             return self.answer(header, peer, query, user).await;
         };
         let (reply, frame) = oneshot::channel();

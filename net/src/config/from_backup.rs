@@ -1,11 +1,12 @@
 //! The identity and catalog of a node in a cluster that is restored from a backup.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
 use ringwood_core::catalog::Catalog;
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::UnixSeconds;
+use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::limits::NODE_COUNT_MAX;
 use ringwood_core::shard::Voter;
 
@@ -25,6 +26,8 @@ pub struct Source<'a> {
     pub catalog: &'a Catalog,
     /// Its id, and its cluster's name and id.
     pub description: &'a str,
+    /// The end of each log.
+    pub ends: &'a BTreeMap<GroupId, u64>,
     /// When it was taken.
     pub time: UnixSeconds,
 }
@@ -54,7 +57,8 @@ impl Restored {
         let mut nodes = Vec::from_iter(nodes);
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let summary = format!("restore {}", source.description);
-        let catalog = (source.catalog).restored(&nodes, shard_count, source.time, summary);
+        let catalog =
+            (source.catalog).restored(&nodes, shard_count, source.ends, source.time, summary);
         // The id differs from the old cluster's. It also differs between nodes that were given different
         // backups or options, which then refuse each other.
         let sum = crc32c(&catalog.encode()).to_string();

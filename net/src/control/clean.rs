@@ -146,7 +146,7 @@ impl Cleaners {
             sleep(PAUSE_MIN.max(PAUSE_PER_LOG * turns.len() as u32)).await;
             let led = self.shared.leaderships.groups();
             turns.retain(|group, _| led.contains(group));
-            for group in led {
+            for group in led.into_iter().take_while(|_| self.shared.may_clean()) {
                 let log = self.shared.published.borrow().logs.get(&group).cloned();
                 let Some(log) = log.filter(|it| it.kept.is_some()) else {
                     continue;

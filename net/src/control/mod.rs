@@ -30,6 +30,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -37,6 +38,7 @@ use std::time::Duration;
 use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
+use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
@@ -77,6 +79,8 @@ pub(crate) struct Shared {
     /// The latest topology that the shards were given.
     pub(crate) published: watch::Sender<Arc<Topology>>,
     pub(crate) leaderships: Leaderships,
+    /// See [`BACKUP_LEASE`].
+    is_cleaning_paused: AtomicBool,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
 }
@@ -126,6 +130,12 @@ struct Control {
     planning: tokio::sync::Mutex<()>,
 }
 
+impl Shared {
+    fn may_clean(&self) -> bool {
+        !self.is_cleaning_paused.load(Ordering::Relaxed)
+    }
+}
+
 impl ControlThread {
     pub(crate) fn start(
         setup: Setup,
@@ -141,6 +151,7 @@ impl ControlThread {
         let shared = Arc::new(Shared {
             published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
             leaderships: Leaderships::default(),
+            is_cleaning_paused: AtomicBool::new(false),
             exclusion: OnceLock::new(),
         });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
@@ -300,6 +311,8 @@ impl Control {
         self.stamps
             .borrow_mut()
             .record(self.catalog().stamp(clock::now()));
+        let is_paused = self.catalog().leases().get(BACKUP_LEASE).is_some();
+        (self.shared.is_cleaning_paused).store(is_paused, Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
         self.handovers
             .send_if_modified(|known| std::mem::replace(known, handovers) != handovers);

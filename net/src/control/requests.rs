@@ -216,6 +216,7 @@ impl Control {
             Some(CallError::Unavailable(problem)) => Some(problem),
             _ => self.own_problem(),
         };
+        overview.time = Some(clock::date().0);
         for member in &mut overview.members {
             (member.disk, member.certificates) =
                 vitals.get(&member.id).copied().unwrap_or_default();

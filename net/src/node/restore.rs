@@ -180,11 +180,12 @@ impl LogRestore<'_> {
         start: u64,
         fence: u64,
         open: &[OpenTransaction],
+        committed: &[u64],
     ) -> Result<(), DiskError> {
         if let Some(manifest) = self.kept.and_then(Restoration::finish) {
             self.image.push_messages(&manifest);
         }
-        let (parts, checkpoint) = self.image.finish(Offset(start), fence, open);
+        let (parts, checkpoint) = self.image.finish(Offset(start), fence, open, committed);
         self.files.write(parts)?;
         self.checkpoints.extend(checkpoint);
         self.files.activate(None)

@@ -1,42 +1,50 @@
 //! Copies a running cluster's new blocks to data objects, and then writes the manifest.
 
-use std::collections::VecDeque;
-use std::time::Instant;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 use ringwood_core::frame::sum::Sum;
 use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::log::block::Block;
 use ringwood_core::topology::Log;
 use ringwood_net::client::{Client, FetchError};
 use tokio::task::JoinHandle;
 
-use super::cut::{Cut, TRANSACTION_WAIT, cut};
-use super::manifest::{self, FORMAT, LogCopy, Manifest, Piece};
+use super::cut::{Cut, Cuts, FETCH_SIZE, Part, cut_all, cut_one};
+use super::exclude::{Excluded, read_failure};
+use super::manifest::{self, LogCopy, Manifest, Piece};
+use super::previous::{self, Previous};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::time;
 use crate::command::admin;
-use crate::remote::connect;
 
 /// An object is closed before it would exceed this size. Small logs share one.
 const OBJECT_SIZE: usize = 8 << 20;
 const UPLOAD_COUNT_MAX: usize = 4;
-const FETCH_SIZE: u32 = 1 << 20;
-/// Logs that are cut at once.
-const CUT_COUNT_MAX: usize = 256;
 /// Progress is saved whenever the number of objects has doubled, and at least after this many.
 const PROGRESS_DISTANCE_MAX: u64 = 512;
 /// How often a copy starts again because the cluster has changed under it.
 const ATTEMPT_COUNT_MAX: usize = 20;
+/// Compaction resumes this long after a run has failed.
+const PAUSE_TTL: Duration = Duration::from_secs(10);
+
+/// How a backup is taken.
+pub(crate) struct Options {
+    /// It does not continue the latest one.
+    pub(crate) is_full: bool,
+    pub(crate) excluded: Excluded,
+    pub(crate) has_tls: bool,
+}
 
 /// A finished backup.
 pub(crate) struct Created {
     pub(crate) manifest: Manifest,
     /// Bytes of blocks that this run has copied.
     pub(crate) copied_size: u64,
+    pub(crate) warnings: Vec<String>,
 }
 
 enum Stop {
@@ -57,16 +65,25 @@ struct Backup<'a> {
     progress_due: u64,
     uploads: VecDeque<JoinHandle<Result<(), Failure>>>,
     copied_size: u64,
+    /// See [`Previous::lead`].
+    lead: u64,
+    warnings: Vec<String>,
 }
 
-/// Takes a backup. Unless `is_full`, it continues the latest one, even if that was interrupted.
+/// Takes a backup, which continues the latest one even if that was interrupted.
 pub(crate) async fn create(
     client: &Client,
     store: &Store,
-    is_full: bool,
+    options: &Options,
 ) -> Result<Created, Failure> {
-    let manifest = first_manifest(client, store, is_full).await?;
-    let time = manifest::id_at(now().max(manifest.written_ms));
+    let (mut warnings, excluded) = (Vec::new(), &options.excluded);
+    let Previous {
+        mut manifest,
+        complete,
+        lead,
+    } = previous::check(client, store, options.is_full, &mut warnings).await?;
+    manifest.has_tls = options.has_tls;
+    let time = manifest::id_at((previous::now() - lead).max(manifest.written_ms));
     let mut backup = Backup {
         client,
         store,
@@ -77,101 +94,82 @@ pub(crate) async fn create(
         progress_due: 1,
         uploads: VecDeque::new(),
         copied_size: 0,
+        lead,
+        warnings,
     };
+    let mut cause = "the cluster's logs kept changing during the backup".to_owned();
+    let mut pause = None;
     for _ in 0..ATTEMPT_COUNT_MAX {
-        backup.manifest.cut_ms.0 = now();
-        let catalog = client.catalog().await.map_err(admin::failure)?;
-        backup.copy_all(&catalog).await?;
+        backup.manifest.cut_ms.0 = backup.now();
+        let Some(Cuts { catalog, logs }) = cut_all(client, excluded).await? else {
+            continue;
+        };
+        backup.manifest.cut_ms.1 = backup.now();
+        let is_uncertain = logs.iter().flat_map(|it| &it.1).any(|it| it.is_uncertain);
+        if let Some(log) = backup.copy_all(&catalog, logs, excluded).await? {
+            cause = format!("{log} kept being trimmed before the transactions in it were copied");
+            // Among many compacted logs, one is always being cleaned. Another run may hold the lease.
+            if pause.is_none() {
+                pause = (client
+                    .acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL)
+                    .await)
+                    .ok();
+            }
+            continue;
+        }
         let latest = client.catalog().await.map_err(admin::failure)?;
         // A topic that was deleted meanwhile would lack some of its partitions.
         let logs = &latest.topology().logs;
         backup.manifest.logs.retain(|it, _| logs.contains_key(it));
-        if backup.is_complete(&catalog, &latest) {
-            backup.manifest.catalog = Some(catalog);
-            backup.save().await?;
-            return Ok(Created {
-                manifest: backup.manifest,
-                copied_size: backup.copied_size,
-            });
+        if backup.is_complete(&catalog, &latest, excluded) {
+            if let Some(lease) = pause {
+                let _ = lease.release().await;
+            }
+            if is_uncertain {
+                backup.warnings.push(format!(
+                    "transactions may be in only some of their logs, because {}",
+                    match excluded.has(KAFKA_GROUPS_LOG) {
+                        true => "the log of groups is left out",
+                        false => "their coordinator runs release 0.1.2",
+                    }
+                ));
+            }
+            return backup.finish(catalog, complete, excluded).await;
         }
     }
-    let cause = "the cluster's logs kept changing during the backup";
     Err(Failure::new(Exit::Refused, cause).fix("try again"))
 }
 
-fn now() -> u64 {
-    time::now().unsigned_abs()
-}
-
-/// A manifest without pieces, which continues the latest one unless `is_full`.
-async fn first_manifest(
-    client: &Client,
-    store: &Store,
-    is_full: bool,
-) -> Result<Manifest, Failure> {
-    let cluster = client.cluster();
-    let mut manifest = Manifest {
-        format: FORMAT,
-        cluster: cluster.name,
-        cluster_id: format!("{:032x}", cluster.id.0),
-        ..Manifest::default()
-    };
-    let names = manifest::names(store).await?;
-    let Some(name) = names.last() else {
-        return Ok(manifest);
-    };
-    manifest.written_ms = manifest::time_of(name).unwrap_or_default();
-    let parent = match Manifest::load(store, name).await {
-        Err(failure) if is_full && failure.exit() == Exit::Unhealthy => return Ok(manifest),
-        parent => parent?,
-    };
-    // Otherwise a restored copy could become the latest backup of the original.
-    if parent.cluster_id != manifest.cluster_id {
-        let (name, id) = (parent.cluster, parent.cluster_id);
-        let cause = format!("{store} has the backups of another cluster: {name}, with id {id}");
-        return Err(Failure::new(Exit::Refused, cause).fix("use one location for each cluster"));
-    }
-    // Old backups are deleted from the oldest on.
-    if !is_full && parent.root.as_ref().is_none_or(|it| names.contains(it)) {
-        manifest = Manifest {
-            cluster: manifest.cluster,
-            ..parent
-        };
-        manifest.make_child();
-    }
-    Ok(manifest)
-}
-
 impl Backup<'_> {
-    async fn copy_all(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+    fn now(&self) -> u64 {
+        previous::now().saturating_sub(self.lead)
+    }
+
+    /// Returns the name of a log that had to be cut again, and so may disagree with the others on a transaction.
+    async fn copy_all(
+        &mut self,
+        catalog: &Catalog,
+        cuts: Vec<(GroupId, Option<Cut>)>,
+        excluded: &Excluded,
+    ) -> Result<Option<String>, Failure> {
         let logs = &catalog.topology().logs;
-        self.manifest.logs.retain(|it, _| logs.contains_key(it));
-        let main = logs.range(GroupId(1)..).filter(|(_, log)| !log.is_kept());
-        let main = main.map(|(group, log)| (*group, &**log));
-        // Consumer groups come first, so that no committed offset is ahead of the records.
-        let (groups, others): (Vec<_>, _) = main.partition(|(_, it)| it.name == KAFKA_GROUPS_LOG);
-        for logs in [groups, others] {
-            let (client, deadline) = (self.client, Instant::now() + TRANSACTION_WAIT);
-            let cuts = stream::iter(&logs).map(|(group, log)| cut(client, *group, log, deadline));
-            let mut cuts = cuts.buffered(CUT_COUNT_MAX);
-            let mut all = Vec::new();
-            for (group, log) in &logs {
-                match cuts.next().await.expect("one for each log") {
-                    Err(FetchError::UnknownLog) => self.forget(*group, log),
-                    cuts => all.push((*group, log, cuts.map_err(|it| failure(log, it))?)),
-                }
-            }
-            self.manifest.cut_ms.1 = now();
-            for (group, log, cuts) in all {
-                self.copy_log(group, log, cuts).await?;
+        let wanted = cuts.iter().flat_map(|(it, _)| [Some(*it), logs[it].kept]);
+        let wanted = BTreeSet::from_iter(wanted.flatten());
+        self.manifest.logs.retain(|it, _| wanted.contains(it));
+        let mut overtaken = None;
+        for (group, cut) in cuts {
+            let log = &logs[&group];
+            if !self.copy_log(group, log, cut).await? && !excluded.has(KAFKA_GROUPS_LOG) {
+                overtaken = Some(log.name.clone());
             }
         }
-        Ok(())
+        Ok(overtaken)
     }
 
     /// Whether every log that still exists was copied, with the kept log that it has now.
-    fn is_complete(&self, copied: &Catalog, latest: &Catalog) -> bool {
-        let mut logs = copied.topology().logs.range(GroupId(1)..);
+    fn is_complete(&self, copied: &Catalog, latest: &Catalog, excluded: &Excluded) -> bool {
+        let logs = copied.topology().logs.range(GroupId(1)..);
+        let mut logs = logs.filter(|(_, log)| !log.is_kept() && !excluded.has(&log.name));
         logs.all(|(group, log)| {
             let is_copied = self.manifest.logs.contains_key(group);
             let now = latest.topology().logs.get(group);
@@ -179,58 +177,112 @@ impl Backup<'_> {
         })
     }
 
-    /// Leaves out a log that has been deleted.
-    fn forget(&mut self, group: GroupId, log: &Log) {
-        (self.manifest.logs).retain(|it, _| *it != group && Some(*it) != log.kept);
+    async fn finish(
+        mut self,
+        catalog: Catalog,
+        previous: Option<Manifest>,
+        excluded: &Excluded,
+    ) -> Result<Created, Failure> {
+        let logs = catalog.topology().logs.range(GroupId(1)..);
+        for (group, log) in logs.filter(|(_, log)| !log.is_kept()) {
+            if excluded.has(&log.name) {
+                self.manifest.left_out.push(log.name.clone());
+            } else if let Some(previous) = &previous {
+                self.check_gap(*group, log, previous).await;
+            }
+        }
+        let unused = excluded.unused(&self.manifest.left_out);
+        let unused = unused.map(|name| format!("--exclude {name} matches no log or topic"));
+        self.warnings.extend(unused);
+        self.manifest.catalog = Some(catalog);
+        self.save().await?;
+        Ok(Created {
+            manifest: self.manifest,
+            copied_size: self.copied_size,
+            warnings: self.warnings,
+        })
     }
 
-    async fn copy_log(&mut self, group: GroupId, log: &Log, cuts: Vec<Cut>) -> Result<(), Failure> {
-        let mut cuts = Ok(cuts);
+    /// Warns of records that were written and trimmed since the `previous` backup.
+    async fn check_gap(&mut self, group: GroupId, log: &Log, previous: &Manifest) {
+        let first = previous.logs.get(&group).map_or(0, |it| it.end);
+        let mut end = self.manifest.logs.get(&group).map_or(0, |it| it.start);
+        // Compaction and the coordinator trim what they have replaced.
+        if first < end && log.kept.is_some() {
+            end = end.min(self.client.start_offset(&log.name).await.unwrap_or(0));
+        }
+        if first < end && log.name != KAFKA_GROUPS_LOG && !previous.left_out.contains(&log.name) {
+            self.warnings.push(format!(
+                "offsets {first} to {} of {} were trimmed before a backup held them",
+                end - 1,
+                log.name
+            ));
+        }
+    }
+
+    /// Returns false if the log matters to transactions, and was cut again.
+    async fn copy_log(
+        &mut self,
+        group: GroupId,
+        log: &Log,
+        mut cut: Option<Cut>,
+    ) -> Result<bool, Failure> {
+        let mut agrees = true;
         for _ in 0..ATTEMPT_COUNT_MAX {
             let copy = async {
-                for cut in cuts.map_err(Stop::Fetch)? {
-                    self.copy(cut).await?;
+                let cut = match cut.take() {
+                    Some(cut) => cut,
+                    None => {
+                        let cut = cut_one(self.client, group, log).await;
+                        let cut = cut.map_err(Stop::Fetch)?;
+                        self.manifest.cut_ms.1 = self.now();
+                        agrees = !cut.has_transactions && log.name != KAFKA_GROUPS_LOG;
+                        cut
+                    }
+                };
+                for part in cut.parts {
+                    self.copy(part, log).await?;
                 }
                 Ok(())
             };
             match copy.await {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(agrees),
                 Err(Stop::Store(failure)) => return Err(failure),
                 Err(Stop::Fetch(FetchError::Trimmed { .. })) => {}
                 Err(Stop::Fetch(FetchError::UnknownLog)) => {
-                    self.forget(group, log);
-                    return Ok(());
+                    (self.manifest.logs).retain(|it, _| *it != group && Some(*it) != log.kept);
+                    return Ok(true);
                 }
-                Err(Stop::Fetch(error)) => return Err(failure(log, error)),
+                Err(Stop::Fetch(error)) => {
+                    return Err(read_failure(self.client, &log.name, error).await);
+                }
             }
-            cuts = cut(self.client, group, log, Instant::now() + TRANSACTION_WAIT).await;
-            self.manifest.cut_ms.1 = now();
         }
         let cause = format!("{} is trimmed faster than it can be copied", log.name);
         Err(Failure::new(Exit::Refused, cause).fix("raise its retention limit, or try again"))
     }
 
-    async fn copy(&mut self, cut: Cut) -> Result<(), Stop> {
-        let is_continued = self.is_continued(&cut).await.map_err(Stop::Fetch)?;
-        let copy = self.manifest.logs.entry(cut.group).or_default();
+    async fn copy(&mut self, part: Part, log: &Log) -> Result<(), Stop> {
+        let is_continued = self.is_continued(&part, log).await.map_err(Stop::Fetch)?;
+        let copy = self.manifest.logs.entry(part.group).or_default();
         if !is_continued {
             *copy = LogCopy::default();
-            copy.end = cut.start;
+            copy.end = part.start;
         }
-        let open = cut.open.iter();
+        let open = part.open.iter();
         copy.open = Vec::from_iter(open.map(|it| (it.producer, it.epoch, it.first_offset)));
-        (copy.start, copy.fence) = (cut.start, cut.fence);
-        let mut from = copy.end;
-        while from < cut.end {
-            let fetched = self.client.fetch_stored(cut.group, from, FETCH_SIZE).await;
+        (copy.start, copy.fence, copy.committed) = (part.start, part.fence, part.committed);
+        let (group, mut from) = (part.group, copy.end);
+        while from < part.end {
+            let fetched = self.client.fetch_stored(group, from, FETCH_SIZE).await;
             let fetched = fetched.map_err(Stop::Fetch)?;
-            let blocks = fetched.checked(cut.group, Offset(from));
+            let blocks = fetched.checked(group, Offset(from));
             let blocks = blocks.map_err(|it| Stop::Fetch(FetchError::BadBlocks(it)))?;
             if blocks.is_empty() {
                 return Err(Stop::Fetch(FetchError::Rewound { offset: from }));
             }
             for block in blocks {
-                if from < cut.end {
+                if from < part.end {
                     self.push(&block).await.map_err(Stop::Store)?;
                     from = block.header().next_offset().0;
                 }
@@ -239,17 +291,29 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Whether the log's earlier copy reaches into the cut, and still ends with one of its blocks. A forced
-    /// recovery or a new cluster of the same name can put other records at those offsets.
-    async fn is_continued(&self, cut: &Cut) -> Result<bool, FetchError> {
-        let overlaps = |it: &&LogCopy| (it.start..it.end).contains(&cut.start) && it.end <= cut.end;
-        let Some(copy) = self.manifest.logs.get(&cut.group).filter(overlaps) else {
+    /// Whether the earlier copy reaches into the part, and still ends with one of its blocks. A forced
+    /// recovery, or nodes that were put back to an earlier state, can have other records at those offsets.
+    async fn is_continued(&mut self, part: &Part, log: &Log) -> Result<bool, FetchError> {
+        let overlaps = |it: &&LogCopy| (it.start..it.end).contains(&part.start);
+        let Some(copy) = self.manifest.logs.get(&part.group).filter(overlaps) else {
             return Ok(false);
         };
-        let fetched = self.client.fetch_stored(cut.group, copy.end - 1, 1).await?;
-        let blocks = fetched.checked(cut.group, Offset(copy.end - 1));
-        let blocks = blocks.map_err(FetchError::BadBlocks)?;
-        Ok(blocks.first().map(|it| it.header().sum) == Some(copy.last_sum))
+        let last = copy.end - 1;
+        if last < part.end {
+            let fetched = self.client.fetch_stored(part.group, last, 1).await?;
+            let blocks = fetched.checked(part.group, Offset(last));
+            let blocks = blocks.map_err(FetchError::BadBlocks)?;
+            if blocks.first().map(|it| it.header().sum) == Some(copy.last_sum) {
+                return Ok(true);
+            }
+        }
+        if Some(part.group) != log.kept {
+            let name = &log.name;
+            self.warnings.push(format!(
+                "{name} has lost records up to offset {last}, which only earlier backups hold"
+            ));
+        }
+        Ok(false)
     }
 
     async fn push(&mut self, block: &Block<'_>) -> Result<(), Failure> {
@@ -310,12 +374,13 @@ impl Backup<'_> {
     /// Writes the manifest, once all objects that it names are durable.
     async fn save(&mut self) -> Result<(), Failure> {
         self.upload(0).await?;
-        self.manifest.written_ms = now().max(self.manifest.written_ms + 1);
-        let path = Manifest::path(&self.manifest.name());
-        self.store.put(&path, self.manifest.encode()).await
+        loop {
+            // Another run may have taken the name.
+            self.manifest.written_ms = self.now().max(self.manifest.written_ms + 1);
+            let path = Manifest::path(&self.manifest.name());
+            if self.store.put_new(&path, self.manifest.encode()).await? {
+                return Ok(());
+            }
+        }
     }
-}
-
-fn failure(log: &Log, error: FetchError) -> Failure {
-    connect::fetch_failure(&log.name, 0, error)
 }

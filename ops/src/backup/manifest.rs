@@ -34,6 +34,12 @@ pub(crate) struct Manifest {
     /// `None` if it is partial.
     pub(crate) catalog: Option<Catalog>,
     pub(crate) logs: BTreeMap<GroupId, LogCopy>,
+    /// The names of the logs that were excluded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) left_out: Vec<String>,
+    /// The cluster was reached over TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_tls: bool,
 }
 
 /// What a backup and its ancestors hold of one log.
@@ -46,6 +52,9 @@ pub(crate) struct LogCopy {
     pub(crate) fence: u64,
     /// The producer, epoch and first offset of each transaction that is open at `end`.
     pub(super) open: Vec<(u64, u32, u64)>,
+    /// The producers in `open` whose transaction has committed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) committed: Vec<u64>,
     /// In order. The first may begin below `start`, and the last ends at `end`.
     pub(crate) pieces: Vec<Piece>,
 }
@@ -82,6 +91,11 @@ impl LogCopy {
         self.pieces.first().map_or(self.end, |it| it.first)
     }
 
+    /// Whether it needs no pieces of earlier backups.
+    pub(super) fn is_whole(&self) -> bool {
+        self.first() <= self.start
+    }
+
     pub(crate) fn size(&self) -> u64 {
         self.pieces.iter().map(|it| it.size).sum()
     }
@@ -112,17 +126,15 @@ pub(super) fn time_of(name: &str) -> Option<u64> {
 }
 
 /// The names of all manifests, oldest first.
-pub(super) async fn names(store: &Store) -> Result<Vec<String>, Failure> {
+pub(crate) async fn names(store: &Store) -> Result<Vec<String>, Failure> {
     let mut names = store.list(FOLDER).await?;
     names.retain(|name| time_of(name).is_some());
     Ok(names)
 }
 
 /// The ids of the complete backups, oldest first.
-pub(crate) async fn ids(store: &Store) -> Result<Vec<String>, Failure> {
-    let mut names = names(store).await?;
-    names.retain(|name| !name.ends_with(PARTIAL));
-    Ok(names)
+pub(crate) fn ids(names: &[String]) -> Vec<&String> {
+    names.iter().filter(|it| !it.ends_with(PARTIAL)).collect()
 }
 
 impl Manifest {

@@ -13,12 +13,14 @@ use crate::cli::exit::{Exit, Failure};
 
 /// Pieces that are read ahead. Each has up to 8 MiB.
 const READ_COUNT_MAX: usize = 3;
+/// Manifests that are read ahead.
+const MANIFEST_COUNT_MAX: usize = 8;
 
 /// A complete backup. Its manifest's logs have all their pieces.
 pub(crate) struct Backup {
     store: Store,
     pub(crate) manifest: Manifest,
-    /// Without the logs that were deleted while the backup ran.
+    /// Without the logs that were excluded, or deleted while the backup ran.
     pub(crate) catalog: Catalog,
 }
 
@@ -30,11 +32,43 @@ pub(crate) struct Unchecked<'a> {
     fetched: Fetched,
 }
 
+/// Adds the pieces of the manifest's ancestors, until all its logs are whole. `names` are all manifests.
+pub(super) async fn add_earlier_pieces(
+    store: &Store,
+    names: &[String],
+    manifest: &mut Manifest,
+) -> Result<(), Failure> {
+    let (mut child, mut parent) = (manifest.name(), manifest.parent.clone());
+    let earlier = names[..names.partition_point(|it| *it < child)].iter();
+    let load = |name| async move { (name, Manifest::load(store, name).await) };
+    let earlier = stream::iter(earlier.rev().map(String::as_str)).map(load);
+    let mut earlier = earlier.buffered(MANIFEST_COUNT_MAX);
+    while !manifest.logs.values().all(LogCopy::is_whole) {
+        let Some(wanted) = &parent else {
+            return Err(store.damaged(&Manifest::path(&child), "lacks records"));
+        };
+        let loaded = match earlier.next().await {
+            Some((name, _)) if name > wanted.as_str() => continue,
+            Some((name, loaded)) if name == wanted => loaded?,
+            _ => return Err(store.damaged(&Manifest::path(wanted), "is missing")),
+        };
+        (child, parent) = (loaded.name(), loaded.parent);
+        for (group, earlier) in loaded.logs {
+            let copy = manifest.logs.get_mut(&group);
+            if let Some(copy) = copy.filter(|it| !it.is_whole() && it.first() == earlier.end) {
+                copy.pieces.splice(..0, earlier.pieces);
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Backup {
     /// Opens the latest backup whose id starts with `id`.
     pub(crate) async fn open(store: Store, id: Option<&str>) -> Result<Self, Failure> {
         let prefix = id.unwrap_or_default().replace(['-', ':'], "");
-        let ids = manifest::ids(&store).await?;
+        let names = manifest::names(&store).await?;
+        let ids = manifest::ids(&names);
         let Some(name) = ids.iter().rfind(|it| it.starts_with(prefix.trim())) else {
             return Err(match id.filter(|_| !ids.is_empty()) {
                 Some(id) => Failure::new(Exit::Refused, format!("{store} has no backup {id}"))
@@ -44,21 +78,7 @@ impl Backup {
             });
         };
         let mut manifest = Manifest::load(&store, name).await?;
-        let is_whole = |it: &LogCopy| it.first() <= it.start;
-        let (mut child, mut parent) = (name.clone(), manifest.parent.clone());
-        while !manifest.logs.values().all(is_whole) {
-            let Some(name) = parent.filter(|it| *it < child) else {
-                return Err(store.damaged(&Manifest::path(&child), "lacks records"));
-            };
-            let earlier = Manifest::load(&store, &name).await?;
-            for (group, earlier) in earlier.logs {
-                let copy = manifest.logs.get_mut(&group);
-                if let Some(copy) = copy.filter(|it| !is_whole(it) && it.first() == earlier.end) {
-                    copy.pieces.splice(..0, earlier.pieces);
-                }
-            }
-            (child, parent) = (name, earlier.parent);
-        }
+        add_earlier_pieces(&store, &names, &mut manifest).await?;
         for copy in manifest.logs.values_mut() {
             copy.pieces.retain(|it| it.end > copy.start);
         }

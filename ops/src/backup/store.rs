@@ -1,5 +1,6 @@
 //! The objects of a backup location: a directory, or a prefix in an S3 bucket.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
@@ -7,31 +8,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 
+use super::s3::{self, Retry};
 use crate::cli::exit::{Exit, Failure};
 
-/// A request to S3 is retried for this long.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// With none of these, `object_store` would wait for an instance metadata service that most hosts lack.
-const CREDENTIALS: [Key; 5] = [
-    Key::AccessKeyId,
-    Key::WebIdentityTokenFile,
-    Key::ContainerCredentialsRelativeUri,
-    Key::ContainerCredentialsFullUri,
-    Key::MetadataEndpoint,
-];
+/// The bytes for which a reply of unknown size gets time.
+const REPLY_SIZE: u64 = 8 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     location: String,
     objects: Arc<dyn ObjectStore>,
-    is_remote: bool,
+    /// `None` for a directory.
+    retry: Option<Arc<Retry>>,
 }
 
 impl fmt::Display for Store {
@@ -41,61 +34,122 @@ impl fmt::Display for Store {
 }
 
 impl Store {
-    /// With `creates`, a missing directory is created.
-    pub(crate) fn open(location: &str, creates: bool) -> Result<Self, Failure> {
-        let (scheme, rest) = location.split_once("://").unwrap_or(("file", location));
-        let is_remote = scheme.eq_ignore_ascii_case("s3");
-        let objects = match scheme {
-            _ if is_remote => open_bucket(rest)?,
-            "file" => open_directory(rest, creates)?,
-            _ => {
-                let cause = format!("{location} is neither a directory nor s3://BUCKET/PREFIX");
-                let fix = "give the address of S3-compatible storage in AWS_ENDPOINT_URL";
-                return Err(Failure::new(Exit::Usage, cause).fix(fix));
+    /// With `creates`, a missing directory is created. S3 may be out of service for up to `timeout`.
+    pub(crate) async fn open(
+        location: &str,
+        creates: bool,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let (objects, retry) = match location.split_once("://") {
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
+                let retry = Retry::new(timeout);
+                (s3::open(path, &retry).await?, Some(Arc::new(retry)))
             }
+            // What an earlier release has written there can still be read.
+            _ if !creates && std::path::Path::new(location).is_dir() => {
+                (open_directory(location, false)?, None)
+            }
+            _ => (open_directory(directory(location)?, creates)?, None),
         };
         Ok(Self {
             location: location.to_owned(),
             objects,
-            is_remote,
+            retry,
         })
+    }
+
+    /// Sends a request that moves about `size` bytes.
+    async fn send<T, F>(&self, size: u64, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        match &self.retry {
+            Some(retry) => retry.run(size, request).await,
+            None => request().await,
+        }
     }
 
     /// Writes an object atomically and durably.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failure> {
-        let result = self.objects.put(&name.into(), bytes.into()).await;
-        result.map(drop).map_err(|it| self.failure("write to", it))
+        let result = self.write(name, bytes.into(), PutMode::Overwrite).await;
+        result.map_err(|it| self.failure("write to", &it))
+    }
+
+    /// Like `put`, but returns false if the name is taken by other bytes.
+    pub(super) async fn put_new(&self, name: &str, bytes: Vec<u8>) -> Result<bool, Failure> {
+        let bytes = Bytes::from(bytes);
+        let error = match self.write(name, bytes.clone(), PutMode::Create).await {
+            Ok(()) => return Ok(true),
+            Err(error) => error,
+        };
+        // Some stores lack conditional writes, and some file systems lack hard links.
+        let is_taken = matches!(error, Error::AlreadyExists { .. });
+        if !is_taken && self.retry.is_some() && !s3::is_unsupported(&error) {
+            return Err(self.failure("write to", &error));
+        }
+        match self.read(name).await {
+            // An attempt whose reply was lost has written the same bytes.
+            Ok(found) => Ok(found == bytes),
+            Err(Error::NotFound { .. }) if is_taken => Ok(false),
+            Err(Error::NotFound { .. }) => self.put(name, bytes.into()).await.map(|()| true),
+            Err(error) => Err(self.failure("write to", &error)),
+        }
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
+        let path = Path::from(name);
+        let put = || (self.objects).put_opts(&path, bytes.clone().into(), mode.clone().into());
+        self.send(bytes.len() as u64, put).await.map(drop)
+    }
+
+    async fn read(&self, name: &str) -> Result<Bytes, Error> {
+        let get = || async { self.objects.get(&name.into()).await?.bytes().await };
+        self.send(REPLY_SIZE, get).await
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
-        let read = async { self.objects.get(&name.into()).await?.bytes().await };
-        read.await.map_err(|error| match error {
+        self.read(name).await.map_err(|error| match error {
             Error::NotFound { .. } => self.damaged(name, "is missing"),
-            error => self.failure("read from", error),
+            error => self.failure("read from", &error),
         })
     }
 
     /// Returns fewer bytes if the object is missing or truncated.
     pub(super) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, Failure> {
-        let (path, end) = (name.into(), range.end);
-        match self.objects.get_range(&path, range).await {
-            Ok(bytes) => Ok(bytes),
-            Err(Error::NotFound { .. }) => Ok(Bytes::new()),
-            Err(_) if (self.objects.head(&path).await).is_ok_and(|it| it.size < end) => {
-                Ok(Bytes::new())
+        let path = Path::from(name);
+        let get = || async {
+            match self.objects.get_range(&path, range.clone()).await {
+                Err(Error::NotFound { .. }) => Ok(Bytes::new()),
+                Err(_) if (self.objects.head(&path).await).is_ok_and(|it| it.size < range.end) => {
+                    Ok(Bytes::new())
+                }
+                result => result,
             }
-            Err(error) => Err(self.failure("read from", error)),
-        }
+        };
+        let result = self.send(range.end - range.start, get).await;
+        result.map_err(|it| self.failure("read from", &it))
     }
 
     /// The sorted names in a folder.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
-        let listed = self.objects.list_with_delimiter(Some(&folder.into())).await;
-        let objects = listed.map_err(|it| self.failure("list", it))?.objects;
-        let names = objects.iter().filter_map(|it| it.location.filename());
+        let folder = Path::from(folder);
+        let listed = self.send(0, || self.objects.list_with_delimiter(Some(&folder)));
+        let listed = listed.await.map_err(|it| self.failure("list", &it))?;
+        let names = (listed.objects.iter()).filter_map(|it| it.location.filename());
         let mut names: Vec<String> = names.map(String::from).collect();
         names.sort_unstable();
         Ok(names)
+    }
+
+    /// The sizes of all objects below a folder, by their full names.
+    pub(super) async fn sizes(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failure> {
+        let folder = Path::from(folder);
+        let list = || {
+            let objects = self.objects.list(Some(&folder));
+            (objects.map_ok(|it| (it.location.to_string(), it.size))).try_collect()
+        };
+        let listed = self.send(REPLY_SIZE, list).await;
+        listed.map_err(|it| self.failure("list", &it))
     }
 
     pub(super) fn damaged(&self, name: &str, what: &str) -> Failure {
@@ -105,27 +159,34 @@ impl Store {
         )
     }
 
-    fn failure(&self, verb: &str, error: Error) -> Failure {
-        let errors =
-            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-        let text = errors.last().map(ToString::to_string).unwrap_or_default();
-        // S3 explains a refusal in XML.
-        let element = |name| {
-            let (_, rest) = text.split_once(&format!("<{name}>"))?;
-            Some(rest.split_once('<')?.0)
-        };
-        let (code, detail) = (element("Code"), element("Message").unwrap_or(&text));
-        let failure = |exit| Failure::new(exit, format!("cannot {verb} {self}: {detail}"));
-        match code {
-            _ if !self.is_remote => failure(Exit::Refused),
-            Some("AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch") => {
-                failure(Exit::Auth)
-                    .fix("check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy")
-            }
-            Some(_) => failure(Exit::Refused).fix("check the bucket's name and AWS_REGION"),
-            None => failure(Exit::Unreachable).fix("check AWS_ENDPOINT_URL and AWS_REGION"),
+    fn failure(&self, verb: &str, error: &Error) -> Failure {
+        let (exit, detail, fix) = s3::explain(error);
+        let cause = format!("cannot {verb} {self}: {detail}");
+        match self.retry {
+            Some(_) => Failure::new(exit, cause).fix(fix),
+            None => Failure::new(Exit::Refused, cause),
         }
     }
+}
+
+/// The path of a local directory. What looks like a remote location is refused, so that the only backup
+/// does not land in a job's working directory.
+fn directory(location: &str) -> Result<&str, Failure> {
+    if let Some(path) = (location.strip_prefix("file://")).filter(|it| it.starts_with(['/', '.'])) {
+        return Ok(path);
+    }
+    let (first, rest) = location.split_once('/').unwrap_or((location, ""));
+    let fix = if first.starts_with('~') {
+        "write out the home directory, because no shell has expanded '~'"
+    } else if first.contains(':') || first.eq_ignore_ascii_case("s3") && rest.starts_with('/') {
+        "give the address of S3-compatible storage in AWS_ENDPOINT_URL; start a local path with / or ./"
+    } else if location.is_empty() {
+        "give a location"
+    } else {
+        return Ok(location);
+    };
+    let cause = format!("'{location}' is neither a directory nor s3://BUCKET/PREFIX");
+    Err(Failure::new(Exit::Usage, cause).fix(fix))
 }
 
 fn open_directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>, Failure> {
@@ -141,40 +202,36 @@ fn open_directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>, Fai
     Ok(Arc::new(directory.with_fsync(true)))
 }
 
-fn open_bucket(path: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    let invalid = |why: &dyn fmt::Display| Failure::new(Exit::Usage, format!("s3://{path}: {why}"));
-    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    if bucket.is_empty() || !bucket.chars().all(is_plain) {
-        let fix = "write s3://BUCKET/PREFIX, and give a server's address in AWS_ENDPOINT_URL";
-        return Err(invalid(&"invalid bucket name").fix(fix));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_looks_remote_is_not_a_directory() {
+        let remote = "s3:/b/p s3:host:9000/b s3//b me@host:/srv host:dir gs://b file://host/x ~/x ";
+        for location in remote.split(' ') {
+            assert_eq!(directory(location).unwrap_err().exit(), Exit::Usage);
+        }
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let parts = ["s3", ":", "/", "~", "@", ".", "é", "file://"];
+            let name = String::from_iter((0..5).flat_map(|_| random.choice(parts)));
+            assert!(directory(&format!("host:{name}")).is_err());
+            for path in [format!("/{name}"), format!("./{name}")] {
+                assert_eq!(directory(&path).unwrap(), path);
+                assert_eq!(directory(&format!("file://{path}")).unwrap(), path);
+            }
+        }
     }
-    let builder = AmazonS3Builder::from_env();
-    let is_set = |key| builder.get_config_value(key).is_some();
-    if !CREDENTIALS.iter().any(is_set) {
-        return Err(Failure::new(Exit::Auth, "no credentials for S3").fix(
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or see 'ringwood backup --help'",
-        ));
+
+    #[tokio::test]
+    async fn a_new_object_replaces_no_other() {
+        let home = tempfile::tempdir().unwrap();
+        let store = Store::open(home.path().to_str().unwrap(), true, Duration::ZERO);
+        let store = store.await.unwrap();
+        for (bytes, is_written) in [("first", true), ("second", false), ("first", true)] {
+            assert_eq!(store.put_new("a", bytes.into()).await.unwrap(), is_written);
+            assert_eq!(store.get("a").await.unwrap(), "first");
+        }
     }
-    let endpoint = builder.get_config_value(&Key::Endpoint);
-    let url = endpoint.as_deref().map(reqwest::Url::parse);
-    if url.is_some_and(|url| !url.is_ok_and(|it| ["http", "https"].contains(&it.scheme()))) {
-        let cause = "AWS_ENDPOINT_URL must be a URL that starts with https:// or http://";
-        return Err(Failure::new(Exit::Usage, cause));
-    }
-    #[expect(deprecated, reason = "the nodes use the same provider")]
-    let provider = rustls::crypto::ring::default_provider();
-    // An error means that it is installed already.
-    let _ = provider.install_default();
-    let retry = RetryConfig {
-        retry_timeout: RETRY_TIMEOUT,
-        ..RetryConfig::default()
-    };
-    let builder = builder.with_bucket_name(bucket).with_retry(retry);
-    let bucket = builder.with_allow_http(true).build();
-    let prefix = Path::parse(prefix).map_err(|it| invalid(&it))?;
-    Ok(Arc::new(PrefixStore::new(
-        bucket.map_err(|it| invalid(&it))?,
-        prefix,
-    )))
 }

@@ -74,6 +74,10 @@ impl Failure {
         self
     }
 
+    pub(crate) fn cause(&self) -> &str {
+        &self.cause
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         self.exit
     }

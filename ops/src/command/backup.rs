@@ -1,11 +1,13 @@
 //! `backup`: copies a running cluster, and makes a new cluster from the copy.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use ringwood_core::catalog::Catalog;
+use ringwood_core::catalog::access::{Need, Principal};
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::topology::main_name;
 use ringwood_net::node::restore::{Restore, Source};
@@ -14,7 +16,8 @@ use serde_json::{Value, json};
 
 use super::admin::print;
 use super::init::{layout_failure, parse_shards, parse_voter};
-use crate::backup::create::create;
+use crate::backup::create::{Options, create};
+use crate::backup::exclude::Excluded;
 use crate::backup::manifest::{self, Manifest, show_time};
 use crate::backup::read::Backup;
 use crate::backup::store::Store;
@@ -24,14 +27,15 @@ use crate::cli::output::{self, Wide};
 use crate::cli::{refusal, signals};
 use crate::remote::connect;
 
-/// A backup should outlast an election or a paused node.
+/// A backup should outlast an election, a paused node, or a restart of the store.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Back up a running cluster, and restore it as a new one
 ///
 /// A LOCATION is a directory or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID,
-/// AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. The variables of
-/// an ECS task or EKS pod also work. For an EC2 instance's role, set AWS_METADATA_ENDPOINT.
+/// AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. AWS_PROFILE,
+/// AWS_CA_BUNDLE and the variables of an ECS task or EKS pod also work. For an EC2 instance's role,
+/// set AWS_METADATA_ENDPOINT. An outage of the store may last for --timeout [default: 30s].
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -55,6 +59,9 @@ enum Subcommand {
         /// Copy all records, so that this backup needs no earlier one
         #[arg(long)]
         full: bool,
+        /// Leave out these logs or topics; a restored cluster does not have them
+        #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+        exclude: Vec<String>,
     },
     /// List the complete backups
     List {
@@ -100,37 +107,50 @@ struct RestoreArgs {
 }
 
 impl Choice {
-    async fn open(&self) -> Result<Backup, Failure> {
-        Backup::open(Store::open(&self.location, false)?, self.id.as_deref()).await
+    async fn open(&self, global: &Global) -> Result<Backup, Failure> {
+        let store = Store::open(&self.location, false, timeout(global)).await?;
+        Backup::open(store, self.id.as_deref()).await
     }
+}
+
+fn timeout(global: &Global) -> Duration {
+    global.timeout.unwrap_or(TIMEOUT_DEFAULT)
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     match args.subcommand {
-        Subcommand::Create { location, full } => {
-            let timeout = global.timeout.or(Some(TIMEOUT_DEFAULT));
+        Subcommand::Create {
+            location,
+            full,
+            exclude,
+        } => {
             let client = connect::open(&Global {
-                timeout,
+                timeout: Some(timeout(global)),
                 ..global.clone()
             })
             .await?;
-            let created = create(&client, &Store::open(&location, true)?, full).await?;
-            let (manifest, size) = (&created.manifest, created.copied_size);
-            let open_count: usize = manifest.logs.values().map(|it| it.open().len()).sum();
-            if open_count > 0 {
-                output::message("note: some transactions were open; a restore aborts them");
-            }
-            report(global, manifest, size, "copied")
+            let options = Options {
+                is_full: full,
+                excluded: Excluded::new(&client, exclude)?,
+                has_tls: global.tls.load()?.is_some(),
+            };
+            let store = Store::open(&location, true, timeout(global)).await?;
+            let it = create(&client, &store, &options).await?;
+            report(global, &it.manifest, it.copied_size, "copied", it.warnings)
         }
-        Subcommand::List { location } => list(&Store::open(&location, false)?, global).await,
-        Subcommand::Verify(choice) => verify(&choice.open().await?, global).await,
+        Subcommand::List { location } => {
+            let store = Store::open(&location, false, timeout(global)).await?;
+            list(&store, global).await
+        }
+        Subcommand::Verify(choice) => verify(&choice.open(global).await?, global).await,
         Subcommand::Restore(args) => restore(args, global).await,
     }
 }
 
 async fn list(store: &Store, global: &Global) -> Result<Exit, Failure> {
-    let ids = manifest::ids(store).await?;
+    let names = manifest::names(store).await?;
+    let ids = manifest::ids(&names);
     let text = String::from_iter(ids.iter().map(|id| format!("{id}\n")));
     print(
         global,
@@ -156,11 +176,14 @@ async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
         }
     }
     let size = logs.values().map(|it| it.size()).sum();
-    last_damage.map_or_else(|| report(global, &backup.manifest, size, "verified"), Err)
+    last_damage.map_or_else(
+        || report(global, &backup.manifest, size, "verified", Vec::new()),
+        Err,
+    )
 }
 
 async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
-    let backup = args.backup.open().await?;
+    let backup = args.backup.open(global).await?;
     let (manifest, id) = (&backup.manifest, backup.manifest.name());
     let layout = Layout {
         cluster: args.cluster,
@@ -168,7 +191,12 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         voters: args.voters,
         logs: Vec::new(),
     };
+    let warnings = check_names(&backup, &layout)?;
+    let ends = manifest.logs.iter().map(|(group, it)| (*group, it.end));
+    let is_main = |(group, _): &(GroupId, u64)| !backup.catalog.topology().logs[group].is_kept();
+    let ends = BTreeMap::from_iter(ends.filter(is_main));
     let source = Source {
+        ends: &ends,
         catalog: &backup.catalog,
         description: &format!(
             "backup {id} of {} ({})",
@@ -209,16 +237,34 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
             let piece = pieces.next().await.expect("one for each piece")?;
             log.push(&piece.check(name)?).map_err(disk_failure)?;
         }
-        log.finish(copy.start, copy.fence, &copy.open())
+        log.finish(copy.start, copy.fence, &copy.open(), &copy.committed)
             .map_err(disk_failure)?;
     }
     node.finish().map_err(failure)?;
-    let exit = report(global, manifest, size, "restored")?;
+    let exit = report(global, manifest, size, "restored", warnings)?;
     if layout.voters.len() > 1 {
         output::message(format!("next: restore each other node with --id {id}"));
     }
     output::message(format!("next: ringwood serve {dir}"));
     Ok(exit)
+}
+
+/// A node with the name of a removed one makes all certificates of that name valid again. That is only
+/// a warning if the cluster is not known to have used any.
+fn check_names(backup: &Backup, layout: &Layout) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for name in layout.voters.iter().map(|it| &it.name) {
+        if !(backup.catalog.policy()).allows(&Principal::Node(name.clone()), Need::Node) {
+            let cause = format!(
+                "node {name} was removed, and a node of that name ends the revocation of its certificates"
+            );
+            if backup.manifest.has_tls {
+                return Err(Failure::new(Exit::Refused, cause).fix("give the node another name"));
+            }
+            warnings.push(cause);
+        }
+    }
+    Ok(warnings)
 }
 
 fn name_of(catalog: &Catalog, group: GroupId) -> &str {
@@ -231,7 +277,20 @@ fn show(size: u64) -> String {
 }
 
 /// Prints a backup, and the `size` that the command has `done` something with.
-fn report(global: &Global, manifest: &Manifest, size: u64, done: &str) -> Result<Exit, Failure> {
+fn report(
+    global: &Global,
+    manifest: &Manifest,
+    size: u64,
+    done: &str,
+    mut warnings: Vec<String>,
+) -> Result<Exit, Failure> {
+    if !manifest.left_out.is_empty() {
+        let names = manifest.left_out.join(", ");
+        warnings.push(format!("this backup leaves out {names}"));
+    }
+    for warning in &warnings {
+        output::message(format_args!("warning: {warning}"));
+    }
     let logs = manifest.catalog.iter().flat_map(|it| &it.topology().logs);
     let logs = logs.filter(|(_, log)| !log.is_kept());
     let logs = logs.filter_map(|(group, log)| {
@@ -256,6 +315,8 @@ fn report(global: &Global, manifest: &Manifest, size: u64, done: &str) -> Result
         "cut_to_ms": to,
         "bytes": Wide(size),
         "logs": logs,
+        "left_out": manifest.left_out,
+        "warnings": warnings,
     });
     print(global, &document, &text)
 }

@@ -133,14 +133,15 @@ impl LogImage {
         std::mem::replace(&mut self.parts, Vec::from_iter(next))
     }
 
-    /// Aborts the `open` transactions, and sets the fencing token and the log's start. Returns the
-    /// remaining bytes, and the checkpoint unless the log has no block.
+    /// Ends the `open` transactions, of which those of the `committed` producers commit. Sets the fencing
+    /// token and the log's start. Returns the remaining bytes, and the checkpoint unless the log has no block.
     #[must_use]
     pub fn finish(
         mut self,
         start: Offset,
         fence: u64,
         open: &[OpenTransaction],
+        committed: &[u64],
     ) -> (Vec<SegmentPart>, Option<Checkpoint>) {
         let mut transactions = self.producers.state().transactions.clone();
         let mut open = open.to_vec();
@@ -153,7 +154,8 @@ impl LogImage {
         };
         let ticket = transactions.ticket.max(least);
         for transaction in open {
-            let marker = transactions.marker(transaction, false, ticket, self.last.next_offset);
+            let commits = committed.contains(&transaction.producer);
+            let marker = transactions.marker(transaction, commits, ticket, self.last.next_offset);
             transactions.apply(&Step::End(marker));
             let (header, payload) = marker.append();
             self.push_append(BlockKind::Records, &header, &payload);

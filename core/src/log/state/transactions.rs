@@ -50,7 +50,26 @@ pub(crate) struct Transactions {
     pub(super) aborts: Vec<u64>,
 }
 
+/// Set in a counter that has a position. The coordinator of 0.1.2 counts from 1.
+const POSITION_FLAG: u64 = 1 << 62;
+/// The bits below the position, which count the steps.
+const POSITION_SHIFT: u32 = 20;
+
 impl Ticket {
+    /// The counter from which a coordinator continues once `position` records of its own log are committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counter_at(position: u64) -> u64 {
+        POSITION_FLAG | position << POSITION_SHIFT
+    }
+
+    /// The end of the coordinator's log when it sent the step. This orders the markers of all logs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position(self) -> Option<u64> {
+        Some(self.counter.checked_sub(POSITION_FLAG)? >> POSITION_SHIFT)
+    }
+
     pub(super) fn encode(self, out: &mut impl BufMut) {
         out.put_u64_le(self.token);
         out.put_u64_le(self.counter);

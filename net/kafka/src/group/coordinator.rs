@@ -95,6 +95,7 @@ impl Broker {
         let [mut tick, mut sweep, mut warning, mut notice] =
             [TICK, SWEEP_INTERVAL, WARNING_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
         let mut durable_count = 0;
+        (groups.borrow_mut().transactions).set_position(writer.end_offset);
         groups.borrow_mut().resume_transactions(Instant::now());
         loop {
             groups
@@ -128,6 +129,7 @@ impl Broker {
             let batch = writer.next_batch(&mut groups.borrow_mut());
             durable_count = groups.borrow().backlog.taken_count();
             store::append(&client, batch).await?;
+            (groups.borrow_mut().transactions).set_position(writer.end_offset);
             let trim_offset = writer.take_trim_offset(&groups.borrow());
             if let Some(offset) = trim_offset {
                 client.trim(LOG, offset).await.ok()?;
@@ -145,7 +147,8 @@ impl Broker {
         }
         await_editor(client, |editor| editor.is_none()).await;
         client.fence(LOG, token).await.ok()?;
-        let (groups, writer) = store::load(client).await.ok()?;
+        let restored_end = self.restores(LOG).last().map_or(0, |it| it.offset);
+        let (groups, writer) = store::load(client, restored_end).await.ok()?;
         self.coordinator.groups.replace(groups);
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;

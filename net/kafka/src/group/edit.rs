@@ -130,7 +130,7 @@ async fn write(
             AppendError::Unknown(_) => EditError::Read(FetchError::TimedOut),
             error => EditError::Append(error),
         })?;
-    let (mut groups, _) = store::load(client).await.map_err(EditError::Read)?;
+    let (mut groups, _) = store::load(client, 0).await.map_err(EditError::Read)?;
     apply(client, &mut groups, name, edit)?;
     let mut records = Vec::new();
     while !groups.backlog.is_empty() {

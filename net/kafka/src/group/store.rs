@@ -23,7 +23,7 @@ pub(super) struct Writer {
     log_size: usize,
     snapshot_size: usize,
     /// The offset after the last record that was appended.
-    end_offset: u64,
+    pub(super) end_offset: u64,
     snapshot: Option<Snapshot>,
 }
 
@@ -40,7 +40,11 @@ struct Snapshot {
     added_count: u64,
 }
 
-pub(super) async fn load(client: &Client) -> Result<(Groups, Writer), FetchError> {
+/// The members in the records below `restored_end` are those of an earlier cluster, and are dropped.
+pub(super) async fn load(
+    client: &Client,
+    restored_end: u64,
+) -> Result<(Groups, Writer), FetchError> {
     let (mut replay, mut log_size) = (Replay::new(Instant::now()), 0);
     let (mut next, mut end) = (0, None);
     while end.is_none_or(|end| next < end) {
@@ -55,6 +59,9 @@ pub(super) async fn load(client: &Client) -> Result<(Groups, Writer), FetchError
                 for record in &fetched.records {
                     replay.apply(&record.bytes);
                     log_size += record.bytes.len();
+                    if record.offset + 1 == restored_end {
+                        replay.groups.drop_members(Instant::now());
+                    }
                 }
                 next += fetched.records.len() as u64;
                 end.get_or_insert(fetched.end_offset);

@@ -178,6 +178,25 @@ impl Groups {
         }
     }
 
+    /// After a restore, members may be ahead of their partitions. Once they have joined again, they
+    /// continue at the committed offsets.
+    pub(super) fn drop_members(&mut self, now: Instant) {
+        let joined = self
+            .by_name
+            .iter()
+            .filter(|(_, it)| !it.membership.members.is_empty());
+        for name in Vec::from_iter(joined.map(|(name, _)| name.clone())) {
+            self.change_members(&name, now, |it| {
+                *it = Membership {
+                    protocol_type: std::mem::take(&mut it.protocol_type),
+                    generation: it.generation,
+                    needs_saving: true,
+                    ..Membership::default()
+                };
+            });
+        }
+    }
+
     /// Whether a user may enlarge or create a group.
     fn has_room(&mut self, name: &str, user: &Owner, growth: usize) -> bool {
         let has_room = match self.by_name.get(name) {

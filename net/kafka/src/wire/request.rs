@@ -16,6 +16,7 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::Produce, 0, 13),
     (ApiKey::Fetch, 4, 18),
     (ApiKey::ListOffsets, 1, 10),
+    (ApiKey::OffsetForLeaderEpoch, 2, 4),
     (ApiKey::Metadata, 0, 13),
     (ApiKey::FindCoordinator, 0, 6),
     (ApiKey::ApiVersions, 0, 4),
@@ -113,6 +114,8 @@ pub(crate) enum Query {
         topics: ByPartition<i64>,
         is_committed_only: bool,
     },
+    /// The epoch that the client takes for current, and the one whose end it wants.
+    EpochEnds(ByPartition<(i32, i32)>),
     DeleteRecords(ByPartition<i64>),
     CreateTopics {
         topics: Vec<NewTopic>,
@@ -167,8 +170,8 @@ pub(crate) struct Fetch {
     pub(crate) is_committed_only: bool,
     pub(crate) session: i32,
     pub(crate) reads_zstd: bool,
-    /// The offset and the size limit.
-    pub(crate) topics: ByPartition<(i64, usize), TopicRef>,
+    /// The leader epoch that the client takes for current, the offset and the size limit.
+    pub(crate) topics: ByPartition<(i32, i64, usize), TopicRef>,
 }
 
 #[derive(Debug, Default)]
@@ -280,6 +283,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
             is_committed_only: r.i32().and(r.since(2, Reader::bool))?,
             topics: by_partition(r, |r| r.since(4, Reader::i32).and(r.i64()))?,
         },
+        ApiKey::OffsetForLeaderEpoch => {
+            let _replica = r.since(3, Reader::i32)?;
+            Query::EpochEnds(by_partition(r, |r| r.i32().zip(r.i32()))?)
+        }
         ApiKey::DeleteRecords => Query::DeleteRecords(by_partition(r, Reader::i64)?),
         ApiKey::CreateTopics => Query::CreateTopics {
             topics: r.structs(|r| {
@@ -359,9 +366,9 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
     let (wait, size_min, size_max, is_committed_only) = (millis(r)?, size(r)?, size(r)?, r.bool()?);
     let (session, _epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
     let position = |r: &mut Reader| {
-        let (_leader_epoch, offset) = (r.since(9, Reader::i32)?, r.i64()?);
+        let (leader_epoch, offset) = (if r.version < 9 { -1 } else { r.i32()? }, r.i64()?);
         let (_fetched_epoch, _start) = (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
-        Some((offset, size(r)?))
+        Some((leader_epoch, offset, size(r)?))
     };
     Some(Fetch {
         wait,

@@ -2,6 +2,7 @@
 
 mod client;
 mod edit;
+mod restore;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;

@@ -1,5 +1,7 @@
 //! Transactions across nodes. The Java scenarios cover the replies of a single broker.
 
+mod backup;
+
 use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError as Code;

@@ -11,9 +11,11 @@
 //! | `steps` | sends the steps to the partitions |
 //! | `wire`, `requests`, `admin` | decoding, grants and responses |
 //! | `abort` | an operator's abort |
+//! | `decided` | the commits that a backup has to finish |
 
 mod abort;
 mod admin;
+pub(crate) mod decided;
 mod requests;
 mod state;
 mod steps;

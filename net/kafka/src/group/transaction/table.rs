@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
-use ringwood_net::client::TransactionStep;
+use ringwood_net::client::{Ticket, TransactionStep};
 use tokio::sync::watch;
 
 use super::Millis;
@@ -78,6 +78,11 @@ pub(super) struct Step {
 impl Transactions {
     pub(in crate::group) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
+    }
+
+    /// The log is committed up to `end`. Later tickets say so, which lets a backup cut all logs at one point.
+    pub(in crate::group) fn set_position(&mut self, end: u64) {
+        self.ticket_count = self.ticket_count.max(Ticket::counter_at(end));
     }
 
     /// The ids that follow `id`, or all of them.

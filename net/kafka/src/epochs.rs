@@ -1,0 +1,109 @@
+//! Leader epochs (KIP-320). Readers see only committed records, so an election takes none away from them.
+//! A restore does, and so only a restore starts an epoch. A consumer that finds a new one asks where its
+//! own ended, and goes back there.
+
+use kafka_protocol::messages::OffsetForLeaderEpochResponse;
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
+};
+use ringwood_core::topology::RestorePoint;
+use ringwood_net::security::Right;
+
+use crate::Broker;
+use crate::access::User;
+use crate::fetch::code_of;
+use crate::wire::request::ByPartition;
+use crate::wire::{Code, code, text};
+
+/// In a batch, the length ends and the leader epoch starts here. The checksum covers neither.
+const EPOCH_AT: usize = 12;
+
+pub(crate) fn current(restores: &[RestorePoint]) -> i32 {
+    restores.last().map_or(0, |it| it.epoch)
+}
+
+/// Returns the current epoch, unless the client knows another. That of a cluster which was restored from a
+/// later backup is higher, and just as outdated.
+pub(crate) fn check(restores: &[RestorePoint], known: i32) -> Result<i32, Code> {
+    let is_current = known < 0 || restores.is_empty() || known == current(restores);
+    is_current
+        .then(|| current(restores))
+        .ok_or(Code::FencedLeaderEpoch)
+}
+
+/// Sets the epoch of whole batches.
+pub(crate) fn stamp(mut batches: &mut [u8], epoch: i32) {
+    while let Some((head, rest)) = batches.split_first_chunk_mut::<EPOCH_AT>() {
+        let length = u32::from_be_bytes(*head.last_chunk().expect("it is longer"));
+        rest[..size_of::<i32>()].copy_from_slice(&epoch.to_be_bytes());
+        batches = &mut rest[length as usize..];
+    }
+}
+
+/// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if
+/// they are up to date.
+fn end_of(restores: &[RestorePoint], epoch: i32) -> Option<(i32, u64)> {
+    let (earlier, later) = restores.split_at(restores.partition_point(|it| it.epoch <= epoch));
+    let end = later
+        .first()
+        .or(earlier.last().filter(|it| it.epoch < epoch))?;
+    Some((current(earlier), end.offset))
+}
+
+impl Broker {
+    pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
+        let (topology, group) = (self.topology(), self.client.log_id(log));
+        let log = group.and_then(|it| topology.logs.get(&it));
+        log.map_or(Vec::new(), |it| it.restores.clone())
+    }
+
+    pub(crate) async fn epoch_ends(
+        &self,
+        user: &User,
+        topics: ByPartition<(i32, i32)>,
+    ) -> OffsetForLeaderEpochResponse {
+        let find = async |log: &str, (known, epoch)| {
+            let restores = self.restores(log);
+            let current = check(&restores, known)?;
+            let end = self.client.end_offset(log).await.map_err(code_of)?;
+            let found = end_of(&restores, epoch).unwrap_or((current, end));
+            Ok(Some(found).filter(|_| epoch >= 0))
+        };
+        let mut response = OffsetForLeaderEpochResponse::default();
+        for (name, partitions) in topics {
+            let allowed = user.check_topic(Right::Read, &name);
+            let results = self.on_partitions(allowed, &name, partitions, find).await;
+            let partitions = results.into_iter().map(|(index, found)| {
+                let mut it = EpochEndOffset::default().with_error_code(code(&found));
+                if let Ok(Some((epoch, end))) = found {
+                    (it.leader_epoch, it.end_offset) = (epoch, end.cast_signed());
+                }
+                it.with_partition(index)
+            });
+            let topic = OffsetForLeaderTopicResult::default().with_topic(text(&name));
+            (response.topics).push(topic.with_partitions(partitions.collect()));
+        }
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_goes_back_to_the_first_restore_that_it_has_missed() {
+        let restores = [(10, 100), (20, 200)].map(|(epoch, offset)| RestorePoint { epoch, offset });
+        assert_eq!(
+            [0, 10, 15, 20, 25].map(|epoch| end_of(&restores, epoch)),
+            [
+                Some((0, 100)),
+                Some((10, 200)),
+                Some((10, 200)),
+                None,
+                Some((20, 200))
+            ]
+        );
+        assert_eq!([0, 5].map(|epoch| end_of(&[], epoch)), [None; 2]);
+    }
+}

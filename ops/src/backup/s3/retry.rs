@@ -1,0 +1,93 @@
+//! Repeats requests that fail or stall.
+//!
+//! `object_store` gives each request a fixed time, which a slow link exceeds in every attempt. It also
+//! does not repeat a conditional write that has stalled. Its own retries are therefore off.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use object_store::Error;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::error::is_transient;
+
+/// Bytes per second of one request on the slowest link that is supported.
+const RATE_MIN: u64 = 16 << 10;
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(in crate::backup) struct Retry {
+    /// How long a request may keep failing.
+    timeout: Duration,
+    /// The time for a first attempt. It grows on a slow link.
+    patience: Mutex<Duration>,
+}
+
+impl Retry {
+    pub(in crate::backup) fn new(timeout: Duration) -> Self {
+        let patience = Mutex::new((timeout / 3).max(PAUSE_MIN));
+        Self { timeout, patience }
+    }
+
+    /// A stall looks like a slow link, so each attempt that runs out of time doubles that of the next.
+    pub(in crate::backup) async fn run<T, F>(
+        &self,
+        size: u64,
+        request: impl Fn() -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let patience = || self.patience.lock().expect("a panic aborts the process");
+        let limit_max = (self.timeout).saturating_add(Duration::from_secs(size / RATE_MIN));
+        let mut limit = limit_max.min(*patience());
+        let (mut pause, mut failed_at) = (PAUSE_MIN, None);
+        loop {
+            let started = Instant::now();
+            match timeout(limit, request()).await {
+                Ok(Ok(result)) => {
+                    let mut patience = patience();
+                    *patience = patience.max(2 * started.elapsed());
+                    return Ok(result);
+                }
+                Ok(Err(error)) => {
+                    let since = *failed_at.get_or_insert_with(Instant::now);
+                    if !is_transient(&error) || since.elapsed() >= self.timeout {
+                        return Err(error);
+                    }
+                }
+                Err(_) if limit < limit_max => limit = limit_max.min(limit.saturating_mul(2)),
+                Err(_) => {
+                    let limit = humantime::format_duration(limit);
+                    let source = format!("no answer within {limit}").into();
+                    return Err(Error::Generic {
+                        store: "S3",
+                        source,
+                    });
+                }
+            }
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_request_may_take_longer_than_the_timeout_but_none_takes_for_ever() {
+        let retry = Retry::new(Duration::from_millis(100));
+        let slow = || async {
+            sleep(Duration::from_millis(300)).await;
+            Ok(())
+        };
+        retry.run(8 << 20, slow).await.unwrap();
+        let stalled = retry
+            .run(0, std::future::pending::<Result<(), Error>>)
+            .await;
+        assert!(stalled.unwrap_err().to_string().contains("no answer"));
+    }
+}

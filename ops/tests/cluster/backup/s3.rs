@@ -1,0 +1,319 @@
+//! Backups to a stand-in for S3 that misbehaves as a test tells it to.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::assert_fails;
+use crate::fleet::Fleet;
+use crate::nodes::{CURRENT, command, succeed};
+
+const CREDENTIALS: &str = r#"{"AccessKeyId":"lent","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
+
+#[derive(Clone)]
+pub(crate) struct Request {
+    method: String,
+    path: String,
+    /// In lower case.
+    headers: String,
+    body: Vec<u8>,
+}
+
+pub(crate) enum Fault {
+    /// A status and an error code.
+    Refuse(u16, &'static str),
+    /// The request takes effect, and gets no reply.
+    Stall,
+    Disconnect,
+    Delay(Duration),
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    objects: BTreeMap<String, Vec<u8>>,
+    requests: Vec<Request>,
+}
+
+type Rule = dyn FnMut(&Request, &mut State) -> Option<Fault> + Send;
+
+pub(crate) struct Mock {
+    url: String,
+    shared: Arc<Mutex<(State, Box<Rule>)>>,
+}
+
+impl Mock {
+    pub(crate) fn start(
+        rule: impl FnMut(&Request, &mut State) -> Option<Fault> + Send + 'static,
+    ) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mock = Self {
+            url: format!("http://{}", listener.local_addr().unwrap()),
+            shared: Arc::new(Mutex::new((State::default(), Box::new(rule)))),
+        };
+        let shared = Arc::clone(&mock.shared);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let shared = Arc::clone(&shared);
+                std::thread::spawn(move || serve(&stream, &shared));
+            }
+        });
+        mock
+    }
+
+    /// Every address that the command may use is the stand-in's.
+    fn configure(&self, mut command: Command) -> Command {
+        let own = std::env::vars().map(|it| it.0);
+        for name in own.filter(|it| it.starts_with("AWS_")) {
+            command.env_remove(name);
+        }
+        for name in ["ENDPOINT_URL", "ENDPOINT_URL_STS", "METADATA_ENDPOINT"] {
+            command.env(format!("AWS_{name}"), &self.url);
+        }
+        command.env("NO_PROXY", "*");
+        command
+    }
+
+    pub(crate) fn backup(&self, fleet: &Fleet, verb: &str, args: &str) -> Command {
+        let mut command = self.configure(fleet.command(&format!("backup {verb} s3://b {args}")));
+        command.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s")]);
+        command
+    }
+
+    fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut self.shared.lock().unwrap().0.requests)
+    }
+}
+
+fn serve(mut stream: &TcpStream, shared: &Mutex<(State, Box<Rule>)>) -> Option<()> {
+    let mut reader = BufReader::new(stream);
+    let lines = (&mut reader).lines().map_while(Result::ok);
+    let lines = Vec::from_iter(lines.take_while(|it| !it.is_empty()));
+    let mut words = lines.first()?.split(' ').map(String::from);
+    let mut request = Request {
+        method: words.next()?,
+        path: words.next()?.replace("%2F", "/"),
+        headers: lines[1..].join("\n").to_lowercase(),
+        body: Vec::new(),
+    };
+    let size = request.header("content-length: ").map(str::parse);
+    request.body.resize(size.unwrap_or(Ok(0)).ok()?, 0);
+    reader.read_exact(&mut request.body).ok()?;
+    let (fault, (status, range, body)) = {
+        let (state, rule) = &mut *shared.lock().unwrap();
+        state.requests.push(request.clone());
+        match rule(&request, state) {
+            Some(Fault::Refuse(status, code)) => (None, refusal(status, code)),
+            Some(Fault::Disconnect) => return None,
+            fault => (fault, state.answer(request)),
+        }
+    };
+    match fault {
+        Some(Fault::Stall) => return reader.read(&mut [0]).ok().map(drop),
+        Some(Fault::Delay(time)) => std::thread::sleep(time),
+        _ => {}
+    }
+    let size = body.len();
+    let head = format!(
+        "HTTP/1.1 {status} -\r\nconnection: close\r\netag: 1\r\n{range}content-length: {size}\r\n\r\n"
+    );
+    stream.write_all(&[head.as_bytes(), &body].concat()).ok()
+}
+
+fn refusal(status: u16, code: &str) -> (u16, String, Vec<u8>) {
+    let body = format!("<Error><Code>{code}</Code><Message>as told</Message></Error>");
+    (status, String::new(), body.into())
+}
+
+impl Request {
+    fn header(&self, start: &str) -> Option<&str> {
+        self.headers.lines().find_map(|it| it.strip_prefix(start))
+    }
+
+    pub(crate) fn writes(&self, folder: &str) -> bool {
+        self.method == "PUT" && self.path.starts_with(&format!("/b/{folder}"))
+    }
+}
+
+impl State {
+    /// The status, a header and the body.
+    fn answer(&mut self, request: Request) -> (u16, String, Vec<u8>) {
+        let plain = |body: &[u8]| (200, String::new(), body.to_vec());
+        if let Some((_, prefix)) = request.path.split_once("prefix=") {
+            let prefix = format!("/b/{}", prefix.split('&').next().unwrap());
+            let found = self.objects.iter().filter(|it| it.0.starts_with(&prefix));
+            let found = String::from_iter(found.map(|(path, bytes)| {
+                let (key, size, time) = (&path[3..], bytes.len(), "2020-01-01T00:00:00Z");
+                format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
+            }));
+            return plain(format!("<ListBucketResult>{found}</ListBucketResult>").as_bytes());
+        }
+        let Some(key) = request.path.starts_with("/b/").then_some(&request.path) else {
+            let is_name = request.path.ends_with('/') || request.method == "PUT";
+            return plain(if is_name { "role" } else { CREDENTIALS }.as_bytes());
+        };
+        match (&*request.method, self.objects.get(key)) {
+            ("PUT", Some(_)) if request.header("if-none-match").is_some() => {
+                refusal(412, "PreconditionFailed")
+            }
+            ("PUT", _) => {
+                self.objects.insert(request.path, request.body);
+                plain(b"")
+            }
+            (_, None) => refusal(404, "NoSuchKey"),
+            (_, Some(bytes)) => match request.header("range: bytes=") {
+                None => plain(bytes),
+                Some(range) => {
+                    let (first, last) = range.split_once('-').unwrap();
+                    let part = &bytes[first.parse().unwrap()..=last.parse().unwrap()];
+                    let header = format!("content-range: bytes {range}/{}\r\n", bytes.len());
+                    (206, header, part.to_vec())
+                }
+            },
+        }
+    }
+}
+
+#[test]
+fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
+    let fleet = Fleet::start(1, "--logs a");
+    fleet.run("append a --count 1 --size 1MB");
+    let (mut count, mut has_stalled) = (0, false);
+    let unreliable = Mock::start(move |request, _| {
+        if request.writes("data") {
+            count += 1;
+            match count {
+                1 => Some(Fault::Refuse(503, "SlowDown")),
+                2 => Some(Fault::Refuse(400, "RequestTimeout")),
+                3 => Some(Fault::Disconnect),
+                _ => None,
+            }
+        } else {
+            let stalls = request.writes("manifests") && !std::mem::replace(&mut has_stalled, true);
+            stalls.then_some(Fault::Stall)
+        }
+    });
+    // Each upload takes longer than a first attempt may.
+    let delay = || Fault::Delay(Duration::from_millis(2100));
+    let slow = Mock::start(move |request, _| request.writes("data").then(delay));
+    let locked = Mock::start(|request, _| {
+        let is_refused = request.writes("") && request.header("x-amz-checksum-").is_none();
+        is_refused.then_some(Fault::Refuse(400, "InvalidRequest"))
+    });
+    let unconditional = Mock::start(|request, _| {
+        (request.header("if-none-match")).map(|_| Fault::Refuse(501, "NotImplemented"))
+    });
+    let mut is_first = true;
+    let contested = Mock::start(move |request, state| {
+        if request.writes("manifests") && std::mem::take(&mut is_first) {
+            state.objects.insert(request.path.clone(), b"rival".into());
+        }
+        None
+    });
+    std::thread::scope(|scope| {
+        let single = [&unreliable, &slow, &locked, &unconditional].map(|it| (it, 1));
+        for (mock, count) in single.into_iter().chain([(&contested, 2)]) {
+            let fleet = &fleet;
+            scope.spawn(move || {
+                succeed(&mut mock.backup(fleet, "create", "--timeout 6s"), "");
+                succeed(&mut mock.backup(fleet, "verify", ""), "");
+                let ids = succeed(&mut mock.backup(fleet, "list", ""), "");
+                assert_eq!(ids.lines().count(), count);
+            });
+        }
+    });
+    let objects = &contested.shared.lock().unwrap().0.objects;
+    assert!(objects.values().any(|it| it == b"rival"));
+}
+
+#[test]
+fn credentials_come_only_from_the_source_that_the_variables_name() {
+    let mock = Mock::start(|_, _| None);
+    let list = |variables: &str| {
+        let mut command = mock.configure(command(CURRENT, "backup list s3://b"));
+        for variable in variables.replace("URL", &mock.url).split_terminator(',') {
+            let (name, value) = variable.split_once('=').unwrap();
+            command.env(format!("AWS_{name}"), value);
+        }
+        command
+    };
+    let home = crate::tempdir();
+    let profiles =
+        "[half]\naws_access_key_id=x\n[p]\naws_access_key_id = own\naws_secret_access_key = s";
+    std::fs::write(home.path().join("f"), profiles).unwrap();
+    let file = format!("SHARED_CREDENTIALS_FILE={}/f", home.path().display());
+    let keys = "ACCESS_KEY_ID=id\n,SECRET_ACCESS_KEY=s\r\n";
+    for (variables, first_header, signer) in [
+        (
+            &*format!("{keys},SESSION_TOKEN=,REGION= r\n"),
+            "authorization",
+            "=id/",
+        ),
+        (
+            "CONTAINER_CREDENTIALS_FULL_URI=URL/pod,CONTAINER_AUTHORIZATION_TOKEN=t\n",
+            "authorization: t",
+            "=lent/",
+        ),
+        (&format!("{file},PROFILE=p"), "authorization", "=own/"),
+        ("", "x-aws-ec2-metadata-token-ttl", "=lent/"),
+    ] {
+        succeed(&mut list(variables), "");
+        let requests = mock.take_requests();
+        assert!(requests[0].header(first_header).is_some(), "{variables}");
+        let last = requests.last().unwrap();
+        assert!(last.header("authorization").unwrap().contains(signer));
+        assert_ne!(
+            last.header("x-amz-security-token:").map(str::trim),
+            Some("")
+        );
+    }
+    for (variables, code, cause) in [
+        ("WEB_IDENTITY_TOKEN_FILE=/dev/null", 8, "AWS_ROLE_ARN"),
+        ("ROLE_ARN=r", 8, "AWS_WEB_IDENTITY_TOKEN_FILE"),
+        ("SESSION_TOKEN=t", 8, "AWS_ACCESS_KEY_ID"),
+        (
+            "ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=",
+            8,
+            "AWS_SECRET_ACCESS_KEY",
+        ),
+        ("ACCESS_KEY_ID=,SECRET_ACCESS_KEY=", 8, "AWS_ACCESS_KEY_ID"),
+        (
+            "CONTAINER_AUTHORIZATION_TOKEN=t",
+            8,
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        ),
+        (&format!("{file},PROFILE=half"), 8, "aws_secret_access_key"),
+        ("ACCESS_KEY_ID=i\nd,SECRET_ACCESS_KEY=s", 2, "line break"),
+        ("ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=\"s\"", 2, "quotes"),
+        (&format!("{keys},CA_BUNDLE=/dev/null"), 2, "no certificate"),
+    ] {
+        assert_fails(&mut list(variables), code, cause);
+        assert!(mock.take_requests().is_empty(), "{variables}");
+    }
+}
+
+#[test]
+fn the_fix_names_the_cause_of_a_refusal() {
+    for (status, code, exit, fix) in [
+        (400, "ExpiredToken", 8, "AWS_SESSION_TOKEN"),
+        (403, "RequestTimeTooSkewed", 5, "clock"),
+        (403, "AccessDenied", 8, "may list the bucket"),
+        (301, "PermanentRedirect", 5, "the bucket's region"),
+        (404, "NoSuchBucket", 5, "create it"),
+        (503, "SlowDown", 3, "--timeout"),
+    ] {
+        let mock = Mock::start(move |it, _| {
+            it.path
+                .starts_with("/b")
+                .then_some(Fault::Refuse(status, code))
+        });
+        let timeout = if status == 503 { "--timeout 2s" } else { "" };
+        let list = command(CURRENT, &format!("backup list s3://b {timeout}"));
+        assert_fails(&mut mock.configure(list), exit, fix);
+    }
+    let mock = Mock::start(|_, _| Some(Fault::Refuse(404, "")));
+    let mut list = mock.configure(command(CURRENT, "backup list s3://b"));
+    assert_fails(&mut list, 8, "check AWS_METADATA_ENDPOINT");
+}

@@ -1,0 +1,72 @@
+//! Consumers that outlive a restore.
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{MetadataRequest, OffsetForLeaderEpochRequest};
+
+use super::client::{Member, result};
+use crate::fleet::Fleet;
+use crate::kafka::Brokers;
+use crate::kafka::raw::{Raw, fetch, record, records, text};
+use crate::nodes::unused_address;
+
+/// The epochs of the first two records in `t`, for a consumer that knows this one.
+fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
+    let mut request = fetch("t", &[0], 1 << 20);
+    request.topics[0].partitions[0].current_leader_epoch = epoch;
+    let partition = &raw.call(12, &request).responses[0].partitions[0];
+    result(partition.error_code)?;
+    let epochs = records(partition).into_iter();
+    Ok(epochs.map(|it| it.partition_leader_epoch).take(2).collect())
+}
+
+fn end_of(raw: &mut Raw, version: i16, epoch: i32) -> (i32, i64) {
+    let partition = OffsetForLeaderPartition::default().with_leader_epoch(epoch);
+    let topic = OffsetForLeaderTopic::default().with_topic(text("t"));
+    let topics = vec![topic.with_partitions(vec![partition])];
+    let request = OffsetForLeaderEpochRequest::default().with_topics(topics);
+    let it = &raw.call(version, &request).topics[0].partitions[0];
+    (it.leader_epoch, it.end_offset)
+}
+
+#[test]
+fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
+    let mut brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    (0..2).for_each(|_| _ = raw.produce("t", 0, record("old")));
+    let mut member = Member::new(brokers.connect("n1"), "g", None);
+    member.join_and_sync("all");
+    member.commit(8, "t", 1).unwrap();
+    let location = crate::tempdir();
+    let location = location.path().to_str().unwrap();
+    brokers.fleet.run(&format!("backup create {location}"));
+    let old_epochs = read(&mut raw, 0);
+
+    brokers.fleet = Fleet::restore(location, &[unused_address()], "--shards 1");
+    brokers.serve("n1");
+    brokers.fleet.feed("topic produce t", "new\n");
+    member.raw = Member::new(brokers.connect("n1"), "g", None).raw;
+    assert_eq!(member.commit(8, "t", 3), Err(Code::UnknownMemberId));
+    assert_eq!(member.offsets(), ["t=1"]);
+
+    let mut raw = brokers.connect("n1");
+    let metadata = raw.call(9, &MetadataRequest::default().with_topics(None));
+    let epoch = metadata.topics[0].partitions[0].leader_epoch;
+    assert_eq!(old_epochs, Ok(vec![0; 2]));
+    assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));
+    assert_eq!(read(&mut raw, epoch), Ok(vec![epoch; 2]));
+    for version in 2..=4 {
+        let ends = [-1, 0, epoch].map(|it| end_of(&mut raw, version, it));
+        assert_eq!(ends, [(-1, -1), (0, 2), (epoch, 3)]);
+    }
+
+    // Those that have joined since then stay members.
+    member.id = text("");
+    member.join_and_sync("all");
+    brokers.restart_all();
+    member.raw = Member::new(brokers.connect("n1"), "g", None).raw;
+    assert_eq!(member.heartbeat(), Ok(()));
+}
