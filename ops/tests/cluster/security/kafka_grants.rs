@@ -95,6 +95,12 @@ fn check_topic_requests(roles: &mut Roles) {
     roles.check(READERS, 12, fetch("app", &[0], 100));
     let offsets = new!(list_offsets_request::ListOffsetsTopic, name: topic(), partitions: vec![<_>::default()]);
     roles.check(READERS, 7, new!(ListOffsetsRequest, topics: vec![offsets]));
+    let epochs = new!(offset_for_leader_epoch_request::OffsetForLeaderTopic, topic: topic(), partitions: vec![<_>::default()]);
+    roles.check(
+        READERS,
+        4,
+        new!(OffsetForLeaderEpochRequest, topics: vec![epochs]),
+    );
     let trim = new!(delete_records_request::DeleteRecordsTopic, name: topic(), partitions: vec![<_>::default()]);
     roles.check(OWNERS, 2, new!(DeleteRecordsRequest, topics: vec![trim]));
     roles.check(
