@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_kafka::topic::{Rules, partition_for_key};
-use ringwood_net::client::{AppendError, Client, Message, NotCommittedReason, Pending};
+use ringwood_net::client::{AppendError, Client, FetchError, Message, NotCommittedReason, Pending};
 use serde_json::{Value, json};
 
 use crate::cli::exit::{Exit, Failure};
@@ -165,7 +165,13 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let _ = tokio::time::timeout(GRACE, producer.drain()).await;
     producer.give_up();
     producer.print(global)?;
-    producer.failure().map_or(ending, Err)
+    match producer.failure() {
+        Some(failure) if client.why_unreachable().await == FetchError::OtherCluster => {
+            let fix = "if it was restored from a backup, check which records it has, and run again";
+            Err(Failure::new(failure.exit(), FetchError::OtherCluster).fix(fix))
+        }
+        failure => failure.map_or(ending, Err),
+    }
 }
 
 impl Producer<'_> {

@@ -1,16 +1,31 @@
 //! Native clients that outlive a restore.
 
+use std::io::Write;
+use std::process::Stdio;
 use std::time::Duration;
 
 use ringwood_net::client::{Client, FetchError};
 
-use crate::HANG_TIMEOUT;
 use crate::fleet::Fleet;
+use crate::nodes::eventually;
+use crate::{HANG_TIMEOUT, stderr};
 
 #[tokio::test]
 async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced() {
-    let mut old = Fleet::start(1, "--logs a");
-    old.feed("append a", "x\n");
+    let mut old = Fleet::start(1, "--logs a,t-0");
+    let mut writers = [("append a", "a"), ("topic produce t", "t-0")].map(|(args, log)| {
+        let mut command = old.command(&format!("{args} --timeout 5s"));
+        let writer = command
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        writeln!(writer.stdin.as_ref().unwrap(), "x").unwrap();
+        eventually("it has written", || {
+            old.run(&format!("read {log}")) == "x\n"
+        });
+        writer
+    });
     old.run("backup create copy");
     let client = Client::builder().endpoints(old.endpoints());
     let client = client.request_timeout(Duration::from_secs(2));
@@ -22,11 +37,16 @@ async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced
     old.kill("n1");
     let mut new = Fleet::restore(&location, &addresses, "");
     new.serve("n1", "");
+    for writer in &mut writers {
+        writeln!(writer.stdin.take().unwrap(), "y").unwrap();
+    }
     let campaign = client.campaign("l", "h", Duration::from_secs(1));
     let all = async { tokio::join!(tail.next(), campaign, observer.next()) };
     let (read, won, observed) = tokio::time::timeout(HANG_TIMEOUT, all).await.unwrap();
     assert_eq!(read.unwrap_err(), FetchError::OtherCluster);
-    for error in [won.unwrap_err(), observed.unwrap_err()] {
-        assert!(error.to_string().contains("another cluster"), "{error}");
+    let errors = [won.unwrap_err(), observed.unwrap_err()].map(|it| it.to_string());
+    let printed = writers.map(|it| stderr(&it.wait_with_output().unwrap()));
+    for error in errors.into_iter().chain(printed) {
+        assert!(error.contains("another cluster"), "{error}");
     }
 }
