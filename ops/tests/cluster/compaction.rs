@@ -1,14 +1,17 @@
 //! Compacted logs, through the command line and the Rust client.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringwood_net::client::{FetchError, Message, ReadMode};
 use serde_json::{Value, json};
 
+use crate::HANG_TIMEOUT;
 use crate::fleet::Fleet;
-use crate::nodes::eventually;
+use crate::full_disk::Mounted;
+use crate::nodes::{eventually, start, unused_address};
 
 const EAGER: &str = "--compact --max-compaction-lag 1ms";
 
@@ -217,4 +220,98 @@ fn space_returns_and_no_deleted_key_does_after_kills_an_absence_and_a_replacemen
     fleet.kill("n2");
     fleet.kill("n3");
     await_cleaned(&fleet, &table);
+}
+
+fn first_offset(fleet: &Fleet) -> Value {
+    fleet.json("log describe c")["first_offset"].clone()
+}
+
+/// Waits until the cleaner has moved all but the last record to the kept log.
+fn await_run(fleet: &Fleet) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.unwrap().block_on(async {
+        let (client, began) = (fleet.client().await, Instant::now());
+        let (log, end) = (
+            client.log_id("c").unwrap(),
+            client.end_offset("c").await.unwrap(),
+        );
+        while client.stored_start(log).await.unwrap() < end - 1 {
+            assert!(began.elapsed() < HANG_TIMEOUT, "the log is not cleaned");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+}
+
+#[test]
+fn a_size_limit_counts_stored_bytes_and_a_restore_restarts_the_ages() {
+    let (fleet, mut table) = (Fleet::start(1, "--logs a"), Table::new());
+    fleet.run(&format!("log create c {EAGER} --retain-size 3MiB"));
+    // The last records of each round are unlike the others, and all rounds together exceed the limit.
+    let large = "x".repeat(100_000);
+    for round in 0..3 {
+        let keys = 1000 * round..1000 * round + 1000;
+        let value = |key| Some(if key % 1000 < 984 { "small" } else { &large });
+        write(&fleet, &mut table, keys.map(|key| (key, value(key))));
+        await_run(&fleet);
+        assert_eq!(first_offset(&fleet), "0");
+    }
+    let backup = fleet.dir("backup").display().to_string();
+    fleet.run("log alter c --retain-for 12s --yes");
+    fleet.run(&format!("backup create {backup}"));
+    eventually("the first records expire", || first_offset(&fleet) != "0");
+
+    let (mut restored, began) = (
+        Fleet::restore(&backup, &[unused_address()], ""),
+        Instant::now(),
+    );
+    restored.serve("n1", "");
+    write(
+        &restored,
+        &mut table,
+        [(0, Some("new")), (1, Some("new"))].into_iter(),
+    );
+    await_run(&restored);
+    assert!(first_offset(&restored) == "0" || began.elapsed().as_secs() >= 12);
+}
+
+#[test]
+fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
+    let fleet = Fleet::init(1, "--shards 1 --logs a");
+    let Some(mut cluster) = Mounted::new(fleet, &["n1"], 400 << 20) else {
+        return;
+    };
+    let Mounted { fleet, disks } = &mut cluster;
+    let log = fleet.dir("server.log");
+    let mut serve = fleet.command("serve n1 --spin never");
+    let served = start(serve.stderr(File::create(&log).unwrap()));
+    fleet.running.insert("n1".into(), served);
+    fleet.run("log create c");
+    // The first records are much larger than the last, and hardly compress.
+    let (mut rng, mut table) = (fastrand::Rng::with_seed(1), Table::new());
+    let mut noise = |size| String::from_iter((0..size).map(|_| rng.char('!'..='~')));
+    let values = Vec::from_iter((0..140).map(|key| noise(if key < 40 { 500_000 } else { 10 })));
+    write(
+        fleet,
+        &mut table,
+        (0..).zip(values.iter().map(|it| Some(&**it))),
+    );
+    eventually("segments are written", || {
+        segment_size(&fleet.dir("n1")) > 15 << 20
+    });
+    let filling = File::options().write(true).open(disks[0].fill()).unwrap();
+    (filling.set_len(filling.metadata().unwrap().len() - (24 << 20))).unwrap();
+    let before = fleet.json("log describe c")["size_bytes"].clone();
+    fleet.run(&format!("log alter c {EAGER} --yes"));
+    eventually("the server log names the need", || {
+        std::fs::read_to_string(&log)
+            .unwrap()
+            .contains("MiB of free disk space")
+    });
+    assert_eq!(fleet.json("log describe c")["size_bytes"], before);
+    filling.set_len(0).unwrap();
+    drop(filling);
+    await_run(fleet);
+    await_cleaned(fleet, &table);
 }

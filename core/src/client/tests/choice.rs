@@ -30,7 +30,12 @@ fn chosen(harness: &Harness) -> Option<ClusterId> {
     harness.client.cluster().map(|cluster| cluster.id)
 }
 
-fn welcome_at(harness: &mut Harness, connection: ConnectionId, node: NodeId, revision: u64) {
+pub(super) fn welcome_at(
+    harness: &mut Harness,
+    connection: ConnectionId,
+    node: NodeId,
+    revision: u64,
+) {
     let settings = Settings {
         revision,
         log_shards: vec![0],

@@ -24,6 +24,22 @@ fn each_fetch_outcome_is_reported() {
     }
 }
 
+#[test]
+fn a_trim_is_reported_only_once_the_announced_metadata_has_arrived() {
+    let (mut harness, a) = Harness::led();
+    harness.fetch(ms(0), ReadMode::Committed);
+    harness.client.want_revision(1);
+    for is_current in [false, true] {
+        let (_, fetch) = harness.take_fetch();
+        if is_current {
+            choice::welcome_at(&mut harness, a, A, 1);
+        }
+        harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Trimmed, 1, 1));
+        assert_eq!(harness.fetched.len(), usize::from(is_current));
+        harness.pass(ms(20));
+    }
+}
+
 impl Harness {
     fn fetch(&mut self, wait: Nanos, mode: ReadMode) {
         self.input(Input::Fetch {

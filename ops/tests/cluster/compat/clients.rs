@@ -157,7 +157,16 @@ fn the_new_client_works_against_0_1_0_nodes() {
 
 #[test]
 fn the_0_1_1_client_and_nodes_work_with_new_ones() {
-    let Some(old) = &release("0.1.1") else { return };
+    work_both_ways("0.1.1");
+}
+
+#[test]
+fn the_0_1_2_client_and_nodes_work_with_new_ones() {
+    work_both_ways("0.1.2");
+}
+
+fn work_both_ways(version: &str) {
+    let Some(old) = &release(version) else { return };
     let by_old = use_cluster(old, CURRENT, "--shards 2", VERBS_OF_0_1_1);
     let by_new = use_cluster(CURRENT, old, "--shards 2", VERBS_OF_0_1_1);
     assert_keeps_fields(&by_old.into(), &by_new.into());

@@ -2,6 +2,7 @@
 
 mod clients;
 mod data;
+mod features;
 mod upgrade;
 
 use std::ops::Range;

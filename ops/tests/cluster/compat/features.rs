@@ -1,0 +1,128 @@
+//! Compacted logs, open transactions and backups, between release 0.1.2 and this one.
+
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest};
+use kafka_protocol::records::Record;
+
+use super::release;
+use crate::fleet::Fleet;
+use crate::kafka::raw::{Raw, produce, record, text};
+use crate::nodes::{CURRENT, eventually, unused_address};
+
+/// Opens a transaction with one record in `t-0`, and returns the request that commits it.
+fn begin(broker: &str, value: &'static str) -> EndTxnRequest {
+    let (mut raw, mut producer) = (Raw::connect(broker), None);
+    let init = InitProducerIdRequest::default()
+        .with_transactional_id(Some(text(value)))
+        .with_transaction_timeout_ms(900_000);
+    eventually("the producer has an id", || {
+        producer = Some(raw.call(4, &init)).filter(|it| it.error_code == 0);
+        producer.is_some()
+    });
+    let (id, epoch) = producer
+        .map(|it| (it.producer_id, it.producer_epoch))
+        .unwrap();
+    let topic = AddPartitionsToTxnTopic::default()
+        .with_name(text("t"))
+        .with_partitions(vec![0]);
+    let add = AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(text(value))
+        .with_v3_and_below_producer_id(id)
+        .with_v3_and_below_producer_epoch(epoch)
+        .with_v3_and_below_topics(vec![topic]);
+    eventually("the partition is added", || {
+        let results = raw.call(3, &add).results_by_topic_v3_and_below;
+        results[0].results_by_partition[0].partition_error_code == 0
+    });
+    let record = Record {
+        transactional: true,
+        producer_id: id.0,
+        producer_epoch: epoch,
+        sequence: 0,
+        ..record(value)
+    };
+    raw.send(
+        9,
+        &produce("t", 0, record).with_transactional_id(Some(text(value))),
+    );
+    assert_eq!(raw.produced().error_code, 0);
+    EndTxnRequest::default()
+        .with_transactional_id(text(value))
+        .with_producer_id(id)
+        .with_producer_epoch(epoch)
+        .with_committed(true)
+}
+
+fn value(key: usize, round: usize) -> String {
+    format!("{key} {round} {}", "x".repeat(500))
+}
+
+#[test]
+fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_release() {
+    let Some(old) = &release("0.1.2") else { return };
+    let (mut fleet, broker) = (
+        Fleet::init_with(old, 1, "--logs t-0 --shards 1"),
+        unused_address(),
+    );
+    let (backup, serve_args) = (
+        fleet.dir("backup").display().to_string(),
+        format!("--kafka {broker}"),
+    );
+    fleet.serve("n1", &serve_args);
+    fleet.run("log create c --compact --max-compaction-lag 1ms --retain-size 1GiB");
+    let (mut open, mut committed, mut kept) = (None, String::new(), String::new());
+    // Each round replaces the keys from 200 * round on. The one before it has left a transaction open.
+    let rounds = [
+        (old.as_str(), "a"),
+        (CURRENT, "b"),
+        (old, "c"),
+        (CURRENT, "d"),
+    ];
+    for (round, (binary, transaction)) in rounds.into_iter().enumerate() {
+        fleet.kill("n1");
+        fleet.binary = binary.into();
+        fleet.serve("n1", &serve_args);
+        fleet.await_health();
+        assert_eq!(fleet.run("read t-0"), committed);
+        if let Some((request, value)) = open.take() {
+            let mut raw = Raw::connect(&broker);
+            eventually("it commits", || {
+                raw.call::<EndTxnRequest>(3, &request).error_code == 0
+            });
+            committed += &format!("{value}\n");
+            eventually("it is visible", || fleet.run("read t-0") == committed);
+        }
+
+        let line = |key| format!("{{\"key\":\"{key}\",\"text\":\"{}\"}}\n", value(key, round));
+        fleet.feed(
+            "append c --input json",
+            &String::from_iter((200 * round..1000).map(line)),
+        );
+        let line = |key| value(key, round.min(key / 200)) + "\n";
+        kept = (10 * round..1000).map(line).collect();
+        // The other release's client rewrites the manifest, and reads the chunks.
+        fleet.binary = if binary == CURRENT { old } else { CURRENT }.into();
+        fleet.run(&format!("log trim c --before {}", 10 * round));
+        for reader in [old, CURRENT] {
+            fleet.binary = reader.into();
+            eventually("the log is cleaned", || fleet.run("read c") == kept);
+        }
+        fleet.binary = if round == 0 { old } else { CURRENT }.into();
+        if round != 2 {
+            fleet.run(&format!("backup create {backup}"));
+        }
+        if round == 0 {
+            assert_restores(&backup, &kept, &committed);
+        }
+        open = Some((begin(&broker, transaction), transaction));
+    }
+    assert_restores(&backup, &kept, &committed);
+}
+
+fn assert_restores(backup: &str, kept: &str, committed: &str) {
+    let mut restored = Fleet::restore(backup, &[unused_address()], "");
+    restored.run(&format!("backup verify {backup}"));
+    restored.serve("n1", "");
+    assert!(restored.run("read c") == kept);
+    assert_eq!(restored.run("read t-0"), committed);
+}
