@@ -42,6 +42,8 @@ const HISTORY_COUNT: usize = 30;
 struct Mix {
     shards: u8,
     transactions: bool,
+    /// Transactions also send offsets.
+    offsets: bool,
     groups: bool,
     leases: bool,
     backups: bool,
@@ -94,7 +96,8 @@ impl Mix {
         let backups = odds(70);
         Self {
             shards: 1 + u8::from(odds(30)),
-            transactions: odds(70),
+            transactions: odds(60),
+            offsets: odds(40),
             groups: odds(70),
             leases: odds(50),
             backups,

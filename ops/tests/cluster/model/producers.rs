@@ -292,7 +292,7 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
                 let offset = open_offsets[at].take().filter(|_| commits);
                 expected = expected.max(offset.map(|it| (producer.era.restores, it)));
             }),
-            1 if at < 2 && !world.has_old_nodes.load(Ordering::Relaxed) => {
+            1 if at < 2 && world.mix.offsets && !world.has_old_nodes.load(Ordering::Relaxed) => {
                 last_sent += 1;
                 open_offsets[at] = Some(last_sent);
                 producer.send_offset(last_sent)
