@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::data::pick;
 use super::kafka::{Connection, check_fetched, partition_of};
-use super::{Era, LOGS, World, lock};
+use super::{Era, LOGS, TIMEOUT, World, lock};
 use crate::kafka::raw::{fetch, text};
 
 const GROUP: &str = "group";
@@ -164,9 +164,13 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let (mut position, mut committed, mut restores) = (None, (0, 0), 0);
     let mut step = || {
         world.persist("the group", |era| {
-            // Writers often return first.
+            // Writers often return first, and may pass its position.
             if std::mem::replace(&mut restores, era.restores) < era.restores {
-                std::thread::sleep(Duration::from_secs(2));
+                let began = Instant::now();
+                while Some(world.reference().log(log).end()) < position && began.elapsed() < TIMEOUT
+                {
+                    std::thread::sleep(Duration::from_millis(50));
+                }
             }
             if member.generation.is_none() {
                 position = None;

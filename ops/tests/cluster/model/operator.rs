@@ -399,19 +399,26 @@ impl<'a> Operator<'a> {
         let (world, location) = (self.world, self.location());
         let mut era = world.era.write().unwrap_or_else(PoisonError::into_inner);
         era.restores += 1;
+        let old_end = world.reference().log(LOGS[0]).end();
         let addresses = self.cluster.fleet().endpoints();
         self.cluster.fleet().running.clear();
         let (cluster, _) = self.restore(&location, &addresses, &world.brokers, &world.reference);
         *self.cluster = cluster;
         self.backups.clear();
         let end = world.reference().log(LOGS[0]).restored_end;
-        let mut group_end = lock(&world.group_end);
-        *group_end = end.min(*group_end);
+        let group_end = end.min(*lock(&world.group_end));
+        *lock(&world.group_end) = group_end;
         // The backup may have any of the settings that the model now allows.
         for (topic, logs) in TOPICS {
             let settings = world.reference().log(logs[0]).settings();
             self.alter(topic, logs, settings);
         }
+        let mut session = Session::connect(addresses, *era).unwrap();
+        drop(era);
+        // A writer with a backlog uses the lost offsets again.
+        let count = old_end.saturating_sub(end).min(9000) as u32;
+        let backlog = (0..=count).map(|it| Record::small(3_000_000 + it));
+        session.append(world, LOGS[0], backlog.collect());
     }
 
     /// Without faults and writers, everything that must disappear does, and nothing else.
