@@ -10,14 +10,12 @@
 mod etcd;
 mod failure;
 mod nats;
-mod rabbitmq;
 mod report;
 mod requests;
 mod ringwood;
 mod rival;
 mod rounds;
 mod servers;
-mod zookeeper;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -38,6 +36,9 @@ use crate::ringwood::Ringwood;
 use crate::rival::{Durability, Ports, Rival};
 use crate::rounds::Loads;
 use crate::servers::NODE_COUNT;
+
+/// Size of every record, in bytes.
+const RECORD_SIZE: usize = 256;
 
 /// Maximum records per request for the systems that are batched.
 const BATCH_SIZE_MAX: usize = 128;
@@ -84,7 +85,7 @@ struct Args {
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
 
-    /// First of up to 30 consecutive ports
+    /// First of up to 20 consecutive ports
     #[arg(long, default_value_t = 7800)]
     #[arg(value_parser = RangedU64ValueParser::<u16>::new().range(1..=65_000))]
     port: u16,
@@ -141,12 +142,6 @@ enum System {
     NatsBatch,
     /// JetStream defaults: syncs every two minutes, not before acknowledging
     NatsLazy,
-    /// Quorum queue
-    Rabbitmq,
-    /// A setData for each record
-    Zookeeper,
-    /// Up to 128 setData in a multi
-    ZookeeperMulti,
 }
 
 fn main() -> ExitCode {
@@ -296,15 +291,6 @@ impl Comparing<'_> {
             System::NatsLazy => {
                 let nats = nats::start(dir, ports, Durability::Written, self.args.logs).await?;
                 self.compare_with(nats).await
-            }
-            System::Rabbitmq => self.compare_with(rabbitmq::start(dir, ports).await?).await,
-            System::Zookeeper => {
-                self.compare_with(zookeeper::start(dir, ports, single).await?)
-                    .await
-            }
-            System::ZookeeperMulti => {
-                self.compare_with(zookeeper::start(dir, ports, batched).await?)
-                    .await
             }
         }
     }

@@ -8,9 +8,9 @@ use std::fmt;
 use comfy_table::{ContentArrangement, Table, presets};
 use ringwood_bench::environment::Environment;
 use ringwood_bench::histogram::{Latencies, Share, micros};
-use ringwood_compare::RECORD_SIZE;
 use serde::Serialize;
 
+use crate::RECORD_SIZE;
 use crate::failure::Failure;
 use crate::rival::{Durability, SystemInfo};
 use crate::rounds::{Loads, Measurement, Round};

@@ -62,15 +62,9 @@ impl Ports {
         self.at(10, number)
     }
 
-    /// An additional port, for example for elections or epmd.
-    pub(crate) fn other(self, number: u16) -> u16 {
-        self.at(20, number)
-    }
-
     /// All ports of all nodes.
     pub(crate) fn all(self) -> impl Iterator<Item = u16> {
-        (0..NODE_COUNT)
-            .flat_map(move |number| [self.client(number), self.peer(number), self.other(number)])
+        (0..NODE_COUNT).flat_map(move |number| [self.client(number), self.peer(number)])
     }
 
     fn at(self, offset: u16, number: u16) -> u16 {

@@ -14,13 +14,13 @@ use ringwood_bench::payload::Payload;
 use ringwood_bench::report::Report;
 use ringwood_bench::target::Target;
 use ringwood_bench::workload::{self, Mode, Plan};
-use ringwood_compare::RECORD_SIZE;
 use ringwood_net::ring::SpinMode;
 use rustix::fs::syncfs;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::RECORD_SIZE;
 use crate::failure::{Failure, io};
 
 /// A round is excluded if the floor changes by more than this factor during it.

@@ -26,7 +26,7 @@ pub(crate) const NODE_COUNT: u16 = 3;
 /// The first argument that makes this program exec a server; see `become_server`.
 const PARENT_FLAG: &str = "--bound-to";
 
-/// Start-up timeout. Three JVMs or Erlang VMs start slowly on few cores.
+/// Start-up timeout. Three servers start slowly on few cores.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The timeout of one readiness check, and the pause between two.
