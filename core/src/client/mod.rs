@@ -16,6 +16,7 @@
 //!                       session ---- addresses, connections, welcomes
 //! ```
 
+mod aborts;
 mod append_error;
 mod claim;
 mod direct;
@@ -44,6 +45,8 @@ pub use crate::frame::status_request::Wish;
 #[doc(hidden)]
 pub use crate::frame::v2::fetch::Isolation;
 pub use crate::log::block::message::Message;
+#[doc(hidden)]
+pub use aborts::{AbortCache, AbortSearch};
 pub use append_error::{AppendError, check_batch};
 #[doc(hidden)]
 pub use direct::{Options, Sequencing};
@@ -54,7 +57,7 @@ pub use fetched::{BadBlocks, Fetched, Record};
 pub use fetched::{BlockMark, Part};
 pub use input::{Config, Input};
 #[doc(hidden)]
-pub use isolation::{AbortSearch, Hidden, Outline};
+pub use isolation::{Hidden, Outline};
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};

@@ -1,21 +1,18 @@
 //! Reads only the records that are outside transactions or in committed ones.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ringwood_core::client::{self as protocol, AbortSearch, Hidden, Isolation, Outline};
+use ringwood_core::client::{
+    self as protocol, AbortCache, AbortSearch, Hidden, Isolation, Outline,
+};
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::transactions::Marker;
 
 use super::{Client, FetchError, PendingFetch, ReadMode, StoredMessage};
 use crate::threading::lock;
 
-/// Abort markers that a client remembers, in about 3 MiB.
-const MARKER_COUNT_MAX: usize = 16_384;
-
-/// Abort markers that were read to follow their links, by log and offset.
-pub(super) type MarkerCache = Mutex<BTreeMap<(GroupId, u64), Marker>>;
+pub(super) type MarkerCache = Mutex<AbortCache>;
 
 /// The result of [`Client::fetch_committed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +99,7 @@ impl Client {
         Ok(outline.hidden(&aborted))
     }
 
-    /// A fetch's appends, and the markers of the aborted transactions that overlap them. Both are empty
+    /// A fetch's appends, and the abort markers that are among them or own any of them. Both are empty
     /// unless the fetch has [`Isolation::Committed`] and the log has had a transaction.
     pub(super) async fn aborted(
         &self,
@@ -114,35 +111,32 @@ impl Client {
         };
         let outline = blocks.outline(asked.group, asked.from);
         let outline = outline.map_err(FetchError::BadBlocks)?;
-        let mut search = AbortSearch::new(asked.from.0..outline.end().unwrap_or(0), stability);
-        while let Some(offset) = search.wanted() {
-            search.on_marker(match outline.marker(offset) {
-                Some(marker) => marker,
-                None => self.read_marker(asked.group, offset).await?,
-            });
+        let mut search = AbortSearch::new(asked.group, &outline, stability);
+        loop {
+            let Some(wanted) = search.wanted(&lock(&self.handle.markers)) else {
+                return Ok((outline, search.finish()));
+            };
+            self.read_for(&mut search, asked.group, wanted).await?;
         }
-        Ok((outline, search.finish()))
     }
 
-    async fn read_marker(&self, group: GroupId, offset: u64) -> Result<Marker, FetchError> {
-        let cache = &self.handle.markers;
-        if let Some(marker) = lock(cache).get(&(group, offset)) {
-            return Ok(*marker);
-        }
-        // A new leader may not know yet that the marker is committed.
+    async fn read_for(
+        &self,
+        search: &mut AbortSearch,
+        group: GroupId,
+        (offset, size_max): (u64, u32),
+    ) -> Result<(), FetchError> {
+        // A new leader may not know yet that the blocks are committed.
         for mode in [ReadMode::Committed, ReadMode::Linearizable] {
-            let mut asked = self.start_fetch(Some(group), offset, 1, Duration::ZERO, mode)?;
+            let mut asked =
+                self.start_fetch(Some(group), offset, size_max, Duration::ZERO, mode)?;
             let outline = match asked.blocks().await {
                 Err(FetchError::BeyondEnd { .. }) => continue,
                 blocks => blocks?.outline(group, Offset(offset)),
             };
-            if let Some(marker) = outline.map_err(FetchError::BadBlocks)?.marker(offset) {
-                let mut cache = lock(cache);
-                if cache.len() == MARKER_COUNT_MAX {
-                    cache.clear();
-                }
-                cache.insert((group, offset), marker);
-                return Ok(marker);
+            let outline = outline.map_err(FetchError::BadBlocks)?;
+            if search.on_read(&outline, &mut lock(&self.handle.markers)) {
+                return Ok(());
             }
         }
         Err(FetchError::Rewound { offset })

@@ -16,7 +16,8 @@ use super::Brokers;
 use super::compaction::consume;
 use super::raw::{Raw, encode, fetch, record, records, text};
 use crate::compat::release;
-use crate::nodes::{command, eventually, succeed};
+use crate::nodes::{command, eventually, succeed, unused_address};
+use crate::web::scrape;
 use crate::{Served, feed, next_line, stderr};
 
 /// Writes transactions to partition 0 of topic `t`.
@@ -199,6 +200,53 @@ fn consumers_stop_at_the_stable_end_and_learn_which_transactions_aborted() {
     );
     writer.step(Abort, 2);
     assert_eq!(call(&mut raw, committed(46, 1)), "48/48 [(2, 45)] 46:d");
+}
+
+#[test]
+fn a_committed_read_does_not_visit_the_aborts_that_a_long_transaction_spans() {
+    const ABORT_COUNT: u64 = 2000;
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let (mut writer, mut raw) = (Writer::new(&brokers, 1), brokers.connect("n1"));
+    writer.step(Begin, 1);
+    writer.write(1, "long");
+    raw.produce("t", 0, record("plain"));
+    writer.step(Begin, 2);
+    writer.write(2, "short");
+    let log = writer.client.log_id("t-0").unwrap();
+    for _ in 0..ABORT_COUNT / 100 {
+        for step in [Begin, Abort] {
+            let calls = (2..102).map(|producer| {
+                writer.counter += 1;
+                let (token, counter) = (1, writer.counter);
+                (writer.client).transact(log, step, producer, 3, Ticket { token, counter })
+            });
+            writer
+                .runtime
+                .block_on(futures_util::future::try_join_all(calls))
+                .unwrap();
+        }
+    }
+    writer.step(Commit, 1);
+    let end = ABORT_COUNT + 4;
+    for (from, expected) in (0..).zip(["[] 0:long", "[] 1:plain", "[(2, 2)] 2:short"]) {
+        let data = &raw.call(12, &committed(from, 1)).responses[0].partitions[0];
+        assert_eq!(describe(data), format!("{end}/{end} {expected}"));
+    }
+    // The metrics are sampled, so wait until they include a large read of another log.
+    brokers.fleet.feed("append a", &"x".repeat(1_000_000));
+    brokers.fleet.run("read a");
+    let mut size = 0.0;
+    eventually("the reads are counted", || {
+        let metrics = scrape(&http).into_iter();
+        size = metrics
+            .filter(|it| it.0.starts_with("read_bytes_total"))
+            .map(|it| it.1)
+            .sum();
+        size >= 1e6
+    });
+    // A marker takes more than 200 bytes.
+    assert!(size - 1e6 < (ABORT_COUNT * 50) as f64, "{size} bytes");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringwood_core::client::{AbortSearch, AppendError, Fetched, Isolation, Outline};
+use ringwood_core::client::{AbortCache, AbortSearch, AppendError, Fetched, Isolation, Outline};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::frame::v2::append::Operation::{self, Abort, Begin, Commit};
 use ringwood_core::id::{GroupId, Nanos, Offset};
@@ -54,6 +54,9 @@ struct Reader {
     token: u64,
     /// Blocks whose aborted transactions are being looked up.
     batch: Option<(Fetched, Outline, AbortSearch)>,
+    /// The offset that the search reads.
+    wanted: Option<u64>,
+    cache: AbortCache,
     /// The ids of the records that it has delivered.
     seen: BTreeSet<u64>,
 }
@@ -82,6 +85,8 @@ impl Reader {
             is_waiting: false,
             token: 0,
             batch: None,
+            wanted: None,
+            cache: AbortCache::default(),
             seen: BTreeSet::new(),
         }
     }
@@ -94,17 +99,16 @@ impl Reader {
                 self.on_fetched(fetched, group, history);
             }
         }
-        while let Some((_, outline, search)) = &mut self.batch
-            && let Some(marker) = search.wanted().and_then(|it| outline.marker(it))
-        {
-            search.on_marker(marker);
+        if !self.is_waiting {
+            let wanted = self.batch.as_mut().and_then(|it| it.2.wanted(&self.cache));
+            self.wanted = wanted.map(|it| it.0);
         }
-        if let Some(batch) = self.batch.take_if(|it| it.2.wanted().is_none()) {
+        if let Some(batch) = self.batch.take_if(|_| self.wanted.is_none()) {
             self.deliver(batch, group, history);
         }
         if !std::mem::replace(&mut self.is_waiting, true) {
             let mode = [ReadMode::Committed, ReadMode::AnyReplica][cluster.below(2)];
-            let (from, isolation) = match self.batch.as_ref().and_then(|it| it.2.wanted()) {
+            let (from, isolation) = match self.wanted {
                 Some(offset) => (offset, Isolation::None),
                 None => (self.from, Isolation::Committed),
             };
@@ -117,12 +121,9 @@ impl Reader {
 
     fn on_fetched(&mut self, mut fetched: Fetched, group: GroupId, history: &History) {
         if let Some((_, _, search)) = &mut self.batch {
-            let offset = search.wanted().unwrap();
-            let outline = fetched.outline(group, Offset(offset)).unwrap();
-            return outline
-                .marker(offset)
-                .into_iter()
-                .for_each(|it| search.on_marker(it));
+            let outline = fetched.outline(group, Offset(self.wanted.unwrap()));
+            search.on_read(&outline.unwrap(), &mut self.cache);
+            return;
         }
         let stability = fetched.take_stability(Isolation::Committed);
         let stable_end = stability
@@ -134,8 +135,7 @@ impl Reader {
             assert!(!(is_open && is_stable), "{offset:?} is not stable");
         }
         let outline = fetched.outline(group, Offset(self.from)).unwrap();
-        let offsets = self.from..outline.end().unwrap_or(0);
-        let search = AbortSearch::new(offsets, &stability.unwrap_or_default());
+        let search = AbortSearch::new(group, &outline, &stability.unwrap_or_default());
         self.batch = Some((fetched, outline, search));
     }
 
