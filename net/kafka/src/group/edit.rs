@@ -177,6 +177,7 @@ fn apply(
                     offset: seek.new as i64,
                     metadata: String::new(),
                     leader_epoch: None,
+                    order: 0,
                 };
                 commits.insert(partition, committed);
             }

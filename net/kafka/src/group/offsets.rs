@@ -6,7 +6,7 @@ use ringwood_core::id::GroupId;
 use serde::{Deserialize, Serialize};
 
 /// The memory of an offset, without its topic's name and its metadata.
-const OFFSET_OVERHEAD: usize = 176;
+const OFFSET_OVERHEAD: usize = 184;
 
 /// It is stored as `[TOPIC, INDEX]`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,6 +24,10 @@ pub(super) struct Committed {
     pub(super) metadata: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader_epoch: Option<i32>,
+    /// The number of TxnOffsetCommit requests when it was sent, including its own. It is 0 in the
+    /// records of release 0.1.2.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) order: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,7 +36,16 @@ pub(super) struct Offsets {
     size: usize,
 }
 
+fn is_zero(order: &u64) -> bool {
+    *order == 0
+}
+
 impl Committed {
+    /// Whether this offset of a transaction was sent after `other`. An unknown order counts as later.
+    pub(super) fn follows(&self, other: &Self) -> bool {
+        self.order == 0 || self.order > other.order
+    }
+
     /// The offset, if it is valid and applies to this log.
     pub(super) fn offset_in(&self, log: Option<GroupId>) -> Option<u64> {
         (u64::try_from(self.offset).ok()).filter(|_| log == Some(self.log))

@@ -32,6 +32,7 @@ const TOMBSTONE: Committed = Committed {
     offset: -1,
     metadata: String::new(),
     leader_epoch: None,
+    order: 0,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -237,6 +238,7 @@ impl Replay {
         let (parts, now) = (std::mem::take(&mut self.parts), self.now);
         match serde_json::from_slice(record) {
             Ok(Record::Offsets(name, entries)) => {
+                self.groups.raise_order(&entries);
                 (self.groups).restore(&name, now, |group| restore_offsets(group, entries));
             }
             Ok(Record::Members(name, stored)) => match stored.parts {

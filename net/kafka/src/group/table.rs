@@ -1,6 +1,6 @@
 //! All groups. Every change passes through here, so that it is charged and queued for the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
@@ -47,6 +47,8 @@ pub(super) struct Groups {
     pub(super) transactions: Transactions,
     pub(super) backlog: Backlog,
     pub(super) usage: Usage,
+    /// The highest [`Committed::order`].
+    pub(super) order: u64,
     /// The last group that the sweep has visited.
     swept: Option<String>,
     /// The last request that was refused for lack of memory.
@@ -169,6 +171,10 @@ impl Groups {
         let charged = std::mem::take(&mut group.charged);
         self.usage.adjust(&group.owner, charged, 0);
         self.edit(name, edit);
+    }
+
+    pub(super) fn raise_order(&mut self, offsets: &[(Partition, Committed)]) {
+        self.order = (offsets.iter().map(|(_, it)| it.order)).fold(self.order, u64::max);
     }
 
     /// Removes a group without a record.
@@ -304,7 +310,7 @@ impl Groups {
         &mut self,
         user: &Owner,
         caller: &Caller,
-        commits: BTreeMap<Partition, Committed>,
+        mut commits: BTreeMap<Partition, Committed>,
         now: Instant,
     ) -> Result<(), Code> {
         let name = &caller.group;
@@ -320,6 +326,7 @@ impl Groups {
         if !self.has_room(name, user, growth) {
             return Err(Code::InvalidCommitOffsetSize);
         }
+        commits.values_mut().for_each(|it| it.order = self.order);
         self.set_offsets(name, user, Vec::from_iter(commits), now);
         Ok(())
     }
@@ -363,6 +370,8 @@ impl Groups {
             }
         });
         self.backlog.add_offsets(name, removed);
+        let deleted = BTreeSet::from_iter(partitions.iter().filter(|it| is_free(it)));
+        self.drop_pending_offsets(name, |it| deleted.contains(it));
         let result = |it| {
             is_free(it)
                 .then_some(())
@@ -380,6 +389,7 @@ impl Groups {
         }
         self.forget(name);
         self.backlog.add_deletion(name);
+        self.drop_pending_offsets(name, |_| true);
         Ok(())
     }
 
@@ -398,7 +408,9 @@ impl Groups {
         let next = self.after(self.swept.as_deref()).take(SWEEP_COUNT);
         let names: Vec<String> = next.map(|(name, _)| name.clone()).collect();
         for name in &names {
-            if self.edit(name, |group| group.sweep(sweep)) == Some(true) {
+            if self.edit(name, |group| group.sweep(sweep)) == Some(true)
+                && !self.transactions.pending_offsets().any(|it| it.0 == name)
+            {
                 self.forget(name);
                 self.backlog.add_deletion(name);
             }

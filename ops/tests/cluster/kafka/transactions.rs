@@ -243,7 +243,7 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
     assert_eq!(late, Err(Code::InvalidProducerEpoch));
     assert_eq!(replaced.end(&brokers, true), Err(Code::ProducerFenced));
     brokers.assert_committed("open ending continued");
-    assert_eq!(brokers.stable_offset(), 2);
+    assert_eq!(brokers.stable_offset(), 1, "it was sent last");
 
     // A leader dies with one transaction that will commit, and one that will abort.
     brokers.serve(&ending.coordinator);

@@ -54,6 +54,7 @@ impl Broker {
             offset: commit.offset,
             metadata: commit.metadata,
             leader_epoch: commit.leader_epoch,
+            order: 0,
         })
     }
 

@@ -90,6 +90,7 @@ fn committed(offset: i64, metadata_size: usize) -> Committed {
         offset,
         metadata: "m".repeat(metadata_size),
         leader_epoch: Some(3),
+        order: 0,
     }
 }
 

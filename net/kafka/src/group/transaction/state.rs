@@ -197,10 +197,16 @@ impl Transaction {
         is_ongoing.then_some(()).ok_or(Code::InvalidTxnState)
     }
 
-    pub(super) fn add_offsets(&mut self, group: &str, commits: &BTreeMap<Partition, Committed>) {
+    pub(super) fn add_offsets(
+        &mut self,
+        group: &str,
+        commits: &BTreeMap<Partition, Committed>,
+        order: u64,
+    ) {
         let pending = self.offsets.entry(group.into()).or_default();
         pending.retain(|(partition, _)| !commits.contains_key(partition));
-        pending.extend(commits.clone());
+        let commits = commits.clone().into_iter();
+        pending.extend(commits.map(|(partition, it)| (partition, Committed { order, ..it })));
     }
 
     /// Decides the outcome.

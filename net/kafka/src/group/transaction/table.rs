@@ -144,6 +144,9 @@ impl Transactions {
 impl Groups {
     /// Replaces what is known of an id, and accounts for it. It is neither limited nor queued.
     pub(in crate::group) fn restore_transaction(&mut self, id: &str, new: Option<Transaction>) {
+        for offsets in new.iter().flat_map(|it| it.offsets.values()) {
+            self.raise_order(offsets);
+        }
         let table = &mut self.transactions;
         let old = table.by_id.remove(id);
         if let Some(old) = &old {
@@ -266,9 +269,10 @@ impl Groups {
             None if caller.generation >= 0 => Err(Code::IllegalGeneration),
             None => Ok(()),
         };
+        let order = self.order + 1;
         let result = self.update(&sender.id, now, |it| {
             it.check_ongoing(sender.producer).and(is_member)?;
-            it.add_offsets(&caller.group, commits);
+            it.add_offsets(&caller.group, commits, order);
             Ok(())
         });
         result.map_err(|code| match code {
@@ -276,6 +280,29 @@ impl Groups {
             Code::ProducerFenced => Code::InvalidProducerEpoch,
             code => code,
         })
+    }
+
+    /// Deleted offsets do not return when a transaction that had sent them commits.
+    pub(in crate::group) fn drop_pending_offsets(
+        &mut self,
+        group: &str,
+        is_deleted: impl Fn(&Partition) -> bool,
+    ) {
+        let changed = self.transactions.unfinished().filter_map(|(id, old)| {
+            let mut pending = old.offsets.get(group)?.clone();
+            pending.retain(|(partition, _)| !is_deleted(partition));
+            let mut new = old.clone();
+            match pending.is_empty() {
+                true => new.offsets.remove(group),
+                false => new.offsets.insert(group.into(), pending),
+            };
+            (new != *old).then(|| (id.clone(), new))
+        });
+        for (id, new) in Vec::from_iter(changed) {
+            self.backlog
+                .add_record(record::transaction(&id, Some(&new)));
+            self.restore_transaction(&id, Some(new));
+        }
     }
 
     pub(super) fn end_transaction(
@@ -377,7 +404,9 @@ impl Groups {
     /// offsets go first, so the transaction keeps them until the group has them.
     fn complete(&mut self, id: &str, now: Instant) {
         let mut transaction = self.transactions.by_id[id].clone();
-        for (group, commits) in transaction.complete() {
+        for (group, mut commits) in transaction.complete() {
+            let current = |partition: &Partition| self.offsets(&group)?.all().get(partition);
+            commits.retain(|(partition, it)| current(partition).is_none_or(|old| it.follows(old)));
             self.set_offsets(&group, &transaction.owner, commits, now);
         }
         (self.backlog).add_record(record::transaction(id, Some(&transaction)));

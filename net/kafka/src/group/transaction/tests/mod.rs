@@ -54,6 +54,7 @@ fn commits(offset: i64) -> BTreeMap<Partition, Committed> {
         offset,
         metadata: String::new(),
         leader_epoch: None,
+        order: 0,
     };
     [(input(), committed)].into()
 }

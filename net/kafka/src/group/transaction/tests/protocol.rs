@@ -132,6 +132,69 @@ fn the_last_epoch_is_followed_by_a_new_producer_id_also_on_a_retry() {
 }
 
 #[test]
+fn the_offset_that_was_sent_last_stands_whenever_its_transaction_ends() {
+    for seed in 0..200 {
+        let (mut rig, mut random) = (Rig::new(), fastrand::Rng::with_seed(seed));
+        let senders = ["a", "b", "c"].map(|id| rig.begin(id));
+        // Each step sends its own number, so the highest committed one stands.
+        let (mut pending, mut expected) = ([None; 3], None);
+        for number in 1..60 {
+            let (at, now) = (random.usize(..3), Instant::now());
+            match random.u8(..10) {
+                0..3 => {
+                    rig.add_offsets(&senders[at], &commits(number)).unwrap();
+                    pending[at] = Some(number);
+                }
+                3..6 => {
+                    let is_commit = random.u8(..4) > 0;
+                    rig.end(&senders[at], is_commit).unwrap();
+                    rig.add(&senders[at], 1).unwrap();
+                    expected = expected.max(pending[at].take().filter(|_| is_commit));
+                }
+                6 => {
+                    let result = rig
+                        .groups
+                        .commit(&None, &outsider("g"), commits(number), now);
+                    expected = result.ok().and(Some(number));
+                }
+                7 => {
+                    let deleted = match random.bool() {
+                        true => rig.groups.delete("g", now),
+                        false => rig.groups.delete_offsets("g", &[input()], now).map(drop),
+                    };
+                    if deleted.is_ok() {
+                        (pending, expected) = ([None; 3], None);
+                    }
+                }
+                _ => rig.groups = load(&rig.log),
+            }
+            rig.settle();
+            let stored = rig
+                .groups
+                .offsets("g")
+                .and_then(|it| it.all().get(&input()));
+            assert_eq!(stored.map(|it| it.offset), expected, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn an_offset_that_release_0_1_2_received_takes_effect() {
+    let mut rig = Rig::new();
+    let sender = rig.begin("a");
+    rig.add_offsets(&sender, &commits(1)).unwrap();
+    rig.end(&sender, true).unwrap();
+    rig.add(&sender, 1).unwrap();
+    rig.add_offsets(&sender, &commits(2)).unwrap();
+    let record = String::from_utf8(rig.log.pop().unwrap()).unwrap();
+    let (before, after) = record.split_once(r#","order":2"#).unwrap();
+    rig.log.push([before, after].concat().into());
+    rig.groups = load(&rig.log);
+    rig.end(&sender, true).unwrap();
+    assert_eq!(stable_offset(&rig.groups, "g"), Ok(2));
+}
+
+#[test]
 fn a_timeout_survives_a_takeover_and_a_clock_that_was_ahead() {
     for skew in [0, -IDLE_LIFETIME] {
         let mut rig = Rig::new();
