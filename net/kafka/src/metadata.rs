@@ -20,7 +20,7 @@ use ringwood_net::client::admin::LogOptions;
 use ringwood_net::security::Right;
 
 use crate::access::User;
-use crate::names::{check_topic, log_name};
+use crate::names::{check_topic, check_vacant, log_name};
 use crate::survey::{View, broker_id, is_up, lacks_quorum};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
@@ -95,11 +95,16 @@ impl Broker {
             self.refresh().await;
         }
         let client = self.client.on_behalf_of(&user.principal);
+        let partitions = 0..self.settings.partitions.into();
+        let is_allowed = |name: &&str| {
+            user.on_topic(Right::Admin, name)
+                && check_vacant(&client, name, partitions.clone()).is_ok()
+        };
         while may_create
             && self.settings.auto_create
-            && let Some(name) = missing.find(|name| user.on_topic(Right::Admin, name))
+            && let Some(name) = missing.find(is_allowed)
         {
-            let logs = (0..self.settings.partitions).map(|index| log_name(name, index.into()));
+            let logs = partitions.clone().map(|index| log_name(name, index));
             if client
                 .create_logs(logs, LogOptions::default())
                 .await

@@ -1,12 +1,14 @@
 //! Maps topics to logs. A topic's id contains the id of its first partition's log, so a topic that is
 //! deleted and created again gets a new one.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Log;
+use ringwood_net::client::Client;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -48,6 +50,21 @@ pub fn check_topic(name: &str) -> Result<(), Error> {
         "a topic name has 1 to {TOPIC_SIZE_MAX} letters, digits, '.', '_' or '-', and does not start with '.' or '-'"
     );
     Err(Error::new(Code::InvalidTopicException, rule))
+}
+
+/// Refuses new partitions if an existing log would be among them or follow them, and so bring its records
+/// into the topic. If the first one exists, the catalog refuses it as a duplicate.
+pub fn check_vacant(client: &Client, topic: &str, partitions: Range<i32>) -> Result<(), Error> {
+    let exists = |index: &i32| client.log_id(&log_name(topic, *index)).is_some();
+    let found = (partitions.start..=partitions.end).find(exists);
+    let Some(index) = found.filter(|it| *it != partitions.start) else {
+        return Ok(());
+    };
+    let cause = format!(
+        "the log {topic}-{index} exists, and would become a partition of topic {topic}; delete it with \
+         `ringwood log delete`, or keep it and add the logs before it with `ringwood log create`"
+    );
+    Err(Error::new(Code::PolicyViolation, cause))
 }
 
 impl Broker {

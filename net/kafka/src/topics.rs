@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::access::User;
 use crate::configs::topic_entries;
-use crate::names::check_topic;
+use crate::names::{check_topic, check_vacant};
 use crate::settings::{self, Settings};
 use crate::survey::broker_id;
 use crate::topic::Planner;
@@ -113,6 +113,7 @@ impl Broker {
         topics: Vec<NewTopic>,
         is_dry_run: bool,
     ) -> CreateTopicsResponse {
+        self.refresh().await;
         let mut response = CreateTopicsResponse::default();
         for (topic, unique) in by_name(topics) {
             let created = match unique {
@@ -154,6 +155,7 @@ impl Broker {
         let replicas = (factor != DEFAULT).then(|| planner.replicas(factor));
         let replicas = replicas.transpose()?;
         let change = planner.create(&topic.name, count, replicas, &settings)?;
+        check_vacant(&self.client, &topic.name, 0..count)?;
         self.change(user, &change, is_dry_run).await?;
 
         let created = self
@@ -209,6 +211,7 @@ impl Broker {
                 let (voters, wanted) = (first.voters.len(), first.wanted.map(usize::from));
                 let settings = settings::of(&first);
                 let change = Planner::grow(&topic.name, added.clone(), &settings, voters, wanted)?;
+                check_vacant(&self.client, &topic.name, added.clone())?;
                 if let Some(factor) = self.assigned_factor(&topic)?
                     && (factor, topic.assignments.len()) != (voters, added.len())
                 {

@@ -1,6 +1,6 @@
 //! Finds a topic's partitions among the client's logs, and explains a name of the wrong kind.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringwood_kafka::topic::{check_topic, log_name, partition_of};
 use ringwood_net::client::Client;
@@ -56,6 +56,31 @@ impl Partitions {
             .fix(format!("its last partition is {}", count - 1))),
         }
     }
+}
+
+/// For each topic that loses one of these logs: a warning that names its logs with higher numbers. A topic
+/// ends at its first missing partition. They are not deleted, because `events-2024` may be unrelated.
+pub(crate) fn gap_warnings(client: &Client, deleted: &[String]) -> Vec<String> {
+    let deleted = BTreeSet::from_iter(deleted.iter().filter_map(|it| partition_of(it)));
+    let (cluster, mut later) = (client.cluster(), BTreeMap::<_, BTreeSet<_>>::new());
+    for (topic, index) in cluster.logs.iter().filter_map(|it| partition_of(&it.name)) {
+        let follows_gap = deleted.range((topic, 0)..(topic, index)).next().is_some();
+        if follows_gap && !deleted.contains(&(topic, index)) {
+            later.entry(topic).or_default().insert(index);
+        }
+    }
+    later.retain(|topic, _| client.log_id(&log_name(topic, 0)).is_some());
+    let warning = |(topic, mut indexes): (&str, BTreeSet<i32>)| {
+        let (count, first) = (indexes.len(), indexes.pop_first()?);
+        let logs = match indexes.last() {
+            Some(last) => format!("{count} logs from {topic}-{first} to {topic}-{last} stay"),
+            None => format!("the log {topic}-{first} stays"),
+        };
+        Some(format!(
+            "{logs}, outside topic {topic}: a topic ends at its first missing partition"
+        ))
+    };
+    later.into_iter().filter_map(warning).collect()
 }
 
 /// The failure for a name that is not a topic.

@@ -9,7 +9,7 @@ use ringwood_net::client::admin::{LogView, Overview};
 
 pub use self::partitioner::partition_for_key;
 pub use self::planner::Planner;
-pub use crate::names::{check_topic, log_name, partition_of};
+pub use crate::names::{check_topic, check_vacant, log_name, partition_of};
 pub use crate::settings::Rules;
 use crate::settings::{self, Settings};
 pub use crate::wire::Error;

@@ -8,14 +8,14 @@ use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, overview_with_sizes, parse_optional, print, wait_until};
+use super::{Ask, Flags, failure, overview_with_sizes, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_size, show_size};
 use crate::remote::connect;
 use crate::remote::survey::{Log, Retention};
-use crate::remote::topic::refuse_topics;
+use crate::remote::topic::{gap_warnings, refuse_topics};
 
 /// One value to clap, which gives nested options another meaning.
 type Limit<T> = Option<T>;
@@ -172,9 +172,12 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
         }
         Subcommand::Delete { names, flags } => {
             refuse_topics(&client, &names)?;
-            flags
-                .run(&client, Change::DeleteLogs(names), Ask::Always, global)
-                .await
+            let gaps = gap_warnings(&client, &names);
+            let change = Change::DeleteLogs(names);
+            let mut plan = client.plan(&change).await.map_err(failure)?;
+            plan.warnings.extend(gaps);
+            let done = async { Ok(()) };
+            (flags.commit(&client, change, plan, Ask::Always, global, done)).await
         }
         Subcommand::List => list(&overview_with_sizes(&client).await?, global),
         Subcommand::Describe { name } => describe(&client, &name, global).await,

@@ -1,6 +1,7 @@
 //! `topic create`, `list`, `describe`, `alter` and `delete`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use ringwood_kafka::topic::{self, Edit, Planner, Topic};
 use ringwood_net::client::Client;
@@ -11,10 +12,10 @@ use super::{Ask, Flags, failure, logs, overview, overview_with_sizes, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
-use crate::cli::signals;
 use crate::cli::units::{parse_age, parse_count, parse_size, show_size};
+use crate::cli::{refusal, signals};
 use crate::remote::connect;
-use crate::remote::topic::{Partitions, parse_topic, unknown_topic};
+use crate::remote::topic::{Partitions, gap_warnings, parse_topic, unknown_topic};
 
 type Settings = BTreeMap<String, String>;
 
@@ -121,21 +122,25 @@ fn parse_setting(text: &str) -> Result<Edit, String> {
 pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
+    if !matches!(subcommand, Subcommand::List | Subcommand::Describe { .. }) {
+        client.refresh().await.map_err(failure)?;
+    }
     match subcommand {
         Subcommand::Create(args) => create(&client, args, global).await,
         Subcommand::List => list(&client, global).await,
         Subcommand::Describe { topic, all } => describe(&client, &topic, all, global).await,
         Subcommand::Alter(args) => alter(&client, args, global).await,
         Subcommand::Delete { topics, flags } => {
-            client.refresh().await.map_err(failure)?;
             let mut logs = Vec::new();
             for topic in &topics {
                 logs.extend(Partitions::find(&client, topic)?.logs);
             }
             let plural = if topics.len() == 1 { "" } else { "s" };
             let summary = format!("delete topic{plural} {}", topics.join(", "));
+            let gaps = gap_warnings(&client, &logs);
             let change = Change::DeleteLogs(logs);
-            let plan = plan(&client, &change, summary).await?;
+            let mut plan = plan(&client, &change, summary).await?;
+            plan.warnings.extend(gaps);
             let done = async { Ok(()) };
             flags
                 .commit(&client, change, plan, Ask::Always, global, done)
@@ -157,6 +162,10 @@ async fn plan(client: &Client, change: &Change, summary: String) -> Result<Plan,
     let mut plan = client.plan(change).await.map_err(failure)?;
     plan.summary = summary;
     Ok(plan)
+}
+
+fn check_vacant(client: &Client, topic: &str, partitions: Range<i32>) -> Result<(), Failure> {
+    topic::check_vacant(client, topic, partitions).map_err(refusal::refused)
 }
 
 fn invalid(error: topic::Error) -> Failure {
@@ -209,6 +218,7 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         let count = args.partitions;
         let change = planner.create(name, count, replicas, &settings);
         let change = change.map_err(invalid)?;
+        check_vacant(client, name, 0..count)?;
         let plural = if count == 1 { "" } else { "s" };
         let summary = format!("create topic {name} with {count} partition{plural}");
         let mut plan = plan(client, &change, summary).await?;
@@ -267,6 +277,7 @@ async fn grow(
     let (voters, wanted) = (first.voters.len(), first.wanted_replicas);
     let change = Planner::grow(name, old..count, &topic.settings(), voters, wanted);
     let change = change.map_err(invalid)?;
+    check_vacant(client, name, old..count)?;
     let summary = format!("grow topic {name} from {old} to {count} partitions");
     let mut plan = plan(client, &change, summary).await?;
     let warning = "a key's new records may go to another partition than its old ones";

@@ -3,10 +3,15 @@
 use std::io::BufReader;
 use std::process::Stdio;
 
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{CreatePartitionsRequest, MetadataRequest};
 use serde_json::{Value, json};
 
 use super::Brokers;
 use super::python::{has_clients, kcat};
+use super::raw::{create_topic, text};
 use super::topics::settings;
 use crate::fleet::Fleet;
 use crate::nodes::eventually;
@@ -90,6 +95,47 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
     }
     fleet.run("topic delete t u --yes");
     assert_eq!(fleet.column("log list", "logs", "name"), ["a"]);
+}
+
+#[test]
+fn logs_after_a_missing_partition_are_named_and_join_no_new_topic() {
+    let brokers = Brokers::start(1, "--kafka-auto-create --kafka-partitions 2");
+    let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
+    fleet.run("topic create t -p 4");
+    fleet.feed("topic produce t -p 2", "old\n");
+    assert!(!fleet.run("log delete t-3 --dry-run").contains("outside"));
+    for args in ["log delete t-1 --yes", "topic delete t --yes"] {
+        let plan = fleet.run(args);
+        assert!(plan.contains("2 logs from t-2 to t-3 stay"), "{plan}");
+    }
+    let refusal = Code::PolicyViolation.code();
+    for count in [2, 4] {
+        fleet.fails(5, &format!("topic create t -p {count}"), "log t-2 exists");
+        let response = raw.call(7, &create_topic("t", count, 1, &[]));
+        assert_eq!(response.topics[0].error_code, refusal);
+    }
+    let topic = MetadataRequestTopic::default().with_name(Some(text("t")));
+    let response = raw.call(
+        9,
+        &MetadataRequest::default().with_topics(Some(vec![topic])),
+    );
+    assert_eq!(
+        response.topics[0].error_code,
+        Code::UnknownTopicOrPartition.code()
+    );
+
+    raw.create("t", 1, 1, &[]);
+    fleet.fails(5, "topic alter t -p 2", "log t-2 exists");
+    let topic = CreatePartitionsTopic::default()
+        .with_name(text("t"))
+        .with_count(2);
+    let response = raw.call(
+        3,
+        &CreatePartitionsRequest::default().with_topics(vec![topic]),
+    );
+    assert_eq!(response.results[0].error_code, refusal);
+    fleet.run("log create t-1 --wait");
+    assert_eq!(fleet.run("topic consume t -e"), "old\n");
 }
 
 #[test]
