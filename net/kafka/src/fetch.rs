@@ -115,7 +115,7 @@ impl Fetcher {
         request: Fetch,
         memory: &mut Charge,
     ) -> FetchResponse {
-        if request.session != 0 {
+        if request.is_incremental {
             return FetchResponse::default().with_error_code(Code::FetchSessionIdNotFound.code());
         }
         let deadline = Instant::now() + request.wait.min(WAIT_MAX);

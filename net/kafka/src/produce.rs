@@ -48,6 +48,8 @@ pub(crate) struct Producer {
     owner: Owner,
     /// That request names a transactional id that the user may use.
     may_transact: bool,
+    /// That request's version has the codec.
+    allows_zstd: bool,
     /// By log, producer id and epoch.
     streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
@@ -110,15 +112,24 @@ fn to_append(
     now: i64,
 ) -> Result<(Batch, usize), Error> {
     let (mut max_time, mut count, mut is_numbered, mut checked) = (NO_TIMESTAMP, 0, true, Ok(()));
-    batch.visit(&batch.plain()?, |record| {
+    batch.visit(&batch.strict_plain()?, |record| {
         max_time = max_time.max(record.timestamp.unwrap_or(NO_TIMESTAMP));
         is_numbered &= record.offset_delta == count;
         count += 1;
         if let Err(error) = rules.check_record(record.key.is_some(), record.timestamp, now) {
             checked = Err(error);
+        } else if record.has_overlong_field {
+            let cause = "a record has a 32-bit varint of more than five bytes";
+            checked = Err(Error::new(Code::InvalidRecord, cause));
         }
     })?;
     checked?;
+    // Kafka lets the flag pass only where it checks the producer's timestamps.
+    if batch.attributes() & APPEND_TIME != 0 && (rules.has_append_times || max_time == NO_TIMESTAMP)
+    {
+        let cause = "only brokers set the timestamp type LogAppendTime";
+        return Err(Error::new(Code::InvalidTimestamp, cause));
+    }
     if level >= Level::V2 && is_numbered {
         let attributes = batch.attributes() & (CODEC_MASK | APPEND_TIME | TRANSACTIONAL);
         let payload = match rules.has_append_times {
@@ -126,6 +137,10 @@ fn to_append(
             false => batch.to_payload(attributes, max_time),
         };
         return Ok((Batch::encoded(payload, batch.count()), batch.bytes().len()));
+    }
+    if !is_numbered && batch.attributes() & CODEC_MASK != 0 {
+        let cause = "the offset deltas of a compressed batch must count from 0";
+        return Err(Error::new(Code::InvalidRecord, cause));
     }
     if batch.attributes() & TRANSACTIONAL != 0 {
         return Err(kafka::BatchError::Malformed.into());
@@ -145,6 +160,7 @@ impl Producer {
             memory: Arc::clone(memory),
             owner: Owner::Anonymous,
             may_transact: false,
+            allows_zstd: false,
             streams: BTreeMap::new(),
         }
     }
@@ -156,6 +172,7 @@ impl Producer {
         request: Produce,
     ) -> Submitted {
         self.owner.clone_from(&user.owner);
+        self.allows_zstd = request.allows_zstd;
         self.may_transact = (request.transactional_id)
             .is_some_and(|id| user.check_transactional_id(Right::Append, &id).is_ok());
         let mut submitted = Submitted {
@@ -205,7 +222,7 @@ impl Producer {
             .client
             .log_id(log)
             .ok_or(Code::UnknownTopicOrPartition)?;
-        let (size, batch) = (records.len(), batch::check(records)?);
+        let (size, batch) = (records.len(), batch::check(records, self.allows_zstd)?);
         let is_transactional = batch.attributes() & TRANSACTIONAL != 0;
         if is_transactional && !self.may_transact {
             return Err(Code::TransactionalIdAuthorizationFailed.into());

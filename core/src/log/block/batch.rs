@@ -18,6 +18,7 @@ use bytes::{BufMut, Bytes};
 use super::RECORD_PREFIX_SIZE;
 use super::compression::decompress;
 use super::message::Message;
+use super::strict;
 use crate::frame::sum::crc32c;
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX, RECORD_SIZE_MAX};
 
@@ -107,6 +108,8 @@ pub struct Record<'a> {
     pub timestamp: Option<i64>,
     /// Its key.
     pub key: Option<&'a [u8]>,
+    /// A 32-bit field takes more than five bytes. Kafka refuses that, but release 0.1.2 stored it.
+    pub has_overlong_field: bool,
     value: Option<&'a [u8]>,
     headers: &'a [u8],
 }
@@ -163,6 +166,11 @@ impl<B: AsRef<[u8]>> Batch<B> {
             epoch: u16::from_be_bytes(self.field(51)).into(),
             sequence: u32::from_be_bytes(self.field(53)),
         })
+    }
+
+    /// Like [`plain`](Self::plain), but refuses what Kafka's consumers cannot decompress.
+    pub fn strict_plain(&self) -> Result<Cow<'_, [u8]>, BatchError> {
+        strict::decompress(self.attributes() & CODEC_MASK, &self.bytes()[HEADER_SIZE..])
     }
 
     /// The encoded records, decompressed.
@@ -262,14 +270,21 @@ impl<'a> Record<'a> {
     /// Also returns its size as a native record, if it is within the limits.
     #[inline]
     fn parse(plain: &mut &'a [u8], base_time: i64) -> Option<(Self, Option<usize>)> {
-        let (_attributes, mut rest) = field(plain)??.split_first()?;
+        let overlong = &mut false;
+        let (_attributes, mut rest) = field(plain, overlong)??.split_first()?;
         let time = base_time.checked_add(varint(&mut rest)?)?;
-        let (offset_delta, key, value) = (varint(&mut rest)?, field(&mut rest)?, field(&mut rest)?);
-        let (count, headers) = (usize::try_from(varint(&mut rest)?).ok()?, rest);
+        let (offset_delta, key, value) = (
+            int(&mut rest, overlong)?,
+            field(&mut rest, overlong)?,
+            field(&mut rest, overlong)?,
+        );
+        let (count, headers) = (usize::try_from(int(&mut rest, overlong)?).ok()?, rest);
         let size_of = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
         let mut headers_size = 0;
         for _ in 0..count {
-            headers_size += HEADER_COST + field(&mut rest)??.len() + size_of(field(&mut rest)?);
+            headers_size += HEADER_COST
+                + field(&mut rest, overlong)??.len()
+                + size_of(field(&mut rest, overlong)?);
         }
         // As `Message::size` counts it, with a timestamp.
         let size =
@@ -281,6 +296,7 @@ impl<'a> Record<'a> {
             offset_delta,
             timestamp: (time != NO_TIMESTAMP).then_some(time),
             key,
+            has_overlong_field: *overlong,
             value,
             headers,
         };
@@ -290,8 +306,11 @@ impl<'a> Record<'a> {
     fn share(mut self, buffer: &Bytes) -> Message {
         let share = |slice| buffer.slice_ref(slice);
         let header = || {
-            let name = field(&mut self.headers)??;
-            Some((share(name), field(&mut self.headers)?.map(share)))
+            let name = field(&mut self.headers, &mut false)??;
+            Some((
+                share(name),
+                field(&mut self.headers, &mut false)?.map(share),
+            ))
         };
         Message {
             headers: std::iter::from_fn(header).collect(),
@@ -316,10 +335,19 @@ fn varint(bytes: &mut &[u8]) -> Option<i64> {
     None
 }
 
+/// A varint that Kafka reads as 32 bits. Sets `overlong` if it takes more bytes than those need.
+#[inline]
+fn int(bytes: &mut &[u8], overlong: &mut bool) -> Option<i64> {
+    let size = bytes.len();
+    let value = varint(bytes)?;
+    *overlong |= size - bytes.len() > 5;
+    Some(value)
+}
+
 /// Bytes with a size, which is -1 for null. The outer `None` means that they are malformed.
 #[inline]
-fn field<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
-    match varint(bytes)? {
+fn field<'a>(bytes: &mut &'a [u8], overlong: &mut bool) -> Option<Option<&'a [u8]>> {
+    match int(bytes, overlong)? {
         -1 => Some(None),
         size => bytes.split_off(..usize::try_from(size).ok()?).map(Some),
     }

@@ -9,7 +9,7 @@ use super::batch::{BatchError, PLAIN_SIZE_MAX};
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_SIZE: usize = 16;
 
-fn corrupt(error: impl ToString) -> BatchError {
+pub(super) fn corrupt(error: impl ToString) -> BatchError {
     BatchError::Compression(error.to_string())
 }
 
@@ -41,7 +41,7 @@ fn read(decoder: impl Read) -> Result<Vec<u8>, BatchError> {
 
 fn snappy(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
     let mut plain = Vec::new();
-    let mut add = |block: &[u8]| {
+    for block in snappy_blocks(bytes)? {
         let start = plain.len();
         let end = start + snap::raw::decompress_len(block).map_err(corrupt)?;
         if end > PLAIN_SIZE_MAX {
@@ -50,20 +50,26 @@ fn snappy(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
         plain.resize(end, 0);
         snap::raw::Decoder::new()
             .decompress(block, &mut plain[start..])
-            .map_err(corrupt)
-    };
-    if bytes.starts_with(XERIAL_MAGIC) {
-        let mut rest = bytes.get(XERIAL_HEADER_SIZE..).unwrap_or_default();
-        while !rest.is_empty() {
-            let split = rest
-                .split_first_chunk()
-                .and_then(|(size, rest)| rest.split_at_checked(u32::from_be_bytes(*size) as usize));
-            let (block, after) = split.ok_or_else(|| corrupt("a block is cut short"))?;
-            add(block)?;
-            rest = after;
-        }
-    } else {
-        add(bytes)?;
+            .map_err(corrupt)?;
     }
     Ok(plain)
+}
+
+pub(super) fn snappy_blocks(bytes: &[u8]) -> Result<Vec<&[u8]>, BatchError> {
+    if !bytes.starts_with(XERIAL_MAGIC) {
+        return Ok(vec![bytes]);
+    }
+    let (mut blocks, mut rest) = (
+        Vec::new(),
+        bytes.get(XERIAL_HEADER_SIZE..).unwrap_or_default(),
+    );
+    while !rest.is_empty() {
+        let split = rest
+            .split_first_chunk()
+            .and_then(|(size, rest)| rest.split_at_checked(u32::from_be_bytes(*size) as usize));
+        let (block, after) = split.ok_or_else(|| corrupt("a block is cut short"))?;
+        blocks.push(block);
+        rest = after;
+    }
+    Ok(blocks)
 }

@@ -28,6 +28,7 @@ pub(super) mod item;
 pub(crate) mod message;
 mod payload;
 pub(crate) mod scattered;
+mod strict;
 
 use std::fmt;
 

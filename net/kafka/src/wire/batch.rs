@@ -45,7 +45,7 @@ impl From<BatchError> for Error {
 }
 
 /// Checks a produced batch, apart from its records.
-pub(crate) fn check(bytes: Bytes) -> Result<Batch, Error> {
+pub(crate) fn check(bytes: Bytes, allows_zstd: bool) -> Result<Batch, Error> {
     if bytes.get(MAGIC_AT).is_some_and(|magic| *magic != MAGIC) {
         return Err(Error::new(
             Code::UnsupportedForMessageFormat,
@@ -63,6 +63,13 @@ pub(crate) fn check(bytes: Bytes) -> Result<Batch, Error> {
         (
             Code::CorruptMessage,
             "the batch does not match its checksum",
+        )
+    } else if !batch.bytes().starts_with(&[0; size_of::<u64>()]) {
+        (Code::InvalidRecord, "a batch's base offset must be 0")
+    } else if batch.attributes() & CODEC_MASK == ZSTD && !allows_zstd {
+        (
+            Code::UnsupportedCompressionType,
+            "zstd needs version 7 of Produce",
         )
     } else if batch.attributes() & CONTROL != 0 {
         (Code::InvalidRecord, "only brokers write control batches")

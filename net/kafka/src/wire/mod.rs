@@ -96,9 +96,9 @@ pub fn decode_for_fuzzing(bytes: &[u8]) -> usize {
         request.is_ok_and(|(header, mut body)| {
             header.key == ApiKey::ApiVersions || request::decode(header.key, &mut body).is_some()
         }),
-        batch::check(bytes.clone()).is_ok_and(|it| it.try_messages().is_ok()),
+        batch::check(bytes.clone(), true).is_ok_and(|it| it.try_messages().is_ok()),
         // A fuzzer cannot guess a checksum.
-        Batch::parse(bytes).is_some_and(|it| it.try_messages().is_ok()),
+        Batch::parse(bytes).is_some_and(|it| it.strict_plain().is_ok() & it.try_messages().is_ok()),
     ]
     .into_iter()
     .filter(|it| *it)

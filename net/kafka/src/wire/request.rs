@@ -88,6 +88,7 @@ pub(crate) enum Request {
 pub(crate) struct Produce {
     pub(crate) transactional_id: Option<String>,
     pub(crate) acks: i16,
+    pub(crate) allows_zstd: bool,
     pub(crate) topics: ByPartition<Bytes, TopicRef>,
 }
 
@@ -168,7 +169,8 @@ pub(crate) struct Fetch {
     pub(crate) size_min: usize,
     pub(crate) size_max: usize,
     pub(crate) is_committed_only: bool,
-    pub(crate) session: i32,
+    /// It names only what has changed in a fetch session.
+    pub(crate) is_incremental: bool,
     pub(crate) reads_zstd: bool,
     /// The leader epoch that the client takes for current, the offset and the size limit.
     pub(crate) topics: ByPartition<(i32, i64, usize), TopicRef>,
@@ -254,6 +256,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             Request::Produce(Produce {
                 transactional_id,
                 acks,
+                allows_zstd: r.version >= 7,
                 topics,
             })
         }
@@ -364,7 +367,7 @@ fn metadata(r: &mut Reader) -> Option<Metadata> {
 fn fetch(r: &mut Reader) -> Option<Fetch> {
     let _replica = if r.version < 15 { r.i32()? } else { 0 };
     let (wait, size_min, size_max, is_committed_only) = (millis(r)?, size(r)?, size(r)?, r.bool()?);
-    let (session, _epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
+    let (_session, epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
     let position = |r: &mut Reader| {
         let (leader_epoch, offset) = (if r.version < 9 { -1 } else { r.i32()? }, r.i64()?);
         let (_fetched_epoch, _start) = (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
@@ -375,7 +378,8 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
         size_min,
         size_max,
         is_committed_only,
-        session,
+        // Epoch 0 opens a session and -1 closes one, whatever its id.
+        is_incremental: !matches!(epoch, -1 | 0),
         reads_zstd: r.version >= 10,
         topics: by_topic(r, |r| topic(r, 13), position)?,
     })

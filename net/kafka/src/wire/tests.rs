@@ -7,7 +7,10 @@ use super::batch::{self, Limit};
 use super::*;
 
 fn decode(bytes: Bytes) -> Result<Vec<Message>, Error> {
-    Ok(batch::check(bytes)?.try_messages()?)
+    let batch = batch::check(bytes, true)?;
+    let strict = batch.strict_plain()?;
+    assert_eq!(batch.plain(), Ok(strict));
+    Ok(batch.try_messages()?)
 }
 
 /// Codec 5 stands for snappy with Java's framing.

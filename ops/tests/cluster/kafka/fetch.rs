@@ -38,6 +38,27 @@ fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {
 }
 
 #[test]
+fn the_session_epoch_alone_says_whether_a_fetch_is_full() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    raw.produce("t", 0, record("x"));
+    for id in [-1, 0, 7] {
+        for epoch in [-2, -1, 0, 1] {
+            let request = fetch("t", &[0], 1).with_session_id(id);
+            let response = raw.call(12, &request.with_session_epoch(epoch));
+            let count = (response.responses.first()).map(|it| records(&it.partitions[0]).len());
+            let expected = match epoch {
+                -1 | 0 => (0, 0, Some(1)),
+                _ => (Code::FetchSessionIdNotFound.code(), 0, None),
+            };
+            let actual = (response.error_code, response.session_id, count);
+            assert_eq!(actual, expected, "session {id}, epoch {epoch}");
+        }
+    }
+}
+
+#[test]
 fn a_waiting_fetch_by_topic_id_ends_with_enough_records_or_the_deletion() {
     let brokers = Brokers::start(1, "");
     let [mut writer, mut readers @ ..] = [(); 3].map(|()| brokers.connect("n1"));
