@@ -93,7 +93,10 @@ fn lz4(bytes: &[u8]) -> Checked {
             return require(rest.is_empty(), "bytes follow its LZ4 frame");
         }
         // The Java client takes an empty block for the end of the frame.
-        require(word != LZ4_STORED, "an LZ4 block is empty")?;
+        require(
+            word != LZ4_STORED || rest.starts_with(&[0; 4]),
+            "an LZ4 block is empty",
+        )?;
         let block = take(rest, (word & !LZ4_STORED) as usize)?;
         if word & LZ4_STORED == 0 {
             lz4_block(block, block_size_max)?;

@@ -209,6 +209,7 @@ fn batches_that_kafka_refuses_are_refused() {
         batch(1, &[&member]),
         snappy(5),
         batch(3, &[lz4, stored, end]),
+        batch(3, &[lz4, stored, b"\0\0\0\x80", end]),
         matched(5),
         zstd(17 << 3),
         distant(2 << 3),
