@@ -222,11 +222,12 @@ impl Session {
         self.endpoints[endpoint].open()
     }
 
-    /// All open connections, one for each node; to `shard` if possible, since another must forward.
+    /// All open connections, one for each member; to `shard` if possible, since another must forward.
     pub(super) fn all_open(&self, shard: ShardId) -> Vec<ConnectionId> {
         let mut nodes: Vec<NodeId> = self
             .endpoints
             .iter()
+            .filter(|endpoint| !self.is_removed(endpoint))
             .filter_map(|p| p.open().and(p.node))
             .collect();
         nodes.sort_unstable();
@@ -521,6 +522,8 @@ impl Session {
             self.freshness.revision = revision;
             self.learn(cluster);
         }
+        self.freshness.have_addresses_changed |=
+            !is_repeated && self.is_removed(&self.endpoints[at]);
         Ok(is_new)
     }
 

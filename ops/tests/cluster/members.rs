@@ -260,6 +260,25 @@ fn a_node_that_missed_a_replacement_forms_a_quorum_with_the_new_node() {
     assert_eq!(fleet.run("read a"), "one\ntwo\n");
 }
 
+#[test]
+fn clients_ignore_a_node_that_never_learns_of_its_removal() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    fleet.await_health();
+    fleet.kill("n1");
+    fleet.join("n4", "");
+    fleet.change("member replace n1 n4");
+    fleet.change("log alter a --replicas 1");
+    fleet.change("member remove n2 n3");
+    fleet.kill("n2");
+    fleet.kill("n3");
+    fleet.feed("append a", "new\n");
+    fleet.serve("n1", "");
+    // A client chooses without an endpoint that is slow to answer.
+    eventually("only the member counts", || fleet.members("name") == ["n4"]);
+    fleet.await_health();
+    assert_eq!(fleet.run("read a"), "new\n");
+}
+
 /// `REPLACEMENTS` sets the number of nodes that are replaced.
 #[test]
 fn replacements_finish_whichever_process_is_killed() {

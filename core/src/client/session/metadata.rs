@@ -21,7 +21,7 @@ pub(super) struct Freshness {
     /// The position of the address to try next.
     cursor: usize,
     retry_at: Nanos,
-    have_addresses_changed: bool,
+    pub(super) have_addresses_changed: bool,
 }
 
 impl Session {
@@ -122,13 +122,20 @@ impl Session {
         std::mem::take(&mut self.freshness.have_addresses_changed)
     }
 
+    /// Whether the node there is no longer a member. If it was down at its removal, it may never learn
+    /// of that, and answers from an outdated catalog and outdated replicas.
+    pub(super) fn is_removed(&self, endpoint: &Endpoint) -> bool {
+        (endpoint.node).is_some_and(|node| self.nodes().iter().all(|it| it.id != node))
+    }
+
     /// The addresses of the nodes; connected ones first. Catalog requests check only the cluster's id,
-    /// so nodes with another history are left out.
+    /// so removed nodes and those with another history are left out.
     pub(in crate::client) fn addresses(&self) -> Vec<String> {
         let mut endpoints: Vec<&Endpoint> = self
             .endpoints
             .iter()
             .filter(|endpoint| endpoint.shard.0 == 0 && !endpoint.has_other_history)
+            .filter(|endpoint| !self.is_removed(endpoint))
             .collect();
         endpoints.sort_by_key(|endpoint| (endpoint.open().is_none(), endpoint.fault.is_some()));
         endpoints

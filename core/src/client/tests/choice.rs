@@ -36,6 +36,11 @@ pub(super) fn welcome_at(
     node: NodeId,
     revision: u64,
 ) {
+    announce(harness, connection, revision);
+    harness.reply(connection, &welcome(node));
+}
+
+fn announce(harness: &mut Harness, connection: ConnectionId, revision: u64) {
     let settings = Settings {
         revision,
         log_shards: vec![0],
@@ -46,7 +51,6 @@ pub(super) fn welcome_at(
     harness
         .client
         .step_v2(connection, v2::Message::Settings(settings));
-    harness.reply(connection, &welcome(node));
 }
 
 #[test]
@@ -127,5 +131,26 @@ fn the_newest_catalog_wins_and_nodes_of_an_earlier_era_are_dropped() {
         assert_eq!(harness.client.revision(), recovered);
         assert_eq!(harness.closed, [a, b]);
         assert_eq!(harness.client.addresses(), [address(C)]);
+    }
+}
+
+#[test]
+fn a_removed_node_gets_no_catalog_requests_and_no_reads() {
+    // The removed node answers within the grace, or after it.
+    for delay in [0, 200] {
+        let (mut harness, [a, b, c]) = start();
+        for (connection, node) in [(b, B), (c, C)] {
+            let mut welcome = welcome(node);
+            welcome.nodes.remove(0);
+            announce(&mut harness, connection, 9);
+            harness.reply(connection, &welcome);
+        }
+        harness.pass(ms(delay));
+        welcome_at(&mut harness, a, A, 5);
+        assert_eq!(harness.client.addresses(), [B, C].map(address));
+        assert_eq!(
+            harness.client.session.all_open(crate::id::ShardId(0)),
+            [b, c]
+        );
     }
 }
