@@ -19,6 +19,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     container(&bytes).map_or(Ok(bytes), |cause| Err(cause.into()))
 }
 
+/// Whether a PEM file has a private key, usable or not. A pipe is left unread.
+#[doc(hidden)]
+#[must_use]
+pub fn has_private_key(path: &Path) -> bool {
+    let has_key = |it| matches!(it, Contents::Pem(text) if text.contains("PRIVATE KEY-----"));
+    path.is_file() && read(path).is_ok_and(|bytes| Contents::of(&bytes).is_ok_and(has_key))
+}
+
 /// Undoes what editors and pasting do: byte order marks, UTF-16, indentation, quotes, and line
 /// endings that are of another kind, escaped or missing. A block in a comment stays unused.
 fn normalise(bytes: &[u8]) -> String {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringwood_net::security::Tls;
+use ringwood_net::security::{Tls, pem};
 
 use super::exit::{Exit, Failure};
 use super::refusal;
@@ -23,7 +23,7 @@ pub(crate) struct Files {
     /// Connect with TLS, using this certificate [env: RINGWOOD_TLS_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Its private key [default: the .key file beside it] [env: RINGWOOD_TLS_KEY]
+    /// Its private key [default: the .key file beside it, or else the same file] [env: RINGWOOD_TLS_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
     /// CA certificates to trust [default: ca.crt beside it] [env: RINGWOOD_TLS_CA]
@@ -78,13 +78,19 @@ impl Files {
     }
 }
 
-/// Loads a certificate. The other files default to those beside it.
+/// Loads a certificate. The other files default to those beside it, and the key then to its own file.
 pub(crate) fn load(
     certificate: &Path,
     key: Option<&Path>,
     ca: Option<&Path>,
 ) -> Result<Tls, Failure> {
-    let key = key.map_or_else(|| certificate.with_extension("key"), Path::to_owned);
+    let beside = certificate.with_extension("key");
+    let key = key.unwrap_or_else(
+        || match !beside.exists() && pem::has_private_key(certificate) {
+            true => certificate,
+            false => &beside,
+        },
+    );
     let ca = ca.map_or_else(|| certificate.with_file_name(CA_FILE), Path::to_owned);
     Tls::load(ca, certificate, key).map_err(refusal::refused)
 }

@@ -18,7 +18,7 @@ pub(crate) struct Flags {
     /// Use TLS and enforce grants, with this node's certificate; replaced files are reloaded
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// Its private key [default: the .key file beside it]
+    /// Its private key [default: the .key file beside it, or else the same file]
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// CA certificates to trust [default: ca.crt beside it]

@@ -210,6 +210,9 @@ fn files_from_openssl_work() {
         openssl ecparam -name prime256v1 -genkey -out user.key
         sign user /CN=admin root extendedKeyUsage=clientAuth
         openssl pkey -in user.key -aes128 -passout pass:secret -out locked.key
+        cat node.key node.pem >both.pem
+        cat user.pem user.key >user-both.pem
+        cat user.pem locked.key >locked-both.pem
         openssl rand -hex 32 >gossip.key"#;
     succeed(
         command("bash", "-c")
@@ -226,4 +229,9 @@ fn files_from_openssl_work() {
         &format!("{user} --tls-key locked.key status"),
         "has a passphrase",
     );
+
+    serve(&mut fleet, "n1", "--tls-cert both.pem --tls-ca root.pem");
+    let read = |file| format!("--tls-cert {file} --tls-ca root.pem read a");
+    assert_eq!(fleet.run(&read("user-both.pem")), "hello\n");
+    fleet.fails(5, &read("locked-both.pem"), "has a passphrase");
 }
