@@ -5,7 +5,7 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CLIENT_COUNT_MAX, SEGMENT_OPEN_MAX};
 use ringwood_core::router::guard::Credential;
-use ringwood_core::shard::Input;
+use ringwood_core::shard::{Effect, Input};
 use rustix::process::{Resource, getrlimit};
 
 use super::EventLoop;
@@ -169,13 +169,18 @@ impl EventLoop {
             0
         };
         let count = self.connections.client_count() + reserved;
-        if count > by_descriptors {
-            let detail = "too many clients for this node's limit on open files";
-            self.refuse(now, id, RefusedReason::Overloaded, detail);
+        let detail = if count > by_descriptors {
+            "too many clients for this node's limit on open files"
         } else if is_user && count > CLIENT_COUNT_MAX {
-            let detail = "too many clients; the remaining connections are reserved for nodes";
-            self.refuse(now, id, RefusedReason::Overloaded, detail);
-        }
+            "too many clients; the remaining connections are reserved for nodes"
+        } else {
+            return;
+        };
+        // A client that got the welcome would take the refusal for a lost connection.
+        let is_welcome =
+            |it: &Effect| matches!(it, Effect::Reply { connection, .. } if *connection == id);
+        self.effects.list.retain(|it| !is_welcome(it));
+        self.refuse(now, id, RefusedReason::Overloaded, detail);
     }
 
     /// Returns whether any connection needs a turn.

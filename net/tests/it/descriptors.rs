@@ -124,23 +124,23 @@ fn clients_leave_descriptors_to_voters() {
     let endpoints = init_cluster(&homes);
     let [first, second] = homes;
     let nodes = Processes::start(vec![first]);
-    let mut wires = vec![connect(&endpoints[0])];
+    let mut early = vec![connect(&endpoints[0])];
     set_limit(&nodes, Some(LIMIT as u64));
-    wires.extend((0..LIMIT).map(|_| Wire::greet(&endpoints[0])));
     // Keep all client sockets open, including the refused ones.
-    let (early, late) = wires.split_at_mut(LIMIT / 2);
-    // The node's own catalog client may have taken one connection slot.
-    assert!(
-        early[..LIMIT / 2 - 1]
-            .iter_mut()
-            .all(|wire| wire.try_status().is_some())
-    );
-    for wire in late {
-        let Answer::Refused(refused) = wire.receive() else {
-            panic!("a client beyond the limit was not refused");
-        };
-        assert_eq!(refused.reason, RefusedReason::Overloaded.code());
+    let mut refused = Vec::new();
+    for _ in 0..LIMIT {
+        let mut wire = Wire::connect(&endpoints[0]);
+        match wire.hello() {
+            Answer::Refused(it) => {
+                assert_eq!(it.reason, RefusedReason::Overloaded.code());
+                refused.push(wire);
+            }
+            _ => early.push(wire),
+        }
     }
+    // The node's own catalog client may have taken one connection slot.
+    assert!((LIMIT / 2 - 1..=LIMIT / 2).contains(&early.len()));
+    assert!(early.iter_mut().all(|wire| wire.try_status().is_some()));
     let _other = Processes::start(vec![second]);
     let mut other = connect(&endpoints[1]);
     wait_for("append", || {

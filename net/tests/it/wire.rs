@@ -84,17 +84,22 @@ impl Wire {
 
     /// Performs the handshake. Returns `None` unless the node replies with `Welcome`.
     fn handshake(mut self) -> Option<Self> {
+        matches!(self.hello(), Answer::Welcome(_)).then_some(self)
+    }
+
+    /// Sends a client's hello, and returns the node's answer.
+    pub(crate) fn hello(&mut self) -> Answer {
         self.send(&Hello {
             lane: Lane::Client.code(),
             version_min: 1,
             version_max: 1,
             ..Hello::default()
         });
-        let Answer::Welcome(welcome) = self.receive() else {
-            return None;
-        };
-        self.belong_to(ClusterId(u128::from_le_bytes(welcome.cluster)));
-        Some(self)
+        let answer = self.receive();
+        if let Answer::Welcome(welcome) = &answer {
+            self.belong_to(ClusterId(u128::from_le_bytes(welcome.cluster)));
+        }
+        answer
     }
 
     /// Tags all further frames with `cluster`.

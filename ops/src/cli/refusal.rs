@@ -3,9 +3,10 @@
 use std::fmt::Display;
 use std::io::ErrorKind;
 
+use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_net::StartError;
-use ringwood_net::client::Client;
+use ringwood_net::client::{Client, LinkFault};
 use ringwood_net::config::ConfigError;
 use ringwood_net::disk::DiskError;
 use ringwood_net::ring::{IoError, RingError};
@@ -127,8 +128,8 @@ fn is_wrong_file_type(errno: i32) -> bool {
         .contains(&errno)
 }
 
-/// Fails if no node answers and one denies the connection, as after a user is deleted or a
-/// certificate expires. To a request, such a node only looks unreachable.
+/// Fails if no node answers and one refuses the connection, as after a user is deleted, a certificate
+/// expires or the limit on clients is reached. To a request, such a node only looks unreachable.
 pub(crate) async fn require_admitted(client: &Client) -> Result<(), Failure> {
     let mut result = Ok(());
     for report in client.status().await {
@@ -140,10 +141,24 @@ pub(crate) async fn require_admitted(client: &Client) -> Result<(), Failure> {
                     format!("{}: {fault}", report.address),
                 ));
             }
-            Err(_) => {}
+            Err(fault) => result = result.and(require_capacity(&report.address, &fault)),
         }
     }
     result
+}
+
+/// Fails if the node has refused the connection because it has too many.
+pub(crate) fn require_capacity(address: &str, fault: &LinkFault) -> Result<(), Failure> {
+    match fault {
+        LinkFault::Refused {
+            reason: Some(RefusedReason::Overloaded),
+            ..
+        } => Err(
+            Failure::new(Exit::Unreachable, format!("{address}: {fault}"))
+                .fix("the node is running; close other clients, or raise the limit that it names"),
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Splits an error message at its first semicolon into cause and default fix.

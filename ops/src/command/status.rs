@@ -83,8 +83,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     loop {
         let document = collect(&client).await;
-        if document.survey.reachable_count() == 0 {
-            refusal::require_admitted(&client).await?;
+        if document.survey.reachable_count() == 0
+            && let Err(failure) = refusal::require_admitted(&client).await
+            && failure.exit() == Exit::Auth
+        {
+            return Err(failure);
         }
         let reader = match (global.output, args.watch) {
             (Output::Json, false) => output::print_json(&document)?,

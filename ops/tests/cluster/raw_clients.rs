@@ -1,4 +1,4 @@
-//! Version 1 clients on plain sockets: forwarding between shards, and the client memory budget.
+//! Version 1 clients on plain sockets: forwarding between shards, and the limits on clients.
 
 #[path = "../../../net/tests/it/wire.rs"]
 #[allow(dead_code, reason = "the tests of ringwood-net use the rest")]
@@ -7,9 +7,11 @@ pub(crate) mod wire;
 use ringwood_core::frame::client::{Append, Fetch, StatusRequest};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::log::block::write_record;
+use rustix::process::{Resource, Rlimit, prlimit};
 
-use crate::nodes::{CURRENT, Nodes};
-use crate::{Served, tempdir};
+use crate::fleet::Fleet;
+use crate::nodes::{CURRENT, Nodes, eventually};
+use crate::{Served, feed, pid_of, stderr, tempdir};
 use wire::{Answer, Wire};
 
 const RECORD_SIZE: usize = 1_000_000;
@@ -120,4 +122,29 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
     // the journal's buffers.
     let grown = peak_mib(&served[0]) - before;
     assert!(grown < 100, "{grown} MiB");
+}
+
+#[test]
+fn a_node_at_its_limit_of_clients_is_not_reported_as_down() {
+    let fleet = Fleet::start(3, "--logs a");
+    fleet.await_health();
+    fleet.run("leader transfer a n1 --yes");
+    let (address, pid) = (&fleet.addresses["n1"], pid_of(&fleet.running["n1"].0));
+    let limit = Rlimit {
+        current: Some(200),
+        maximum: Some(200),
+    };
+    prlimit(Some(pid), Resource::Nofile, limit).unwrap();
+    let clients = Vec::from_iter((0..200).map_while(|_| Wire::try_greet(address)));
+    assert!(clients.len() <= 100);
+    let limit = "too many clients for this node's limit on open files";
+    for verb in ["append a --count 1", "read a", "log create b", "lease list"] {
+        let args = format!("{verb} --endpoints {address}");
+        fleet.fails(3, &args, &format!("{limit}\n  fix: the node is running"));
+    }
+    // The other nodes answer, and name the leader.
+    let mut append = fleet.command("append a --timeout 1s");
+    eventually("the writer is told", || {
+        stderr(&feed(&mut append, b"x\n")).contains(limit)
+    });
 }

@@ -180,6 +180,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     "if it was restored from a backup, check which records it has, and run again";
                 return Err(Failure::new(Exit::Unreachable, cause).fix(fix));
             }
+            if reached {
+                connect::note_full_nodes(&client).await;
+            }
             Err(tally.refused_failure(reason, waited, reached))
         }
         Ending::Refused(error) => Err(append_failure(&tally.refused_prefix(), error)),
