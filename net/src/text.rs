@@ -6,19 +6,25 @@ use std::io::{self, Read};
 use std::path::Path;
 
 /// The path may name an endless device by mistake.
-const FILE_SIZE_MAX: u64 = 256 << 20;
+const FILE_MIB_MAX: u64 = 256;
 
 /// Reads a file and [decodes](decode) it.
 ///
 /// # Errors
 /// If the file is unreadable or not text. The error does not name the path.
 pub fn read(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
+    read_up_to(path, FILE_MIB_MAX)
+}
+
+/// Like [`read`], for a file of at most this many MiB.
+#[doc(hidden)]
+pub fn read_up_to(path: &Path, mib_max: u64) -> io::Result<String> {
+    let (mut bytes, size_max) = (Vec::new(), mib_max << 20);
     let size = File::open(path)?
-        .take(FILE_SIZE_MAX + 1)
+        .take(size_max + 1)
         .read_to_end(&mut bytes)?;
-    if size as u64 > FILE_SIZE_MAX {
-        return Err(invalid("the file is larger than 256 MiB".into()));
+    if size as u64 > size_max {
+        return Err(invalid(format!("the file is larger than {mib_max} MiB")));
     }
     decode(&bytes)
 }

@@ -46,6 +46,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         .map_err(|error| Failure::new(Exit::Internal, format!("cannot start: {error}")))?;
     let global = cli.global;
     let ended = runtime.block_on(async {
+        remote::connect::require_profile_cluster(&global).await?;
         let exit = match cli.verb {
             Verb::Dev(args) => dev::run(args).await,
             Verb::Append(args) => append::run(args, &global).await,

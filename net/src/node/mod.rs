@@ -7,6 +7,7 @@
 pub mod backend;
 pub mod cluster;
 pub(super) mod memory;
+mod names;
 #[doc(hidden)]
 pub mod observe;
 #[doc(hidden)]
@@ -25,13 +26,12 @@ use std::time::Duration;
 use crossbeam::channel::Receiver;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::gossip::is_label;
-use ringwood_core::id::NodeId;
-use ringwood_core::id::{GroupId, ShardId};
+use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
-use ringwood_core::topology::Topology;
 use rustix::process::Resource;
 
 use self::memory::MemoryLock;
+use self::names::Names;
 use crate::config::{ConfigError, Founding, Identity, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
 use crate::control::{ControlThread, Setup};
@@ -365,7 +365,7 @@ impl NodeBuilder {
     }
 
     /// Sets a log's retention policy, applied while this node leads it. By default everything is
-    /// kept.
+    /// kept. A log that does not exist at the start only gets a notice, unless the catalog has never changed.
     #[must_use]
     pub fn retain(mut self, log: impl Into<String>, retention: Retention) -> Self {
         self.retention.insert(log.into(), retention);
@@ -449,12 +449,9 @@ impl NodeBuilder {
         catalog_file::check_not_excluded(&self.dir)?;
         let catalog = founding.catalog(&self.dir)?;
         let mut addresses = founding.addresses();
-        addresses.flags = resolve_names(
-            &founding.identity,
-            catalog.topology(),
-            self.voters.as_deref().unwrap_or_default(),
-        )?;
-        let relayed = resolve_names(&founding.identity, catalog.topology(), &self.dialled)?;
+        let mut names = Names::new(&founding.identity, &catalog);
+        addresses.flags = names.addresses(self.voters.as_deref().unwrap_or_default())?;
+        let relayed = names.addresses(&self.dialled)?;
         let topology = Arc::new(addresses.apply(&catalog));
         let (identity, _) = founding.current(&topology);
         let shard_count = usize::from(topology.shard_count);
@@ -477,7 +474,8 @@ impl NodeBuilder {
                 expected,
             });
         }
-        let retention = retention_of(&identity, &founding.identity, self.retention)?;
+        let retention = names.retention(&identity, self.retention)?;
+        let warnings = names.warnings;
         let restored = config::restore(&self.dir)?;
         let absolute_dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
         if catalog.is_enabled() {
@@ -499,7 +497,7 @@ impl NodeBuilder {
         let calibration = directory.calibrate_on(probe.backend())?;
         let memory = self.locks_memory.then(memory::lock);
         let (notices, notices_received) = Notices::new();
-        restored.into_iter().for_each(|text| notices.report(text));
+        (restored.into_iter().chain(warnings)).for_each(|text| notices.report(text));
         if let Some(cause) = probe.fallback_cause() {
             notices.report(format!("using epoll, because {cause}"));
         }
@@ -651,65 +649,6 @@ impl NodeBuilder {
         }
         Ok(())
     }
-}
-
-/// Resolves the names in address overrides. A founder's name stays valid after its removal, so that
-/// an unchanged command line still starts the node.
-fn resolve_names(
-    founding: &Identity,
-    topology: &Topology,
-    overrides: &[VoterAddress],
-) -> Result<BTreeMap<NodeId, String>, StartError> {
-    let founders = founding.voters.iter().map(|it| (it.id, it.name.as_str()));
-    let known = founders.chain(
-        topology
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, node.name.as_str())),
-    );
-    let resolve = |moved: &VoterAddress| {
-        moved.check()?;
-        let found = known.clone().find(|(_, name)| *name == moved.name);
-        found
-            .map(|(id, _)| (id, moved.address.clone()))
-            .ok_or_else(|| {
-                let mut names: Vec<&str> = topology
-                    .nodes
-                    .values()
-                    .map(|node| node.name.as_str())
-                    .collect();
-                names.sort_unstable();
-                StartError::UnknownVoter {
-                    name: moved.name.clone(),
-                    cluster: founding.cluster_name.clone(),
-                    voters: names.join(", "),
-                }
-            })
-    };
-    overrides.iter().map(resolve).collect()
-}
-
-/// Resolves the log names in the retention settings. A founding log may have been deleted since.
-fn retention_of(
-    identity: &Identity,
-    founding: &Identity,
-    retention: BTreeMap<String, Retention>,
-) -> Result<BTreeMap<GroupId, Retention>, StartError> {
-    let group_of = |(name, retention): (String, Retention)| {
-        let log = identity
-            .logs
-            .iter()
-            .chain(&founding.logs)
-            .find(|log| log.name == name);
-        match log {
-            Some(log) => Ok((log.group, retention)),
-            None => Err(StartError::UnknownLog {
-                name,
-                cluster: identity.cluster_name.clone(),
-            }),
-        }
-    };
-    retention.into_iter().map(group_of).collect()
 }
 
 /// Raises the soft descriptor limit to the hard limit. Each connection and segment needs one.

@@ -237,7 +237,10 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
         cli.global.profile.endpoints_source = matches.value_source("endpoints");
     }
     cli.global.cluster = cluster_of(&matches);
+    let verb = verb_of(&matches).0;
+    cli.global.profile.is_destructive = profile::DESTRUCTIVE.split(", ").any(|it| it == verb);
     if !rejected.contains(&"endpoints") && cli.global.cluster.is_none() {
+        cli.global.profile.is_cluster_from_variable = true;
         let name = std::env::var_os("RINGWOOD_CLUSTER").unwrap_or_default();
         let name = name.to_string_lossy().trim().to_owned();
         cli.global.cluster = Some(name).filter(|name| !name.is_empty());
@@ -279,18 +282,23 @@ fn with_args(command: Command, path: &[&str], args: Vec<Arg>) -> Command {
     }
 }
 
+/// The whole verb, such as `log delete`, and its own matches.
+fn verb_of(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut path = Vec::new();
+    while let Some((next, of_next)) = matches.subcommand() {
+        path.push(next);
+        matches = of_next;
+    }
+    (path.join(" "), matches)
+}
+
 /// Returns the flags that do not apply to the verb, if none of them was given.
 fn reject_inapplicable(
     command: &mut Command,
     matches: &ArgMatches,
 ) -> Result<Vec<&'static str>, clap::Error> {
     let has_cluster = cluster_of(matches).is_some();
-    let (mut path, mut matches) = (Vec::new(), matches);
-    while let Some((next, of_next)) = matches.subcommand() {
-        path.push(next);
-        matches = of_next;
-    }
-    let verb = path.join(" ");
+    let (verb, matches) = verb_of(matches);
     let inapplicable = inapplicable(&verb);
     if has_cluster && inapplicable.contains(&"endpoints") {
         let text = format!("'--cluster' before '{verb}' has no effect");
@@ -357,6 +365,15 @@ mod tests {
 
     fn parsed(line: &str) -> Result<Cli, clap::Error> {
         parse_from(line.split(' ').map(Into::into))
+    }
+
+    #[test]
+    fn the_destructive_verbs_exist() {
+        let root = command();
+        for verb in profile::DESTRUCTIVE.split(", ") {
+            let found = verb.split(' ').try_fold(&root, Command::find_subcommand);
+            assert!(found.is_some(), "{verb}");
+        }
     }
 
     #[test]

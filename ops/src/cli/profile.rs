@@ -11,7 +11,13 @@ use super::output;
 use super::toml_file::{self, error};
 
 pub(crate) const VARIABLE: &str = "RINGWOOD_PROFILE";
+pub(crate) const CONFLICT_FIX: &str = "unset the variable to use the profile; nothing was changed";
 const KEYS: [&str; 5] = ["endpoints", "cluster", "tls-cert", "tls-key", "tls-ca"];
+/// The verbs that delete data, or take away redundancy, access or the way back to an earlier release.
+pub(super) const DESTRUCTIVE: &str = "log alter, log delete, log trim, log fence, log accept-loss, topic alter, \
+    topic delete, consumer seek, consumer delete, member remove, member replace, member set-address, \
+    node drain, op cancel, cluster set, cluster upgrade, user revoke, user password, user delete, \
+    lease release, check perf";
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "profile_flags")]
@@ -22,6 +28,15 @@ pub(crate) struct Flags {
     /// Where the endpoints came from; `None` if the verb takes no profile.
     #[arg(skip)]
     pub(super) endpoints_source: Option<ValueSource>,
+    /// The verb is one of [`DESTRUCTIVE`].
+    #[arg(skip)]
+    pub(super) is_destructive: bool,
+    /// The cluster's name, if there is one, is not from a flag.
+    #[arg(skip)]
+    pub(super) is_cluster_from_variable: bool,
+    /// For a destructive verb: the profile's name and endpoints, if the variable has others.
+    #[arg(skip)]
+    pub(crate) overridden: Option<(String, Vec<String>)>,
 }
 
 /// The contents of a profile's file.
@@ -121,9 +136,27 @@ pub(super) fn apply(global: &mut Global) -> Result<(), clap::Error> {
         return Ok(());
     };
     let profile = Profile::read(&name)?;
+    let is_destructive = global.profile.is_destructive;
+    if let Some((given, own)) = global.cluster.as_ref().zip(profile.cluster.as_ref())
+        && is_destructive
+        && global.profile.is_cluster_from_variable
+        && given != own
+    {
+        let cause = format!("it names cluster {given}, but profile {name} names {own}");
+        return Err(error("RINGWOOD_CLUSTER", cause, CONFLICT_FIX));
+    }
     match source {
         _ if profile.endpoints.is_empty() => {}
         ValueSource::DefaultValue => global.endpoints = profile.endpoints,
+        ValueSource::EnvVariable
+            if is_destructive
+                && !global
+                    .endpoints
+                    .iter()
+                    .all(|it| profile.endpoints.contains(it)) =>
+        {
+            global.profile.overridden = Some((name, profile.endpoints));
+        }
         ValueSource::EnvVariable if flag.is_some() && global.endpoints != profile.endpoints => {
             output::message(format!(
                 "note: RINGWOOD_ENDPOINTS overrides the endpoints of profile {name}"

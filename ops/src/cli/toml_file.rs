@@ -7,6 +7,9 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command};
 use toml::de::{DeTable, DeValue};
 
+/// Parsing takes many times a file's size in memory.
+const FILE_MIB_MAX: u64 = 1;
+
 /// One key of a file.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -27,7 +30,7 @@ pub(super) fn error(place: impl Display, cause: impl Display, fix: impl Display)
 
 /// The entries in the order of their lines. Each key is one of `keys`.
 pub(super) fn read(path: &Path, keys: &[&str]) -> Result<Vec<Entry>, clap::Error> {
-    let text = ringwood_net::text::read(path)
+    let text = ringwood_net::text::read_up_to(path, FILE_MIB_MAX)
         .map_err(|cause| error(path.display(), cause, "give a readable TOML file"))?;
     parse(path, &text, keys)
 }

@@ -287,7 +287,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if !args.voters.is_empty() {
         builder = builder.voters(args.voters);
     }
-    let retentions = retentions(args.retain_size, args.retain_for)?;
+    let mut retentions = retentions(args.retain_size, args.retain_for)?;
     for (log, retention) in &retentions {
         builder = builder.retain(log, *retention);
     }
@@ -325,6 +325,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
         if let Some(server) = &http {
             output::message(format!("http: {}", server.url()));
+        }
+        if let Ok(topology) = read_topology(&args.dir) {
+            retentions.retain(|name, _| topology.logs.values().any(|it| it.name == *name));
         }
         if retentions.is_empty() {
             output::message("retention: unlimited, except as set by 'log create' or 'log alter'");

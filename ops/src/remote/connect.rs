@@ -10,8 +10,8 @@ use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
-use crate::cli::output::Wide;
-use crate::cli::refusal;
+use crate::cli::output::{self, Wide};
+use crate::cli::{profile, refusal};
 use crate::remote::survey::{Answer, Cluster, Survey};
 use crate::remote::topic::refuse_topics;
 
@@ -30,6 +30,30 @@ pub(crate) async fn open_for_append(global: &Global) -> Result<Client, Failure> 
 pub(crate) async fn open_for_read(global: &Global, uses_leases: bool) -> Result<Client, Failure> {
     let builder = builder(global)?.lease_reads(uses_leases);
     builder.connect().await.map_err(connect_failure)
+}
+
+/// Refuses a destructive verb unless `RINGWOOD_ENDPOINTS` leads to the cluster of the profile that it
+/// overrides. Two clusters can share their name and id, so the nodes' addresses are compared.
+pub(crate) async fn require_profile_cluster(global: &Global) -> Result<(), Failure> {
+    let Some((name, endpoints)) = global.profile.overridden.clone() else {
+        return Ok(());
+    };
+    let given = open(global).await?.cluster();
+    if given.nodes.iter().any(|it| endpoints.contains(&it.address)) {
+        return Ok(());
+    }
+    let own = open(&Global {
+        endpoints,
+        ..global.clone()
+    })
+    .await;
+    let cause = match own.map(|it| it.cluster()) {
+        Ok(own) if own.nodes.iter().any(|it| given.nodes.contains(it)) => return Ok(()),
+        Ok(_) => "lead to different clusters",
+        Err(_) => "may lead to different clusters: the profile's endpoints cannot be used",
+    };
+    let cause = format!("RINGWOOD_ENDPOINTS and profile {name} {cause}");
+    Err(Failure::new(Exit::Usage, cause).fix(profile::CONFLICT_FIX))
 }
 
 fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
@@ -93,6 +117,12 @@ pub(crate) fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
 fn connect_failure(error: ConnectError) -> Failure {
     if let ConnectError::Unreachable { faults } | ConnectError::WrongCluster { faults, .. } = &error
         && let Some(failure) = denial(faults.iter().map(|(address, fault)| (address, fault)))
+    {
+        return failure;
+    }
+    if let ConnectError::Unreachable { faults } = &error
+        && let Err(failure) =
+            (faults.iter()).try_for_each(|it| refusal::require_capacity(&it.0, &it.1))
     {
         return failure;
     }
@@ -230,6 +260,17 @@ pub(crate) async fn is_any_reachable(client: &Client) -> bool {
         .await
         .iter()
         .any(|report| report.result.is_ok())
+}
+
+/// Names the nodes that refuse further clients. To a request, a log that one of them leads has no leader.
+pub(crate) async fn note_full_nodes(client: &Client) {
+    for NodeReport { name, result, .. } in client.status().await {
+        if let Some(fault) =
+            (result.err()).filter(|it| refusal::require_capacity(&name, it).is_err())
+        {
+            output::message(format!("note: {name} is running, but {fault}"));
+        }
+    }
 }
 
 pub(crate) fn fetch_failure(log: &str, from: u64, error: FetchError) -> Failure {

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use rustix::process::{Signal, kill_process};
 
 use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, succeed};
+use crate::nodes::{CURRENT, command, eventually, succeed, unused_address};
 use crate::security::{await_log, serve};
 use crate::{Served, feed, next_line, pid_of, stderr, tempdir};
 
@@ -90,6 +90,90 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
     );
     succeed(&mut client("profile delete p"), "");
     fails(2, &mut client("read a --profile p"), "no profile 'p'");
+}
+
+#[test]
+fn settings_that_name_a_deleted_log_or_a_removed_node_only_get_a_warning() {
+    let mut fleet = Fleet::init(1, "--logs a");
+    let file = fleet.dir("s.toml");
+    let settings = "retain-for = { a = '1d', audit = '1y' }\n";
+    fs::write(&file, settings.to_owned() + &" ".repeat(1 << 20)).unwrap();
+    fleet.fails(2, "serve n1 --config s.toml", "larger than 1 MiB");
+    fs::write(&file, settings).unwrap();
+    fleet.fails(5, "serve n1 --config s.toml", "has no log \"audit\"");
+
+    fleet.serve("n1", "");
+    fleet.await_health();
+    fleet.run("log create audit");
+    fleet.register("n2", "");
+    fleet.change("member remove n2");
+    fleet.run("log delete audit --yes");
+    let voters = format!("--voters n2={}", fleet.addresses["n2"]);
+    serve(&mut fleet, "n1", &format!("--config s.toml {voters}"));
+    await_log(&fleet, "n1", "ignored: cluster \"c\" has no log \"audit\"");
+    await_log(&fleet, "n1", "ignored: \"n2\" is not a voter");
+    let log = fs::read_to_string(fleet.dir("n1.log")).unwrap();
+    assert!(log.contains("retention of a:") && !log.contains("retention of audit"));
+}
+
+#[test]
+fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_profile() {
+    // Both have the same name.
+    let [production, staging] = [2, 1].map(|count| Fleet::start(count, "--logs a,b,c"));
+    let [own, second] = ["n1", "n2"].map(|it| &production.addresses[it]);
+    let ringwood = |args: &str| {
+        let mut command = production.command(args);
+        command.env("XDG_CONFIG_HOME", production.dir("config"));
+        command.env("RINGWOOD_ENDPOINTS", own);
+        command
+    };
+    let other = &staging.addresses["n1"];
+    for (name, endpoints) in [
+        ("staging", other),
+        ("down", &unused_address()),
+        ("same", second),
+    ] {
+        let save = format!("profile save {name} --endpoints {endpoints} --cluster c");
+        succeed(&mut ringwood(&save), "");
+    }
+    production.await_health();
+    production.feed("append a", "kept\n");
+    for (args, variable, cause) in [
+        (
+            "--profile staging log delete a --yes",
+            None,
+            "lead to different",
+        ),
+        (
+            "--profile down log trim a --before 1",
+            None,
+            "may lead to different",
+        ),
+        (
+            "log delete a --yes",
+            Some(("RINGWOOD_PROFILE", "staging")),
+            "lead to different",
+        ),
+        (
+            "--profile same log delete a --yes",
+            Some(("RINGWOOD_CLUSTER", "d")),
+            "names cluster d",
+        ),
+    ] {
+        let output = feed(ringwood(args).envs(variable), b"");
+        assert!(
+            output.status.code() == Some(2) && stderr(&output).contains(cause),
+            "{output:?}"
+        );
+    }
+    assert_eq!(
+        succeed(&mut ringwood("--profile staging read a"), ""),
+        "kept\n"
+    );
+    succeed(&mut ringwood("--profile same log delete b --yes"), "");
+    let explicit = format!("--profile staging --endpoints {own} log delete c --yes");
+    succeed(&mut ringwood(&explicit), "");
+    assert_eq!(production.column("log list", "logs", "name"), ["a"]);
 }
 
 #[test]
