@@ -77,6 +77,8 @@ fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
     for (batch, offset) in batches[1..].iter_mut().zip([3000, 6000]) {
         let mut response = raw.call(12, &fetch("t", &[offset + 1000], 1));
         seal(offset as u64, batch);
+        // The leader epoch.
+        batch[12..16].fill(0);
         let served = response.responses[0].partitions[0].records.take();
         assert!(served.unwrap() == *batch);
     }
