@@ -261,7 +261,7 @@ pub fn write_prefix(offset: u64, mut batch: &mut [u8]) {
     let length = batch.len() - LENGTH_END;
     batch.put_u64(offset);
     batch.put_u32(length as u32);
-    // No leader epoch: readers see only committed records, which are never truncated.
+    // The listener sets the leader epoch when it serves the batch.
     batch.put_i32(-1);
     batch.put_u8(MAGIC);
 }

@@ -21,13 +21,16 @@ pub(in crate::backup) struct Retry {
     /// How long a request may keep failing.
     timeout: Duration,
     /// The time for a first attempt. It grows on a slow link.
-    patience: Mutex<Duration>,
+    first_limit: Mutex<Duration>,
 }
 
 impl Retry {
     pub(in crate::backup) fn new(timeout: Duration) -> Self {
-        let patience = Mutex::new((timeout / 3).max(PAUSE_MIN));
-        Self { timeout, patience }
+        let first_limit = Mutex::new((timeout / 3).max(PAUSE_MIN));
+        Self {
+            timeout,
+            first_limit,
+        }
     }
 
     /// A stall looks like a slow link, so each attempt that runs out of time doubles that of the next.
@@ -39,16 +42,16 @@ impl Retry {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let patience = || self.patience.lock().expect("a panic aborts the process");
+        let first_limit = || self.first_limit.lock().expect("a panic aborts the process");
         let limit_max = (self.timeout).saturating_add(Duration::from_secs(size / RATE_MIN));
-        let mut limit = limit_max.min(*patience());
+        let mut limit = limit_max.min(*first_limit());
         let (mut pause, mut failed_at) = (PAUSE_MIN, None);
         loop {
             let started = Instant::now();
             match timeout(limit, request()).await {
                 Ok(Ok(result)) => {
-                    let mut patience = patience();
-                    *patience = patience.max(2 * started.elapsed());
+                    let mut first_limit = first_limit();
+                    *first_limit = first_limit.max(2 * started.elapsed());
                     return Ok(result);
                 }
                 Ok(Err(error)) => {

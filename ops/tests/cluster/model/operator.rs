@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use kafka_protocol::messages::MetadataRequest;
 use rustix::process::Signal;
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, binary};
@@ -33,6 +34,8 @@ enum Fault {
 struct Backup {
     id: String,
     time: Range<Instant>,
+    /// A restore adds markers after them.
+    ends: BTreeMap<String, u64>,
 }
 
 pub(super) struct Operator<'a> {
@@ -317,8 +320,13 @@ impl<'a> Operator<'a> {
                 .success()
                 .then_some(())
                 .ok_or_else(|| stderr(&output))?;
+            let report = crate::json(&output);
+            let text = |it: &Value| it.as_str().unwrap().to_owned();
+            let end = |it: &Value| (text(&it["name"]), text(&it["end_offset"]).parse().unwrap());
+            let ends = report["logs"].as_array().unwrap().iter().map(end);
             Ok(Backup {
-                id: crate::json(&output)["id"].as_str().unwrap().into(),
+                id: text(&report["id"]),
+                ends: ends.filter(|it| LOGS.contains(&&*it.0)).collect(),
                 time: began..Instant::now(),
             })
         }));
@@ -355,14 +363,7 @@ impl<'a> Operator<'a> {
         let (args, restored_at) = (format!("--id {} --shards 1", backup.id), Instant::now());
         let mut cluster = Cluster::restore(location, addresses, &args, brokers);
         let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
-        let end = |log: &str| {
-            session
-                .runtime
-                .block_on(session.client.end_offset(log))
-                .unwrap()
-        };
-        let ends = BTreeMap::from_iter(LOGS.map(|it| (it.to_owned(), end(it))));
-        lock(reference).restore(backup.time.clone(), restored_at, &ends);
+        lock(reference).restore(backup.time.clone(), restored_at, &backup.ends);
         (cluster, session)
     }
 
