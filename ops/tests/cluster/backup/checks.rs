@@ -37,7 +37,8 @@ fn a_backup_does_not_depend_on_what_the_location_has_lost() {
     }
     let delete = |path: &Path| std::fs::remove_file(path).unwrap();
     let truncate = |path: &Path| std::fs::write(path, "x").unwrap();
-    let damages: [(_, _, &dyn Fn(&Path)); 5] = [
+    type Damage<'a> = &'a dyn Fn(&Path);
+    let damages: [(_, _, Damage<'_>); 5] = [
         ("manifests", 0, &delete),
         ("manifests", 1, &delete),
         ("manifests", 1, &truncate),

@@ -232,22 +232,17 @@ fn run(seed: u64) -> Result<(), String> {
         });
     });
     drop(operator);
+    let (history, time) = (lock(&world.history), world.began.elapsed());
+    let recent = history[history.len().saturating_sub(HISTORY_COUNT)..].join("\n");
     let Some(failure) = lock(&world.failure).take() else {
-        let count: usize = world
-            .reference()
-            .logs
-            .values()
-            .map(|it| it.records.len())
-            .sum();
-        println!(
-            "seed {seed} holds: {count} records, {} actions, {:.0?}",
-            lock(&world.history).len(),
-            world.began.elapsed()
-        );
+        let logs = &world.reference().logs;
+        let count: usize = logs.values().map(|it| it.records.len()).sum();
+        println!("seed {seed} holds, with {count} records after {time:.0?}");
+        if time > 4 * DURATION {
+            println!("it was slow:\n{recent}");
+        }
         return Ok(());
     };
-    let history = lock(&world.history);
-    let recent = history[history.len().saturating_sub(HISTORY_COUNT)..].join("\n");
     let warnings = cluster.last_warnings();
     Err(format!(
         "MODEL_SEED={seed} fails with {mix:?}\n{recent}\n{failure}\n\n{warnings}"

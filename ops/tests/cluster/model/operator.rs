@@ -425,6 +425,7 @@ impl<'a> Operator<'a> {
     /// Without faults and writers, everything that must disappear does, and nothing else.
     pub(super) fn settle(&mut self) {
         let world = self.world;
+        world.note("the clients have finished");
         self.cluster.fleet().await_health();
         let connect = |era| Session::connect(lock(&world.endpoints).clone(), era);
         let mut session = world.persist("connecting", connect);
