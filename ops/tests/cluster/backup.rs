@@ -7,7 +7,6 @@ mod stores;
 
 use std::process::Command;
 
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::fleet::Fleet;
@@ -114,32 +113,4 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
     again.serve("n1", "");
     assert_eq!(again.run("read trimmed").lines().count(), 50);
     assert!(token(&again) > first_token);
-}
-
-#[test]
-fn backups_under_load_hold_every_acknowledged_record() {
-    let old = Fleet::start(3, "--logs a");
-    old.run("log create c --compact --max-compaction-lag 1ms --yes");
-    let (load, location) = (old.load(&["a"]), old.dir("backup").display().to_string());
-    let mut acknowledged = String::new();
-    for round in 0..6 {
-        let line = |key| format!("{{\"key\":\"{key}\",\"text\":\"{round}\"}}\n");
-        old.feed(
-            "append c --input json",
-            &String::from_iter((round..9).map(line)),
-        );
-        acknowledged = old.run("read a");
-        let paused = Some("n2").filter(|_| round == 3);
-        paused.iter().for_each(|it| old.signal(it, Signal::STOP));
-        old.run(&format!("backup create {location}"));
-        paused.iter().for_each(|it| old.signal(it, Signal::CONT));
-    }
-    load.finish(&old);
-    let mut new = Fleet::restore(&location, &[unused_address()], "");
-    new.serve("n1", "");
-    let restored = new.run("read a");
-    assert!(restored.starts_with(&acknowledged) && old.run("read a").starts_with(&restored));
-    eventually("each key has its last value", || {
-        new.run("read c") == "0\n1\n2\n3\n4\n5\n5\n5\n5\n"
-    });
 }

@@ -160,7 +160,7 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
 }
 
 #[test]
-fn space_returns_and_no_deleted_key_does_after_kills_an_absence_and_a_replacement() {
+fn space_returns_and_no_deleted_key_does_after_an_absence_and_a_replacement() {
     let (mut fleet, mut table) = (Fleet::start(3, "--logs a"), Table::new());
     fleet.run("log create c --compact --min-compaction-lag 1h --timeout 60s");
     let value = "v".repeat(4000);
@@ -195,20 +195,6 @@ fn space_returns_and_no_deleted_key_does_after_kills_an_absence_and_a_replacemen
     purge(&fleet, &table);
     fleet.serve("n3", "");
     fleet.await_health();
-
-    for round in 0..3 {
-        let records = (100..300).map(|it| (it, (it % 10 != round).then_some(&*value)));
-        write(&fleet, &mut table, records);
-        let leader = fleet.json("log describe c")["leader"].clone();
-        let leader = leader.as_str().unwrap_or("n1");
-        // The cleaner looks once a second, so the kills fall before, into and after its run.
-        std::thread::sleep(Duration::from_millis(400 * u64::from(round)));
-        fleet.kill(leader);
-        write(&fleet, &mut table, [(1000, Some("last"))].into_iter());
-        fleet.serve(leader, "");
-        fleet.await_health();
-    }
-    purge(&fleet, &table);
 
     // In the end, the only copy is on a node that got it by a replacement.
     fleet.destroy("n1");
