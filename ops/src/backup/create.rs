@@ -294,12 +294,13 @@ impl Backup<'_> {
     /// Whether the earlier copy reaches into the part, and still ends with one of its blocks. A forced
     /// recovery, or nodes that were put back to an earlier state, can have other records at those offsets.
     async fn is_continued(&mut self, part: &Part, log: &Log) -> Result<bool, FetchError> {
-        let overlaps = |it: &&LogCopy| (it.start..it.end).contains(&part.start);
-        let Some(copy) = self.manifest.logs.get(&part.group).filter(overlaps) else {
+        let is_needed = |it: &&LogCopy| part.start < it.end;
+        let Some(copy) = self.manifest.logs.get(&part.group).filter(is_needed) else {
             return Ok(false);
         };
         let last = copy.end - 1;
-        if last < part.end {
+        // A start goes back only with a lost trim.
+        if last < part.end && part.start >= copy.start {
             let fetched = self.client.fetch_stored(part.group, last, 1).await?;
             let blocks = fetched.checked(part.group, Offset(last));
             let blocks = blocks.map_err(FetchError::BadBlocks)?;

@@ -69,6 +69,8 @@ fn another_cluster_with_the_same_names_is_refused_and_lost_records_are_reported(
     copy(&fleet.dir("n1"), &fleet.dir("earlier"));
     fleet.serve("n1", "");
     fleet.feed("append a", "a\n");
+    fleet.feed("append b", "a\nb\n");
+    fleet.run("log trim b --before 1");
     fleet.run(&create);
 
     let other = Fleet::start(1, "--logs a");
@@ -80,7 +82,9 @@ fn another_cluster_with_the_same_names_is_refused_and_lost_records_are_reported(
     std::fs::rename(fleet.dir("earlier"), fleet.dir("n1")).unwrap();
     fleet.serve("n1", "");
     fleet.feed("append a", "b\nc\n");
-    assert!(warnings(&fleet, &create).starts_with("a has lost records up to offset 0"));
+    let warnings = warnings(&fleet, &create);
+    assert!(warnings.starts_with("a has lost records up to offset 0"));
+    assert!(warnings.contains("b has lost records up to offset 1"));
     let mut new = Fleet::restore(&location, &[unused_address()], "");
     new.serve("n1", "");
     assert_eq!(new.run("read a"), "b\nc\n");
