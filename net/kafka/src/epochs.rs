@@ -6,7 +6,8 @@ use kafka_protocol::messages::OffsetForLeaderEpochResponse;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
-use ringwood_core::topology::RestorePoint;
+use ringwood_core::id::GroupId;
+use ringwood_core::topology::{Log, RestorePoint, Topology};
 use ringwood_net::security::Right;
 
 use crate::Broker;
@@ -42,19 +43,32 @@ pub(crate) fn stamp(mut batches: &mut [u8], epoch: i32) {
 
 /// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if
 /// they are up to date.
-fn end_of(restores: &[RestorePoint], epoch: i32) -> Option<(i32, u64)> {
+pub(crate) fn end_of(restores: &[RestorePoint], epoch: i32) -> Option<(i32, u64)> {
     let (earlier, later) = restores.split_at(restores.partition_point(|it| it.epoch <= epoch));
-    let end = later
-        .first()
-        .or(earlier.last().filter(|it| it.epoch < epoch))?;
-    Some((current(earlier), end.offset))
+    let known = current(earlier);
+    if known == epoch || restores.is_empty() {
+        return later.first().map(|it| (known, it.offset));
+    }
+    // The reader comes from a restore of another backup, which may have ended anywhere in that epoch.
+    Some((known, earlier.last().map_or(0, |it| it.offset)))
+}
+
+/// A log that was created in a restored cluster starts in that cluster's epoch: the lost cluster may have
+/// had a log of the same name. The oldest log has been through all restores.
+pub(crate) fn restores(topology: &Topology, log: &Log) -> Vec<RestorePoint> {
+    let oldest = topology.logs.range(GroupId(1)..).next();
+    let all = oldest.map_or(&[][..], |(_, it)| &it.restores);
+    let first = log.restores.first().map_or(i32::MAX, |it| it.epoch);
+    let creation = all.iter().rfind(|it| it.epoch < first);
+    let creation = creation.map(|it| RestorePoint { offset: 0, ..*it });
+    creation.iter().chain(&log.restores).copied().collect()
 }
 
 impl Broker {
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
         let (topology, group) = (self.topology(), self.client.log_id(log));
         let log = group.and_then(|it| topology.logs.get(&it));
-        log.map_or(Vec::new(), |it| it.restores.clone())
+        log.map_or(Vec::new(), |it| restores(&topology, it))
     }
 
     pub(crate) async fn epoch_ends(
@@ -66,7 +80,14 @@ impl Broker {
             let restores = self.restores(log);
             let current = check(&restores, known)?;
             let end = self.client.end_offset(log).await.map_err(code_of)?;
-            let found = end_of(&restores, epoch).unwrap_or((current, end));
+            let found = match end_of(&restores, epoch) {
+                // Below the start, a consumer would reset its position, by default to the end.
+                Some((epoch, offset)) => {
+                    let start = self.client.start_offset(log).await.map_err(code_of)?;
+                    (epoch, offset.max(start))
+                }
+                None => (current, end),
+            };
             Ok(Some(found).filter(|_| epoch >= 0))
         };
         let mut response = OffsetForLeaderEpochResponse::default();
@@ -99,11 +120,12 @@ mod tests {
             [
                 Some((0, 100)),
                 Some((10, 200)),
-                Some((10, 200)),
+                Some((10, 100)),
                 None,
                 Some((20, 200))
             ]
         );
+        assert_eq!(end_of(&restores, 5), Some((0, 0)));
         assert_eq!([0, 5].map(|epoch| end_of(&[], epoch)), [None; 2]);
     }
 }

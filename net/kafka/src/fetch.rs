@@ -20,7 +20,7 @@ use crate::access::User;
 use crate::memory::Charge;
 use crate::names::log_name;
 use crate::tails::Offsets;
-use crate::wire::request::Fetch;
+use crate::wire::request::{Fetch, Position};
 use crate::wire::{Code, batch, text};
 use crate::{Broker, epochs};
 
@@ -46,6 +46,8 @@ struct Partition {
     log: String,
     group: GroupId,
     leader_epoch: i32,
+    /// The consumer has read records that a restore has removed: the epoch and offset to go back to.
+    divergence: Option<(i32, u64)>,
     next: u64,
     size_max: usize,
     format: batch::Format,
@@ -185,6 +187,10 @@ impl Partition {
         }
     }
 
+    fn is_readable(&self) -> bool {
+        self.error.is_none() && self.divergence.is_none()
+    }
+
     /// A new leader may report an earlier end than the consumer has reached.
     fn set_offsets(&mut self, mut offsets: Offsets) {
         if offsets.end < self.next && offsets.stable_end == offsets.end {
@@ -203,8 +209,12 @@ impl Partition {
                 .with_producer_id(producer.cast_signed().into())
                 .with_first_offset(first_offset.cast_signed())
         });
-        PartitionData::default()
-            .with_error_code(self.error.map_or(0, |it| it.code()))
+        let mut data = PartitionData::default();
+        if let Some((epoch, end)) = self.divergence {
+            let it = &mut data.diverging_epoch;
+            (it.epoch, it.end_offset) = (epoch, end.cast_signed());
+        }
+        data.with_error_code(self.error.map_or(0, |it| it.code()))
             .with_high_watermark(offset(self.offsets.map(|it| it.end)))
             .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
             .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
@@ -217,7 +227,7 @@ impl Response<'_> {
     async fn add_topic(
         &mut self,
         name: &Result<String, Code>,
-        wanted: &[(i32, (i32, i64, usize))],
+        wanted: &[(i32, Position)],
         reads_zstd: bool,
     ) {
         let (broker, mut format) = (self.broker, batch::Format::default());
@@ -232,25 +242,32 @@ impl Response<'_> {
                 reads_zstd,
             };
         }
-        for &(index, (leader_epoch, offset, size_max)) in wanted {
+        for &(index, position) in wanted {
             let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
                 let log = log_name(name, index);
+                let next = u64::try_from(position.offset).map_err(|_| Code::OffsetOutOfRange);
+                let restores = broker.restores(&log);
+                let divergence =
+                    epochs::end_of(&restores, position.fetched_epoch).filter(|(_, end)| {
+                        position.fetched_epoch >= 0 && next.is_ok_and(|it| it > *end)
+                    });
                 Ok(Partition {
                     group: broker
                         .client
                         .log_id(&log)
                         .ok_or(Code::UnknownTopicOrPartition)?,
-                    leader_epoch: epochs::check(&broker.restores(&log), leader_epoch)?,
+                    leader_epoch: epochs::check(&restores, position.leader_epoch)?,
+                    divergence,
                     log,
-                    next: u64::try_from(offset).map_err(|_| Code::OffsetOutOfRange)?,
-                    size_max,
+                    next: next?,
+                    size_max: position.size_max,
                     format,
                     ..Partition::default()
                 })
             });
-            self.is_final |= partition.is_err();
-            self.partitions
-                .push(partition.unwrap_or_else(Partition::failed));
+            let partition = partition.unwrap_or_else(Partition::failed);
+            self.is_final |= !partition.is_readable();
+            self.partitions.push(partition);
         }
     }
 
@@ -261,7 +278,7 @@ impl Response<'_> {
             size_min > 0 && Instant::now() < deadline,
         );
         let mut watched: Vec<usize> = (first..self.partitions.len()).chain(0..first).collect();
-        watched.retain(|at| self.partitions[*at].error.is_none());
+        watched.retain(|at| self.partitions[*at].is_readable());
         let mut unread = Vec::new();
         for &at in &watched {
             let it = &mut self.partitions[at];

@@ -131,9 +131,9 @@ impl Broker {
             .with_topic_id(self.topic_id(&name));
         for index in 0..self.logs_of(&name)?.len() as i32 {
             let log = self.partition(&name, index).await?;
-            topic
-                .partitions
-                .push(view.partition(self.node, &log).with_partition_index(index));
+            let epoch = epochs::current(&epochs::restores(&self.topology(), &log));
+            let partition = view.partition(self.node, &log).with_leader_epoch(epoch);
+            topic.partitions.push(partition.with_partition_index(index));
         }
         if wants_operations {
             topic.topic_authorized_operations = user.topic_operations(&name);
@@ -243,7 +243,6 @@ impl View {
                 )
         };
         let partition = MetadataResponsePartition::default()
-            .with_leader_epoch(epochs::current(&log.restores))
             .with_replica_nodes(select(&|_| true))
             .with_isr_nodes(select(&is_in_sync))
             .with_offline_replicas(select(&|node| !is_online(node)));

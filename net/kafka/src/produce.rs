@@ -401,7 +401,16 @@ impl InFlight {
             )),
         };
         let offset = match &self.sequenced {
-            Some((stream, sequence)) => stream.settle(*sequence, result)?,
+            // A restore loses a producer's last batches. With this code, clients start a new epoch.
+            Some((stream, sequence)) => match stream.settle(*sequence, result) {
+                Err(Error(Code::OutOfOrderSequenceNumber, _))
+                    if !broker.restores(&self.log).is_empty() =>
+                {
+                    let cause = "the partition was restored without the producer's last batches";
+                    return Err(Error::new(Code::UnknownProducerId, cause));
+                }
+                result => result?,
+            },
             None => result?,
         };
         let start = broker.start_offset(&self.log, offset + self.count).await;

@@ -172,8 +172,18 @@ pub(crate) struct Fetch {
     /// It names only what has changed in a fetch session.
     pub(crate) is_incremental: bool,
     pub(crate) reads_zstd: bool,
-    /// The leader epoch that the client takes for current, the offset and the size limit.
-    pub(crate) topics: ByPartition<(i32, i64, usize), TopicRef>,
+    pub(crate) topics: ByPartition<Position, TopicRef>,
+}
+
+/// Where a fetch reads a partition. An epoch is -1 if the client does not know it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    /// The leader epoch that the client takes for current.
+    pub(crate) leader_epoch: i32,
+    pub(crate) offset: i64,
+    /// The epoch of the record before that offset.
+    pub(crate) fetched_epoch: i32,
+    pub(crate) size_max: usize,
 }
 
 #[derive(Debug, Default)]
@@ -370,8 +380,14 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
     let (_session, epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
     let position = |r: &mut Reader| {
         let (leader_epoch, offset) = (if r.version < 9 { -1 } else { r.i32()? }, r.i64()?);
-        let (_fetched_epoch, _start) = (r.since(12, Reader::i32)?, r.since(5, Reader::i64)?);
-        Some((leader_epoch, offset, size(r)?))
+        let fetched_epoch = if r.version < 12 { -1 } else { r.i32()? };
+        let _start = r.since(5, Reader::i64)?;
+        Some(Position {
+            leader_epoch,
+            offset,
+            fetched_epoch,
+            size_max: size(r)?,
+        })
     };
     Some(Fetch {
         wait,

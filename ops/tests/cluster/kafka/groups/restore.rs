@@ -5,6 +5,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{MetadataRequest, OffsetForLeaderEpochRequest};
+use kafka_protocol::records::Record;
 
 use super::client::{Member, result};
 use crate::fleet::Fleet;
@@ -36,7 +37,13 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let mut brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
-    (0..2).for_each(|_| _ = raw.produce("t", 0, record("old")));
+    let numbered = |sequence| Record {
+        producer_id: 7,
+        producer_epoch: 0,
+        sequence,
+        ..record("old")
+    };
+    (0..2).for_each(|it| _ = raw.produce("t", 0, numbered(it)));
     let mut member = Member::new(brokers.connect("n1"), "g", None);
     member.join_and_sync("all");
     member.commit(8, "t", 1).unwrap();
@@ -62,6 +69,22 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
         let ends = [-1, 0, epoch].map(|it| end_of(&mut raw, version, it));
         assert_eq!(ends, [(-1, -1), (0, 2), (epoch, 3)]);
     }
+    // A consumer from the restore of an earlier backup cannot be placed, so it reads everything again.
+    assert_eq!(end_of(&mut raw, 4, epoch - 1), (0, 0));
+
+    // A consumer may fetch before it asks. The lost cluster may also have had a topic that is new here.
+    raw.create("new", 1, 1, &[]);
+    (0..3).for_each(|_| _ = raw.produce("new", 0, record("new")));
+    for (topic, end) in [("t", 2), ("new", 0)] {
+        let mut request = fetch(topic, &[3], 1 << 20).with_max_wait_ms(0);
+        request.topics[0].partitions[0].last_fetched_epoch = 0;
+        let found = &raw.call(12, &request).responses[0].partitions[0].diverging_epoch;
+        assert_eq!((found.epoch, found.end_offset), (0, end));
+    }
+
+    // librdkafka takes OUT_OF_ORDER_SEQUENCE_NUMBER for fatal.
+    let code = raw.produce("t", 0, numbered(3)).error_code;
+    assert_eq!(result(code), Err(Code::UnknownProducerId));
 
     // Those that have joined since then stay members.
     member.id = text("");
