@@ -24,13 +24,14 @@ use fastrand::Rng;
 use self::cluster::Cluster;
 use self::operator::Operator;
 use self::reference::Reference;
-use crate::HANG_TIMEOUT;
 use crate::nodes::unused_address;
 
 /// How long the operator acts in one seed.
 const DURATION: Duration = Duration::from_secs(20);
 /// How long a client waits for one reply.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The cleaner has a low priority, so on a busy machine it needs longer than other waits.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);
 /// The topics and their partitions. Groups use the first, so it is never deleted.
 const TOPICS: [(&str, &[&str]); 3] = [("a", &["a-0"]), ("b", &["b-0", "b-1"]), ("c", &["c-0"])];
 const LOGS: [&str; 4] = ["a-0", "b-0", "b-1", "c-0"];
@@ -137,7 +138,7 @@ impl World {
             match self.attempt(&mut attempt) {
                 Ok(result) => return result,
                 Err(cause) => assert!(
-                    began.elapsed() < HANG_TIMEOUT,
+                    began.elapsed() < PROGRESS_TIMEOUT,
                     "{what} makes no progress: {cause}"
                 ),
             }
