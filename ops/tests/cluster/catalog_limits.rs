@@ -160,7 +160,8 @@ fn users_leave_connections_for_the_nodes_own_clients() {
     eventually("a user is refused", || {
         clients.extend((0..8).flat_map(|_| runtime.block_on(user.clone().connect())));
         let output = feed(&mut fleet.command("lease list --timeout 1s"), b"");
-        !output.status.success() && clients.len() >= 56
+        // The limit is 56, and includes the node's own clients.
+        !output.status.success() && clients.len() >= 50
     });
     fleet.tls = Some("n1".into());
     fleet.run("lease acquire kafka/a --holder h --ttl 1h");

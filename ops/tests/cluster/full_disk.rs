@@ -153,8 +153,19 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
     let Mounted { fleet, disks } = &mut cluster;
     fleet.serve("n1", "");
     fleet.run("log create c --compact --max-compaction-lag 1ms --timeout 60s");
-    // Records without a key all survive.
-    fleet.run(&append("c", 6));
+    // Records without a key all survive, and these do not compress.
+    let mut rng = fastrand::Rng::with_seed(1);
+    let line = |_| {
+        let mut line = Vec::from_iter((0..64 << 10).map(|_| rng.u8(b'\n' + 1..)));
+        line.push(b'\n');
+        line
+    };
+    let lines = Vec::from_iter((0..96).flat_map(line));
+    assert!(
+        feed(&mut fleet.command("append c"), &lines)
+            .status
+            .success()
+    );
     let kept = "log-3/segment-00000000";
     eventually("it is cleaned", || fleet.dir("n1").join(kept).exists());
     await_removal(fleet, "log-2/segment-00000000");
@@ -164,7 +175,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
         let mut command = fleet.command(&format!("{} --timeout 1s", append("a", 32)));
         stderr(&feed(&mut command, b"")).contains("disk is full")
     });
-    assert_eq!(fleet.run("read c --raw").len(), 6 << 20);
+    assert!(feed(&mut fleet.command("read c"), b"").stdout == lines);
     fleet.run("backup create copy");
     assert_eq!(
         fleet.run("log trim c --before 96 --timeout 2s"),
