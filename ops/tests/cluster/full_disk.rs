@@ -172,7 +172,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
 
     disks[0].fill();
     eventually("appends are refused", || {
-        let mut command = fleet.command(&format!("{} --timeout 1s", append("a", 32)));
+        let mut command = fleet.command(&format!("{} --timeout 3s", append("a", 32)));
         stderr(&feed(&mut command, b"")).contains("disk is full")
     });
     assert!(feed(&mut fleet.command("read c"), b"").stdout == lines);

@@ -86,7 +86,7 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let code = raw.produce("t", 0, numbered(3)).error_code;
     assert_eq!(result(code), Err(Code::UnknownProducerId));
 
-    // Those that have joined since then stay members.
+    // Those that joined after the restore stay members.
     member.id = text("");
     member.join_and_sync("all");
     brokers.restart_all();
