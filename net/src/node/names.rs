@@ -10,7 +10,8 @@ use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::shard::Retention;
 
 use crate::config::Identity;
-use crate::{StartError, VoterAddress};
+use crate::config::VoterAddress;
+use crate::failure::StartError;
 
 pub(super) struct Names<'a> {
     founding: &'a Identity,
