@@ -59,7 +59,7 @@ impl Level {
     pub const V0: Self = Self(0);
     /// Release 0.1.1: the catalog, record attributes, links and packs.
     pub const V1: Self = Self(1);
-    /// Release 0.1.2: see "Feature levels" in docs/FORMAT.md.
+    /// Release 0.1.2: see "Feature levels" in docs/reference/disk-format.md.
     pub const V2: Self = Self(2);
     /// The highest level that this release supports.
     pub const LATEST: Self = Self::V2;

@@ -1,4 +1,4 @@
-# Three nodes without TLS. See docs/DEPLOYING.md.
+# Three nodes without TLS. See docs/operate/deploying.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,6 +1,7 @@
 //! The client's protocol state machine. It performs no I/O and reads no clock.
 //!
-//! Like the shard, it has one entry point: `step(now, input, &mut effects)`. It finds each log's leader,
+//! The caller starts requests with methods such as `submit` and `fetch`, reports connections, frames and
+//! time through `step` and `step_v2`, and performs the effects. The client finds each log's leader,
 //! batches appends and assigns their sequences, retries them under the same sequence, and gives every append
 //! exactly one outcome. `produce` explains why no record is duplicated, skipped or reordered.
 //!

@@ -1,4 +1,4 @@
-//! The bytes of the kept log. See "Kept logs" in docs/FORMAT.md.
+//! The bytes of the kept log. See "Kept logs" in docs/reference/disk-format.md.
 
 use bytes::{Buf, BufMut, Bytes};
 

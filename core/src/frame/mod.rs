@@ -2,7 +2,7 @@
 //!
 //! A frame has a fixed header, a body that rkyv reads in place, and an opaque payload. A [`Frame`] has passed
 //! the checks of its header checksum, kind, sizes, cluster tag and body checksum; [`Frame::message`] also
-//! validates the body's structure. `docs/FORMAT.md` specifies the bytes.
+//! validates the body's structure. The protocol pages in `docs/reference` specify the bytes.
 
 pub mod assembler;
 pub mod client;

@@ -2,7 +2,8 @@
 //!
 //! They use the version 1 frame header, with kinds from 64 on. [`Kind`] is a released exhaustive
 //! enum, so these kinds have their own. Except for [`append`] and [`batch`], they are rare control
-//! messages without a payload, and are decoded into owned values. `docs/FORMAT.md` has the layouts.
+//! messages without a payload, and are decoded into owned values. The protocol pages in
+//! `docs/reference` have the layouts.
 
 pub mod append;
 pub mod batch;
@@ -237,7 +238,7 @@ mod tests {
         ClusterTag::of(ClusterId(7))
     }
 
-    /// Each message with its body in hexadecimal, as `docs/FORMAT.md` specifies it.
+    /// Each message with its body in hexadecimal, as the protocol pages specify it.
     fn samples() -> Vec<(Message, &'static str)> {
         let expect = Expect {
             node: 1,

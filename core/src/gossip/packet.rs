@@ -1,4 +1,4 @@
-//! The body of a packet. `docs/FORMAT.md` has the layout.
+//! The body of a packet. `docs/reference/peer-protocol.md` has the layout.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Deterministic simulation of whole clusters on one virtual clock.
 //!
 //! Each node runs the real shard, journal, recovery and Raft code. Disks, networks, clocks and the event
-//! loop are models; `docs/TESTING.md` lists what is not simulated. A run has bursts of faults, and
-//! after each the cluster must recover within a bounded time. The oracle checks invariants after every step
-//! of any node, and a violation ends the run with a [`Failure`]. All randomness comes from one seed, so
-//! failures replay exactly.
+//! loop are models; `docs/internals/testing.md` lists what is not simulated. A run has bursts of
+//! faults, and after each the cluster must recover within a bounded time. The oracle checks
+//! invariants after every step of any node, and a violation ends the run with a [`Failure`]. All
+//! randomness comes from one seed, so failures replay exactly.
 //!
 //! | module | purpose |
 //! | --- | --- |

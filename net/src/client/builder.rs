@@ -128,7 +128,7 @@ impl ClientBuilder {
     /// life has written, or where another client has written with the same life. Checking this
     /// costs one round trip before the first append to each log.
     ///
-    /// A log can forget idle producers; see `docs/APPENDS.md`. An evicted producer's appends end as
+    /// A log can forget idle producers; see `docs/use/appends.md`. An evicted producer's appends end as
     /// `Forgotten`, and it no longer fences clients that have not written yet.
     pub fn producer(mut self, id: u64, life: u16) -> Self {
         self.producer = Some((id, life));

@@ -1,4 +1,4 @@
-//! TLS and access control. `docs/SECURITY.md` describes the certificates and the grants.
+//! TLS and access control. `docs/operate/security.md` describes the certificates and the grants.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {

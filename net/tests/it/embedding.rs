@@ -1,4 +1,4 @@
-//! The program of `docs/EMBEDDING.md`, and the tests that compare it with the page and run it.
+//! The program of `docs/use/embedding.md`, and the tests that compare it with the page and run it.
 
 use ringwood_net::{Cluster, Record};
 
@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 mod tests {
     use std::process::Command;
 
-    const PAGE: &str = include_str!("../../../docs/EMBEDDING.md");
+    const PAGE: &str = include_str!("../../../docs/use/embedding.md");
     /// Set in the process that runs the program.
     const CHILD: &str = "RINGWOOD_TEST_EMBEDDING";
 

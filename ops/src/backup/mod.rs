@@ -1,4 +1,5 @@
-//! Backups of a running cluster. `docs/BACKUP.md` has the guarantees, and `docs/FORMAT.md` the format.
+//! Backups of a running cluster. `docs/operate/backup.md` has the guarantees, and
+//! `docs/reference/disk-format.md` the format.
 //!
 //! | module | job |
 //! | --- | --- |

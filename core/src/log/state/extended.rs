@@ -1,7 +1,8 @@
 //! The extended encoding of a producer table, with the [`LogState`] and payload checksums.
 //!
 //! It follows a producer count of 0, where the original encoding has only zero padding. Numbers are
-//! LEB128, so that ten thousand producers fit in one flush. `docs/FORMAT.md` has the layout.
+//! LEB128, so that ten thousand producers fit in one flush. `docs/reference/disk-format.md` has the
+//! layout.
 
 use std::num::NonZeroU32;
 

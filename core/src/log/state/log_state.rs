@@ -2,7 +2,7 @@
 //! transactions.
 //!
 //! The released checkpoint and snapshot types cannot gain fields, so this state is stored inside
-//! their `ProducerTable`. `docs/FORMAT.md` has the layouts.
+//! their `ProducerTable`. `docs/reference/disk-format.md` has the layouts.
 
 use std::sync::Arc;
 

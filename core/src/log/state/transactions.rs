@@ -1,7 +1,7 @@
 //! A log's open transactions, and the blocks that begin and end them.
 //!
 //! A transaction owns its producer's records from its first offset to its marker. A coordinator
-//! decides the outcome; the log only orders the steps. `docs/FORMAT.md` has the layouts.
+//! decides the outcome; the log only orders the steps. `docs/reference/disk-format.md` has the layouts.
 
 use bytes::{Buf, BufMut};
 

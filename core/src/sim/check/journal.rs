@@ -1,5 +1,5 @@
-//! Parses the journal's write batches by the layout in `docs/FORMAT.md`. It shares no code with the
-//! journal, so a bug in the writer cannot hide itself.
+//! Parses the journal's write batches by the layout in `docs/reference/disk-format.md`. It shares
+//! no code with the journal, so a bug in the writer cannot hide itself.
 
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
 use crate::log::HardState;

@@ -62,8 +62,10 @@ fn golden_frames_are_written_byte_for_byte_and_read_back_the_same() {
 
 #[test]
 fn the_format_document_has_every_kind_code_and_golden_hello() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/FORMAT.md");
-    let document = std::fs::read_to_string(path).unwrap();
+    let pages = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference");
+    let document = ["client-protocol.md", "peer-protocol.md"]
+        .map(|page| std::fs::read_to_string(pages.join(page)).unwrap())
+        .concat();
     for sample in samples() {
         let kind = sample.kind;
         let row = format!("| {} | {kind:?} | ", kind.code());

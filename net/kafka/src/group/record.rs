@@ -1,4 +1,5 @@
-//! The records in the log of groups. Each overwrites a part of the state; see docs/FORMAT.md.
+//! The records in the log of groups. Each overwrites a part of the state; see
+//! docs/reference/disk-format.md.
 //!
 //! Release 0.1.1 reads this log too. It ignores unknown fields, and skips what it cannot parse.
 

@@ -10,7 +10,7 @@ use super::raw::{Raw, fetch, produce, record, records, text};
 use crate::nodes::eventually;
 use crate::pid_of;
 
-/// The budget in docs/KAFKA.md.
+/// The budget in docs/use/kafka.md.
 const BUDGET: u64 = 384 << 20;
 
 /// Makes the node abort if its data grows by more than the budget.

@@ -1,7 +1,8 @@
 //! Compares Ringwood with Apache Kafka, through the scenarios in `tests/kafka/java`.
 //!
 //! `apache-kafka.txt` holds Kafka's results, and `differences.txt` the ones that Ringwood may give instead.
-//! `RINGWOOD_REWRITE=1` updates the former, and the table in docs/KAFKA.md that follows from the latter.
+//! `RINGWOOD_REWRITE=1` updates the former, and the table in docs/use/kafka.md that follows from
+//! the latter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -127,7 +128,7 @@ fn the_documented_differences_are_the_listed_ones() {
     }
     table.push('\n');
 
-    let path = source("../../../docs/KAFKA.md");
+    let path = source("../../../docs/use/kafka.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(START).expect(START);
     let (documented, after) = rest.split_once(END).expect(END);

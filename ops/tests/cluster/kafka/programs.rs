@@ -75,7 +75,7 @@ fn connect_keeps_connectors_and_offsets_over_a_restart_of_everything() {
 #[test]
 fn mirror_maker_moves_topics_and_group_offsets_from_apache_kafka() {
     let Some(jars) = built("jars") else { return };
-    let (dir, guide) = (tempdir(), source("../../../docs/MIGRATING.md"));
+    let (dir, guide) = (tempdir(), source("../../../docs/use/migrating.md"));
     let (_kafka, address) = start_apache_kafka(&jars, dir.path());
     run("MirrorProgram", &[&address, guide.to_str().unwrap()]);
 }

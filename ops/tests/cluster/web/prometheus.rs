@@ -114,7 +114,7 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
         eventually(name, || query(name).is_object());
     }
 
-    let manual = std::fs::read_to_string(source("../docs/MONITORING.md")).unwrap();
+    let manual = std::fs::read_to_string(source("../docs/operate/monitoring.md")).unwrap();
     for address in &cluster.http {
         let text = get(address, "/metrics").1;
         succeed(Command::new(&promtool).args(["check", "metrics"]), &text);

@@ -336,7 +336,7 @@ impl World {
         let (sender, connection, now) = (&call.sender, call.connection, self.now);
         let done = |result: Result<(), Code>| result.map(|()| (sender.producer, 0));
         let client = &self.clients[call.client];
-        // Nothing stops these from joining a later transaction of the same epoch; see docs/KAFKA.md.
+        // Nothing stops these from joining a later transaction of the same epoch; see docs/use/kafka.md.
         if matches!(call.request, Request::Produce(_) | Request::CommitOffset(_))
             && client.sender.producer == sender.producer
             && client.attempt != call.attempt
