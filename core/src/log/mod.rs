@@ -6,7 +6,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`block`] | encoding of a Raft entry |
-//! | [`journal`] | the write-ahead log. A *run* is a write batch in memory, a *flush* is that batch on disk |
+//! | [`journal`] | the write-ahead log. A *flush* is a write batch on disk; names in the code call the batch in memory a `run` |
 //! | [`recovery`] | reading the journal after a restart or corruption |
 //! | [`segment`] | per-log files of committed blocks |
 //! | `state` | per-log state derived from blocks: [`tail`], [`trims`], [`producers`] |
@@ -38,12 +38,12 @@ use std::fmt;
 
 use crate::id::{Lsn, NodeId, Term};
 
-/// Where a block begins: the run it was written in, and its byte offset in that run.
+/// Where a block begins: the write batch it was written in, and its byte offset in that batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// Start of the run in the shard's journal.
+    /// Start of the write batch in the shard's journal.
     pub lsn: Lsn,
-    /// Bytes from the run's start; a multiple of 16.
+    /// Bytes from the write batch's start; a multiple of 16.
     pub offset: u32,
 }
 
@@ -51,7 +51,7 @@ impl Place {
     /// The place of a lost block. The hard state at `lsn` records the loss.
     #[must_use]
     pub(crate) fn lost(lsn: Lsn) -> Self {
-        // Offset 0 holds the run's header, never a block.
+        // Offset 0 holds the write batch's header, never a block.
         Self { lsn, offset: 0 }
     }
 

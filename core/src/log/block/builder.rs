@@ -1,7 +1,7 @@
-//! Builds a block in place at the end of an open run.
+//! Builds a block in place at the end of an open batch.
 //!
 //! This is the only payload copy on the data path. The checksum is verified during the copy, which
-//! is undone on a mismatch. The run's buffer must never reallocate.
+//! is undone on a mismatch. The write batch's buffer must never reallocate.
 
 use bytes::{BufMut, BytesMut};
 
@@ -40,7 +40,7 @@ pub struct BlockStart {
 #[derive(Debug)]
 pub struct BlockBuilder {
     start: BlockStart,
-    /// Offset of the block, which extends to the end of the run.
+    /// Offset of the block, which extends to the end of the write batch.
     at: usize,
     record_count: u32,
     append_count: u32,
@@ -88,7 +88,7 @@ impl BlockBuilder {
         &self.start
     }
 
-    /// Where the block begins in the run, in bytes.
+    /// Where the block begins in the write batch, in bytes.
     #[must_use]
     pub fn at(&self) -> usize {
         self.at
@@ -106,7 +106,8 @@ impl BlockBuilder {
         Offset(self.start.first_offset.0 + u64::from(self.record_count))
     }
 
-    /// Whether another append stays within the block limits. Does not check the run's capacity.
+    /// Whether another append stays within the block limits. Does not check the write batch's
+    /// capacity.
     #[must_use]
     pub fn fits(&self, run_size: usize, payload_size: usize) -> bool {
         let size = run_size - self.at;
@@ -114,10 +115,11 @@ impl BlockBuilder {
             && size + append_size(payload_size) <= BLOCK_SIZE_MAX
     }
 
-    /// Copies an append into the block. Check [`BlockBuilder::fits`] and the run's capacity first.
+    /// Copies an append into the block. Check [`BlockBuilder::fits`] and the write batch's capacity
+    /// first.
     ///
     /// # Errors
-    /// If the payload is invalid. The block and the run are then unchanged.
+    /// If the payload is invalid. The block and the write batch are then unchanged.
     pub fn push<'a>(
         &mut self,
         run: &mut BytesMut,
@@ -183,7 +185,7 @@ impl BlockBuilder {
     }
 
     /// Writes the header and checksum. If the block needs appends and has none, removes it from the
-    /// run and returns `None`.
+    /// write batch and returns `None`.
     #[must_use]
     pub fn finish(self, run: &mut BytesMut) -> Option<BlockHeader> {
         assert!(

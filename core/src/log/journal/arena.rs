@@ -1,5 +1,5 @@
-//! A pool of large buffers, aligned for direct I/O, from which runs are split off. A buffer is
-//! reused once all its slices are dropped, so the steady state does not allocate.
+//! A pool of large buffers, aligned for direct I/O, from which write batches are split off. A
+//! buffer is reused once all its slices are dropped, so the steady state does not allocate.
 //!
 //! ```text
 //!   current  | cut | cut | cut |  free ........ |     filled from here on

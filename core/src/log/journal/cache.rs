@@ -1,4 +1,4 @@
-//! A cache of recently sealed runs, for replication and reads. The oldest are evicted when their
+//! A cache of recently sealed batches, for replication and reads. The oldest are evicted when their
 //! arena is needed.
 
 use std::collections::VecDeque;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::id::Lsn;
 
-/// Sealed runs in the order of their lsns.
+/// Sealed batches in the order of their lsns.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     runs: VecDeque<(Lsn, Bytes)>,
@@ -27,7 +27,7 @@ impl Cache {
         Some(&self.runs[at].1)
     }
 
-    /// Evicts the oldest run if it is durable, and therefore readable from disk.
+    /// Evicts the oldest write batch if it is durable, and therefore readable from disk.
     pub(crate) fn evict(&mut self, durable: Lsn) -> bool {
         let evictable = self.runs.front().is_some_and(|(lsn, _)| *lsn < durable);
         if evictable {

@@ -21,12 +21,12 @@ pub(crate) struct FileReuse {
     release: Lsn,
     /// The newest file that durably holds the state of all groups. Only earlier files can be freed.
     complete_file: u64,
-    /// The run, not yet durable, that completes that state in a newer file.
+    /// The write batch, not yet durable, that completes that state in a newer file.
     complete_pending: Option<(Lsn, u64)>,
     /// First needed file according to the last sealed flush, and to the last durable flush.
     claimed_file: u64,
     granted_file: u64,
-    /// Claims that are not yet durable: (run, first needed file).
+    /// Claims that are not yet durable: (write batch, first needed file).
     claims: VecDeque<(Lsn, u64)>,
 }
 
@@ -111,7 +111,7 @@ impl FileReuse {
         self.ring.start_of(file + u64::from(self.ring.file_count))
     }
 
-    /// Where the next run goes when the last ended at `head`.
+    /// Where the next write batch goes when the last ended at `head`.
     pub(crate) fn place(&self, head: Lsn) -> Option<Lsn> {
         run_place(&self.ring, head, self.granted_file)
     }

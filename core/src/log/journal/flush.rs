@@ -45,7 +45,7 @@ const ITEM_COUNT_AT: usize = NODE_TAG_AT + 4;
 const FILES_KEPT_AT: usize = ITEM_COUNT_AT + 2;
 const FLAGS_AT: usize = FILES_KEPT_AT + 1;
 const _: () = assert!(FLAGS_AT + 1 == FLUSH_HEADER_SIZE);
-// A run of the smallest items must not overflow the item count.
+// A write batch of the smallest items must not overflow the item count.
 const _: () = assert!(RUN_SIZE_MAX / HARD_STATE_SIZE <= u16::MAX as usize + 1);
 
 const FLAG_OPENS: u8 = 1;

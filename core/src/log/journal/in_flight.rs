@@ -13,7 +13,7 @@ use crate::limits::JOURNAL_WRITES_MAX;
 #[derive(Debug)]
 struct Write {
     write: WriteId,
-    /// Where its last run ends.
+    /// Where its last write batch ends.
     end: Lsn,
     done: bool,
 }

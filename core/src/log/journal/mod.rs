@@ -1,11 +1,11 @@
 //! A shard's write-ahead log: the blocks, votes and checkpoints of all its groups.
 //!
-//! Items are added to the open run, which is sealed at the end of a turn. The caller takes writes
+//! Items are added to the open batch, which is sealed at the end of a turn. The caller takes writes
 //! from [`Journal::next_store`] and reports their completion to [`Journal::stored`].
 //!
 //! ```text
 //!  lsn ─────────────────────────────────────────────────────────────────────────▶
-//!  | durable runs     | in flight: at most JOURNAL_WRITES_MAX | sealed, waiting | open |
+//!  | durable batches  | in flight: at most JOURNAL_WRITES_MAX | sealed, waiting | open |
 //!                     ▲ durable()                                               ▲ open_lsn()
 //! ```
 //!
@@ -64,7 +64,7 @@ const VOTE_ROOM: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);
 
-/// A durable write of consecutive runs within one file.
+/// A durable write of consecutive write batches within one file.
 #[derive(Clone, Debug)]
 pub struct Store {
     /// Pass this to [`Journal::stored`] once the bytes are durable.
@@ -88,12 +88,12 @@ struct OpenRun {
     items_sum: Sum,
     /// Excludes the leading summary.
     item_count: u16,
-    /// `None` until the run has a block.
+    /// `None` until the write batch has a block.
     blocks: Option<BlockOrigin>,
 }
 
-/// Whether a run's blocks are new or relocated. A run never mixes the two: the flag is in the flush
-/// header so that a block's bytes are the same everywhere.
+/// Whether a write batch's blocks are new or relocated. A batch never mixes the two: the flag is in
+/// the flush header so that a block's bytes are the same everywhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BlockOrigin {
     First,
@@ -113,20 +113,20 @@ pub struct Journal {
     checkpoints_size: usize,
 
     open: Option<OpenRun>,
-    /// The block being built at the end of the open run.
+    /// The block being built at the end of the open batch.
     block: Option<BlockBuilder>,
-    /// Hard states of the open run.
+    /// Hard states of the open batch.
     votes: Vec<VoteCopy>,
-    /// Summary of the open run.
+    /// Summary of the open batch.
     summary: Summary,
-    /// Summary of the last sealed run.
+    /// Summary of the last sealed batch.
     last: Summary,
-    /// End of the last sealed run.
+    /// End of the last sealed batch.
     head: Lsn,
     last_sum: u32,
     sequence: u64,
 
-    /// Sealed runs waiting to be written.
+    /// Sealed batches waiting to be written.
     sealed: VecDeque<(Lsn, Bytes)>,
     in_flight: InFlight,
     /// Whether this generation's first flush is sealed.
@@ -152,7 +152,7 @@ impl Journal {
         Self::open_in(recovered, Arenas::new(ARENA_SIZE, ARENA_COUNT_MAX))
     }
 
-    /// Like [`Journal::open`], with the given arenas. Each must hold several runs.
+    /// Like [`Journal::open`], with the given arenas. Each must hold several write batches.
     #[must_use]
     pub fn open_in(recovered: JournalRecovered, arenas: Arenas) -> Self {
         let place = recovered
@@ -201,12 +201,12 @@ impl Journal {
         journal
     }
 
-    /// Returns the LSN of an open run with space for a few hard states, opening one if needed.
+    /// Returns the LSN of an open batch with space for a few hard states, opening one if needed.
     /// `None` is backpressure: only the checkpoint reserve is left, or all arenas are in use.
     ///
     /// The LSN changes on `seal`, or when `put_checkpoint`, `begin_block`, `copy_block` or
-    /// `carry_block` needs a new run. An empty run is not written, so waiting for its LSN lasts
-    /// until an item is added.
+    /// `carry_block` needs a new write batch. An empty batch is not written, so waiting for its LSN
+    /// lasts until an item is added.
     pub fn open_lsn(&mut self) -> Option<Lsn> {
         if !self.has_room(SpaceClass::Votes) {
             return None;
@@ -233,14 +233,14 @@ impl Journal {
         }
     }
 
-    /// The open run's LSN. Unlike [`Journal::open_lsn`] this never starts a new run, so it can
-    /// check whether the run that a held message waits for is still open.
+    /// The open batch's LSN. Unlike [`Journal::open_lsn`] this never starts a new batch, so it can
+    /// check whether the batch that a held message waits for is still open.
     #[must_use]
     pub fn run_lsn(&self) -> Option<Lsn> {
         self.open.as_ref().map(|run| run.lsn)
     }
 
-    /// Bytes an item may still take in the open run; 0 if none is open.
+    /// Bytes an item may still take in the open batch; 0 if none is open.
     #[must_use]
     pub fn room(&self) -> usize {
         let Some(run) = &self.open else { return 0 };
@@ -252,8 +252,8 @@ impl Journal {
 
     // ---- blocks
 
-    /// Begins a block, in a new run if the first append would not fit. Nothing else may be added
-    /// until [`Journal::finish_block`]. `None` is backpressure, as for [`Journal::open_lsn`].
+    /// Begins a block, in a new write batch if the first append would not fit. Nothing else may be
+    /// added until [`Journal::finish_block`]. `None` is backpressure, as for [`Journal::open_lsn`].
     ///
     /// No-ops and trims may use reserved space because they free space: uncommitted blocks hold
     /// their files until a no-op commits them. The caller allows one pending trim per group.
@@ -441,7 +441,8 @@ impl Journal {
 
     // ---- state
 
-    /// Adds a group's hard state to the run that [`Journal::open_lsn`] returned for this step.
+    /// Adds a group's hard state to the write batch that [`Journal::open_lsn`] returned for this
+    /// step.
     pub fn put_hard_state(&mut self, group: GroupId, hard: HardState) {
         assert!(self.block.is_none(), "the open block is finished first");
         assert!(
@@ -480,7 +481,8 @@ impl Journal {
             .map_or_else(Doubt::default, |state| state.voter.doubt)
     }
 
-    /// Adds a checkpoint, in a new run if needed. `None` is backpressure, and nothing was added.
+    /// Adds a checkpoint, in a new write batch if needed. `None` is backpressure, and nothing was
+    /// added.
     pub fn put_checkpoint(&mut self, checkpoint: &Checkpoint) -> Option<Lsn> {
         assert!(self.block.is_none(), "the open block is finished first");
         let repeated = EncodedCheckpoint::of(checkpoint);
@@ -586,19 +588,19 @@ impl Journal {
 
     // ---- reading back
 
-    /// A sealed run, if cached.
+    /// A sealed batch, if cached.
     #[must_use]
     pub fn run(&self, lsn: Lsn) -> Option<Bytes> {
         self.cache.run(lsn).cloned()
     }
 
-    /// Number of cached runs.
+    /// Number of cached batches.
     #[must_use]
     pub fn run_count(&self) -> usize {
         self.cache.len()
     }
 
-    /// A block's bytes, if its run is cached.
+    /// A block's bytes, if its write batch is cached.
     #[must_use]
     pub fn block(&self, entry: &Entry) -> Option<Bytes> {
         let start = entry.place.offset as usize;
@@ -634,8 +636,8 @@ impl Journal {
     }
 }
 
-/// The largest block that fits an empty run with its votes. Assumes the largest summary, because a
-/// copy of the block may land in any run.
+/// The largest block that fits an empty write batch with its votes. Assumes the largest summary,
+/// because a copy of the block may land in any batch.
 const fn block_size_max(run_size: usize) -> usize {
     let items_size = run_size - votes_size(VOTE_ROOM);
     items_size - FLUSH_HEADER_SIZE - SUMMARY_SIZE_MAX - VOTE_ROOM * HARD_STATE_SIZE

@@ -5,8 +5,8 @@
 //!  file  |    0     |    1     |    2     |    3     |    4     |
 //!  slot  |    0     |    1     |    2     |    3     |    0     |   (with 4 slots)
 //!
-//!  in a file:  | run | run | run | ...            | run | end |
-//!                                      less than run_size + end_size left: the next run is
+//!  in a file:  | batch | batch | ...            | batch | end |
+//!                                      less than run_size + end_size left: the next batch is
 //!                                      in the next file; the end takes only empty flushes
 //! ```
 
@@ -24,11 +24,11 @@ const UNDECIDED_SHARD_SIZE_MAX: u64 = JOURNAL_FILE_SIZE * (JOURNAL_FILE_COUNT as
 /// A journal's geometry, fixed when its files are created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ring {
-    /// Bytes of each file; a power of two, at least eight runs.
+    /// Bytes of each file; a power of two, at least eight write batches.
     pub file_size: u64,
     /// Files; at least 3.
     pub file_count: u32,
-    /// Largest run in bytes; a multiple of the sector, at most [`RUN_SIZE_MAX`].
+    /// Largest write batch in bytes; a multiple of the sector, at most [`RUN_SIZE_MAX`].
     pub run_size: usize,
 }
 
@@ -95,7 +95,7 @@ impl Ring {
         self.file_size - lsn.0 % self.file_size
     }
 
-    /// Whether a run may begin at `lsn`, or must go to the next file's start.
+    /// Whether a write batch may begin at `lsn`, or must go to the next file's start.
     #[must_use]
     pub(in crate::log) fn takes_run(&self, lsn: Lsn) -> bool {
         self.left_in_file(lsn) >= self.run_size as u64 + self.end_size()
@@ -112,11 +112,12 @@ impl Ring {
     /// everything in the oldest file can be relocated.
     #[must_use]
     pub(in crate::log) fn reserve_size(&self, room: SpaceClass) -> u64 {
-        // No run begins where the largest one might not fit.
+        // No write batch begins where the largest one might not fit.
         let unused = self.run_size as u64 + self.end_size();
         let part = self.file_size / 16;
         // The priority group may use an eighth of a file, between the limit for copies and
-        // `Strain::All`. One run of that is always free, because each block is counted as a full run.
+        // `Strain::All`. One write batch of that is always free, because each block is counted as a
+        // full batch.
         let priority = (2 * part).saturating_sub(self.run_size as u64);
         match room {
             SpaceClass::Blocks => self.file_size + unused + 4 * part + priority,

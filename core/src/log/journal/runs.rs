@@ -1,4 +1,4 @@
-//! Opens, fills and seals runs. A sealed run is immutable.
+//! Opens, fills and seals write batches. A sealed batch is immutable.
 
 use bytes::BufMut;
 
@@ -12,14 +12,14 @@ use crate::log::block::fields::{pad, round_up};
 use crate::log::block::item::HARD_STATE_SIZE;
 
 impl Journal {
-    /// Whether an item of `size` bytes, and `votes` more hard states, fit into the open run.
+    /// Whether an item of `size` bytes, and `votes` more hard states, fit into the open batch.
     pub(super) fn fits(&self, size: usize, votes: usize) -> bool {
         let Some(run) = &self.open else { return false };
         let items = self.arenas.written() + size + votes * HARD_STATE_SIZE;
         round_up(items, SECTOR_SIZE) + votes_size(self.votes.len() + votes) <= run.limit
     }
 
-    /// Ensures that an open run has space for an item of `size` bytes.
+    /// Ensures that an open batch has space for an item of `size` bytes.
     pub(super) fn make_room(&mut self, size: usize) -> Option<()> {
         loop {
             self.open_run()?;
@@ -32,7 +32,7 @@ impl Journal {
         }
     }
 
-    /// Like `make_room`, but also keeps new and relocated blocks in separate runs.
+    /// Like `make_room`, but also keeps new and relocated blocks in separate write batches.
     pub(super) fn make_block_room(&mut self, size: usize, origin: BlockOrigin) -> Option<()> {
         let blocks = self.open.as_ref().and_then(|run| run.blocks);
         if blocks.is_some_and(|blocks| blocks != origin) {
@@ -80,8 +80,8 @@ impl Journal {
         true
     }
 
-    /// Seals the open run and returns whether anything was sealed. Call this every turn: when idle,
-    /// it also seals an empty run to record released files.
+    /// Seals the open batch and returns whether anything was sealed. Call this every turn: when
+    /// idle, it also seals an empty batch to record released files.
     pub fn seal(&mut self) -> bool {
         assert!(self.block.is_none(), "the open block is finished first");
         if self.open.as_ref().is_some_and(|run| run.item_count > 0) {

@@ -19,8 +19,8 @@ pub struct Pressure {
 }
 
 impl Journal {
-    /// Whether a replicated block and `more` further runs fit, even if they must start a new file
-    /// and follow the rewritten state of all groups.
+    /// Whether a replicated block and `more` further write batches fit, even if they must start a
+    /// new file and follow the rewritten state of all groups.
     #[must_use]
     pub fn takes_copies(&self, more: usize) -> bool {
         let (lsn, limit) = match &self.open {
@@ -70,7 +70,7 @@ impl Journal {
         // Each vote is stored twice.
         let size =
             self.groups.len() * (2 * HARD_STATE_SIZE + TOMBSTONE_SIZE) + self.checkpoints_size;
-        // Runs end where the next item would not fit.
+        // Write batches end where the next item would not fit.
         let runs = (size + size / 32).div_ceil(self.ring.run_size - SUMMARY_SIZE_MAX);
         (runs * self.ring.run_size) as u64
     }
@@ -89,7 +89,7 @@ impl Journal {
     }
 
     /// Whether the ring has room for something of this kind. Blocks count as if they filled their
-    /// run; votes are small.
+    /// write batch; votes are small.
     pub(super) fn has_room(&self, room: SpaceClass) -> bool {
         let (lsn, limit) = match &self.open {
             Some(run) => (run.lsn, run.limit),

@@ -1,4 +1,4 @@
-//! Turns sealed runs into writes and handles their completion.
+//! Turns sealed batches into writes and handles their completion.
 
 use super::summary::Summary;
 use super::{Journal, Store, WriteId};
@@ -7,11 +7,11 @@ use crate::bugs::{self, Bug};
 use crate::id::Lsn;
 use crate::log::meta::persist::PersistRecord;
 
-/// Maximum runs per write, below the kernel's iovec limit.
+/// Maximum write batches per write, below the kernel's iovec limit.
 const STORE_RUN_COUNT_MAX: usize = 64;
 
 impl Journal {
-    /// The next write, if one may start. Combines consecutive sealed runs.
+    /// The next write, if one may start. Combines consecutive sealed batches.
     pub fn next_store(&mut self) -> Option<Store> {
         if !self.in_flight.can_start() {
             return None;
@@ -66,7 +66,7 @@ impl Journal {
         durable
     }
 
-    /// End of the durable prefix: a run is durable if its lsn is below.
+    /// End of the durable prefix: a write batch is durable if its lsn is below.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.in_flight.durable()

@@ -152,7 +152,8 @@ impl JournalRecovered {
     }
 }
 
-/// Where the next run goes when the last ended at `head` and files before `oldest_file` are free.
+/// Where the next write batch goes when the last ended at `head` and files before `oldest_file` are
+/// free.
 pub(in crate::log) fn run_place(ring: &Ring, head: Lsn, oldest_file: u64) -> Option<Lsn> {
     let at_start = ring.left_in_file(head) == ring.file_size;
     if !at_start && ring.takes_run(head) {

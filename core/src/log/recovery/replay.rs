@@ -319,13 +319,13 @@ impl Replay {
         self.has_gap
     }
 
-    /// The lowest run that holds a block that no checkpoint covers.
+    /// The lowest write batch that holds a block that no checkpoint covers.
     pub(crate) fn lowest(&self) -> Option<Lsn> {
         let groups = self.groups.values();
         groups.filter_map(|group| group.pieces.lowest()).min()
     }
 
-    /// Blocks in runs before `lsn` are lost.
+    /// Blocks in write batches before `lsn` are lost.
     pub(crate) fn forget_below(&mut self, lsn: Lsn) {
         for group in self.groups.values_mut() {
             group.pieces.forget_below(lsn);

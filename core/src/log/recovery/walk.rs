@@ -218,8 +218,8 @@ impl<'r> Walk<'r> {
             if observed.items {
                 continue;
             }
-            // A run that did not fit went to the next file. An empty flush can still use the end of
-            // this file, so that was checked first.
+            // A write batch that did not fit went to the next file. An empty flush can still use
+            // the end of this file, so that was checked first.
             let at_start = ring.left_in_file(at) == ring.file_size;
             if !at_start && !ring.takes_run(at) {
                 let next = ring.start_of(ring.file_of(at) + 1);
