@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: warning, job: ringwood, instance: bad }
             exp_annotations:
               summary: "bad keeps winning unplanned elections."
-              description: "Look for packet loss, a starved CPU or a node that restarts. The live page shows each cause."
+              description: "Look for packet loss, a starved CPU or a node that restarts. The console shows each cause."
   - interval: 1m
     input_series:
       - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="good",le="0.1"}', values: 0+100x20 }

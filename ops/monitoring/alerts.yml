@@ -50,7 +50,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps winning unplanned elections."
-          description: "Look for packet loss, a starved CPU or a node that restarts. The live page shows each cause."
+          description: "Look for packet loss, a starved CPU or a node that restarts. The console shows each cause."
       - alert: RingwoodSlowAppends
         expr: histogram_quantile(0.99, rate(ringwood_append_duration_seconds_bucket[5m])) > 0.1
         for: 10m

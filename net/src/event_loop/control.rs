@@ -54,7 +54,7 @@ pub(crate) enum ShardEvent {
     },
     /// The node must stop permanently, for this reason.
     Excluded(String),
-    /// The live page requests the recent elections of these nodes.
+    /// The console requests the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
 

@@ -1,4 +1,4 @@
-//! What a node reports for metrics and the live page. Nothing is collected until it is requested.
+//! What a node reports for metrics and the console. Nothing is collected until it is requested.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

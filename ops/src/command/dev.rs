@@ -71,7 +71,7 @@ pub(crate) struct Args {
     /// Partitions of a topic that is created on first use
     #[arg(long, requires = "kafka_port", value_name = "N", default_value_t = 1, value_parser = kafka::parse_partitions)]
     kafka_partitions: u16,
-    /// Serve metrics and the live page on this port and the following ones; 0 picks free ports
+    /// Serve metrics and the console on this port and the following ones; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     http_port: u16,
     /// Use TLS and grants, with certificates in DIR/certs; the cluster then stays secure

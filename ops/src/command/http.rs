@@ -12,13 +12,13 @@ use crate::web::{self, Audience, Server};
 #[group(id = "http_flags")]
 #[command(next_help_heading = "HTTP")]
 pub(crate) struct Flags {
-    /// Serve metrics, health checks and the live page on this address
+    /// Serve metrics, health checks and the console on this address
     #[arg(long, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::HTTP_PORT))]
     http: Option<SocketAddr>,
     /// Domain names by which the listener is reached, besides the node's own; others are refused
     #[arg(long, requires = "http", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]
     http_host: Vec<String>,
-    /// Who may see records, consumer groups and leases on the live page without a client certificate
+    /// Who may see records, consumer groups and leases in the console without a client certificate
     #[arg(
         long,
         requires = "http",

@@ -1,4 +1,4 @@
-//! The HTTP listener: metrics, health checks, the live page and the simulator page.
+//! The HTTP listener: metrics, health checks, the console and the simulator page.
 //!
 //! | module | job |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-// Drives the live page of a node with 10,000 logs. Argument: its URL.
+// Drives the console of a node with 10,000 logs. Argument: its URL.
 
 import assert from "node:assert/strict";
 import { screenshot, see, withPage } from "./browser.js";

@@ -1,4 +1,4 @@
-// Drives the live page of n1, in a cluster of n1 to n3 with a joining n4.
+// Drives the console of n1, in a cluster of n1 to n3 with a joining n4.
 // Arguments: the page's URL, the binary, and the process ids of n1 to n3.
 
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-// Drives the live page over TLS, as a user who may read log-0 but not log-1.
+// Drives the console over TLS, as a user who may read log-0 but not log-1.
 // Arguments: the page's URL, and the directory of certificates.
 
 import { screenshot, see, withPage } from "./browser.js";

@@ -1,4 +1,4 @@
-// The live page: shows the view that the address names, and polls the node for its data.
+// The console: shows the view that the address names, and polls the node for its data.
 
 import { Refused, byId, request, setText, setUpTheme } from "./common.js";
 import { groupView, groupsView, leasesView, logView, topicView, topicsView } from "./details.js";

@@ -1,4 +1,4 @@
-//! Kafka consumer groups and their lag, for the metrics and the live page.
+//! Kafka consumer groups and their lag, for the metrics and the console.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

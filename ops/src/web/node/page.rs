@@ -1,4 +1,4 @@
-//! The live page's data. Searching and paging happen here, so that a reply is small in any cluster.
+//! The console's data. Searching and paging happen here, so that a reply is small in any cluster.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

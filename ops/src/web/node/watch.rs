@@ -1,4 +1,4 @@
-//! Surveys the cluster while a live page is open, and keeps the history for its charts.
+//! Surveys the cluster while a console is open, and keeps the history for its charts.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The live page's detail pages. `secure.rs` tests their grants.
+//! The console's detail pages. `secure.rs` tests their grants.
 
 use ringwood_net::client::{Batch, Ticket, TransactionStep};
 use serde_json::{Value, json};
