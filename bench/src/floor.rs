@@ -16,15 +16,15 @@ use std::path::PathBuf;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
-use ringwood_net::disk::{Calibration, DiskError};
-use ringwood_net::ring::{File, IoError, Outcome, RingError, Socket, SpinMode, Token, WriteMode};
+use ringwood_net::disk::Calibration;
+use ringwood_net::ring::{File, IoError, Outcome, Socket, SpinMode, Token, WriteMode};
 
 use crate::histogram::{Latencies, Share};
+pub use crate::writer::FloorError;
 use crate::writer::{Writer, io, ring, scratch_files, wait};
 
 /// Nodes that share this machine's disk.
@@ -35,9 +35,6 @@ const MESSAGE_SIZE: usize = 256;
 
 /// Samples discarded at the start of each round, while the ring warms up and spinning adapts.
 const WARM_UP_COUNT: usize = 50;
-
-/// Timeout of one operation; over 100 times longer than any that completes.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for measuring the floor.
 #[derive(Clone, Debug)]
@@ -124,34 +121,6 @@ impl Part {
         medians.sort_unstable();
         Self { medians, all }
     }
-}
-
-/// Why the floor could not be measured. No scratch files remain.
-#[derive(Debug, thiserror::Error)]
-pub enum FloorError {
-    /// The path is not a directory.
-    #[error("{} is not a directory", .0.display())]
-    NoDirectory(PathBuf),
-    /// The disk is unsuitable for a journal.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The ring could not be created, or failed.
-    #[error(transparent)]
-    Ring(#[from] RingError),
-    /// A call failed.
-    #[error("{doing}: {error}")]
-    Io {
-        /// What was being done.
-        doing: &'static str,
-        /// The cause.
-        error: IoError,
-    },
-    /// An operation timed out.
-    #[error("{doing} timed out after {TIMEOUT:?}")]
-    Silent {
-        /// What was waited for.
-        doing: &'static str,
-    },
 }
 
 /// Measures the floor. With default options, it needs about ten seconds and 50 MiB of disk space.

@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `schedule`, `payload` | when appends are due, and their sizes |
 //! | `workload`, `in_flight`, `wait` | the load generator and its in-flight appends |
-//! | `target`, `kafka`, `fake` | the system under load |
-//! | `readers`, `stamp` | concurrent readers and their delivery latency |
+//! | `offer`, `target`, `kafka`, `fake` | the system under load |
+//! | `readers`, `reading`, `stamp` | concurrent readers and their delivery latency |
 //! | `histogram`, `tally`, `intervals` | recording results |
 //! | `hiccups`, `annotated` | host stalls, reported with a run |
 //! | `floor`, `witness`, `writer` | the latency floor, and a disk probe |
@@ -36,8 +36,10 @@ pub mod intervals;
 pub mod kafka;
 pub mod levers;
 pub mod objective;
+mod offer;
 pub mod payload;
 pub mod readers;
+mod reading;
 pub mod relay;
 pub mod repeats;
 pub mod report;

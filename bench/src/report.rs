@@ -13,9 +13,12 @@ use crate::breakdown::Breakdown;
 use crate::environment::Environment;
 use crate::histogram::{Quantile, Share, Summary, micros};
 use crate::intervals::Interval;
-use crate::readers::Reading;
+use crate::reading::Reading;
 use crate::schedule::Arrivals;
 use crate::workload::{Measured, Mode, Plan};
+
+/// The `durability` of a run over the Kafka protocol. What it guarantees depends on the broker.
+pub(crate) const KAFKA_DURABILITY: &str = "acks=all";
 
 /// A run is invalid if the acknowledged rate is below this share of the offered rate.
 const ACHIEVED_MIN: f64 = 0.999;

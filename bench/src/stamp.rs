@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 
-use crate::target::Target;
+use crate::offer::Target;
 use crate::workload::{self, Measured, Plan};
 
 /// A shorter record has no room for the tag and the time, and is not timed.

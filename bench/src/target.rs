@@ -5,21 +5,11 @@ use std::io;
 use std::pin::Pin;
 
 use bytes::Bytes;
-use ringwood_net::client::{Client, NodeReport, Outcome, Pending};
+use ringwood_net::client::{Client, NodeReport, Pending};
 
+pub use crate::offer::Target;
 use crate::stamp;
 use crate::workload::{Measured, Plan};
-
-/// Accepts many concurrent appends. Used by one thread.
-pub trait Target {
-    /// An append in flight. Each lane's appends are polled in order, so one that completes early is
-    /// observed only after those before it.
-    type Pending: Future<Output = Outcome> + Unpin;
-
-    /// Submits a record on `lane`, a (producer, log) pair. Under backpressure this waits, and the
-    /// wait counts as latency.
-    fn offer(&self, lane: usize, record: Bytes) -> impl Future<Output = Self::Pending>;
-}
 
 /// A real cluster. The clients' tasks run on the generator's thread, so handing over a record needs
 /// no cross-thread wake-up.

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use crate::histogram::Summary;
-use crate::kafka;
-use crate::readers::Reading;
-use crate::report::Report;
+use crate::reading::Reading;
+use crate::report::{KAFKA_DURABILITY, Report};
 
 impl Report {
     /// Describes the load and its conditions in one line.
@@ -53,7 +52,7 @@ impl Report {
             few => few.join(", "),
         };
         let durability = match self.durability.as_str() {
-            kafka::DURABILITY => format!("over the Kafka protocol with {}", kafka::DURABILITY),
+            KAFKA_DURABILITY => format!("over the Kafka protocol with {KAFKA_DURABILITY}"),
             level => format!("durable on a {level}"),
         };
         format!(

@@ -11,8 +11,7 @@ use std::time::Duration;
 use ringwood_core::id::Nanos;
 use ringwood_net::ring::{File, SpinMode, WriteMode};
 
-use crate::floor::FloorError;
-use crate::writer::{Writer, scratch_files};
+use crate::writer::{FloorError, Writer, scratch_files};
 
 /// Pause between writes: short enough to detect stalls, and long enough to add little load.
 const PAUSE: Duration = Duration::from_millis(5);

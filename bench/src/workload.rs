@@ -32,10 +32,10 @@ use tokio::time::timeout;
 
 use crate::environment::MachineTime;
 use crate::in_flight::{InFlight, Offered};
+use crate::offer::Target;
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
 use crate::tally::Tally;
-use crate::target::Target;
 use crate::wait::{Spinner, Timer};
 
 /// Minimum sleep between sends, so that high rates do not need a timer per append. Appends that

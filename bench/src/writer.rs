@@ -1,23 +1,51 @@
 //! `Writer`: times small durable writes, made in the same way as a node's journal writes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::id::Nanos;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_net::clock;
-#[cfg(test)]
-use ringwood_net::disk::DiskError;
-use ringwood_net::disk::{Access, Calibration, Directory};
+use ringwood_net::disk::{Access, Calibration, Directory, DiskError};
 use ringwood_net::ring::{
     AlignedBuffer, Completion, File, IoBackend, IoError, Ring, RingError, RingOptions, SpinMode,
     Token, WriteMode,
 };
 
-use crate::floor::{FloorError, TIMEOUT};
+/// Timeout of one operation; over 100 times longer than any that completes.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of each scratch file, which is overwritten cyclically.
 const SCRATCH_SIZE: u64 = 16 << 20;
+
+/// Why the floor could not be measured. No scratch files remain.
+#[derive(Debug, thiserror::Error)]
+pub enum FloorError {
+    /// The path is not a directory.
+    #[error("{} is not a directory", .0.display())]
+    NoDirectory(PathBuf),
+    /// The disk is unsuitable for a journal.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The ring could not be created, or failed.
+    #[error(transparent)]
+    Ring(#[from] RingError),
+    /// A call failed.
+    #[error("{doing}: {error}")]
+    Io {
+        /// What was being done.
+        doing: &'static str,
+        /// The cause.
+        error: IoError,
+    },
+    /// An operation timed out.
+    #[error("{doing} timed out after {TIMEOUT:?}")]
+    Silent {
+        /// What was waited for.
+        doing: &'static str,
+    },
+}
 
 /// Creates files like a node's journal files, then unlinks them, so that they vanish however the
 /// process ends.

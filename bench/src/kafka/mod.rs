@@ -25,13 +25,10 @@ pub use self::cluster::{Cluster, Partition};
 pub use self::prepared::{Prepared, Shape};
 use self::producer::{Pending, Producer};
 pub(crate) use self::reader::Reader;
-use crate::report::Report;
+use crate::report::{KAFKA_DURABILITY, Report};
 use crate::stamp;
 use crate::target::Target;
 use crate::workload::{self, Measured, Plan};
-
-/// For `Report::durability`. What it guarantees depends on the broker.
-pub(crate) const DURABILITY: &str = "acks=all";
 
 /// How records become batches.
 #[derive(Debug)]
@@ -98,7 +95,7 @@ impl KafkaTarget {
 
     /// Adds what the report of a run does not know from its plan.
     pub fn complete(&self, report: &mut Report) {
-        report.durability = DURABILITY.into();
+        report.durability = KAFKA_DURABILITY.into();
         if let Batching::Prepared(prepared) = &self.batching {
             report.payload = format!("{} ({prepared})", report.payload);
             for half in &mut report.halves {

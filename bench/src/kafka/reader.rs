@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use super::batch::{self, Fetched};
 use super::cluster::{Cluster, Partition};
 use super::wire::{self, FETCH, LIST_OFFSETS};
-use crate::readers::ReadFrom;
+use crate::reading::ReadFrom;
 
 /// The Java client's defaults.
 const WAIT_MS: i32 = 500;
