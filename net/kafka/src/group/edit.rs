@@ -19,10 +19,10 @@ use super::election::{COORDINATOR_LEASE, COORDINATOR_TTL};
 use super::offsets::{Committed, Partition};
 use super::store::{self, LOG};
 use super::table::Groups;
-use super::wire::Caller;
 use crate::RETRY_PAUSE;
 use crate::names::log_name;
 use crate::wire::Code;
+use crate::wire::group::Caller;
 
 const EDIT_LEASE: &str = "kafka/edit";
 /// Long enough for the lease of a paused coordinator or editor to expire.

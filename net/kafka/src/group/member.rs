@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::wire::Code;
+use crate::wire::group::Protocol;
 
 /// The memory of a member and of each of its protocols, without their strings and bytes.
 const MEMBER_OVERHEAD: usize = 512;
@@ -20,13 +21,6 @@ pub(super) type Reply<T> = oneshot::Receiver<Result<T, Code>>;
 /// A request that has not been answered yet, if any.
 #[derive(Debug)]
 pub(super) struct Waiter<T>(Option<oneshot::Sender<Result<T, Code>>>);
-
-/// An assignment strategy, and the member's subscription in its format.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Protocol {
-    pub(super) name: String,
-    pub(super) metadata: Bytes,
-}
 
 /// What a member says about itself when it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]

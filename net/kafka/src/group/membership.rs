@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::member::{Joined, Member, Profile, Reply, Synced};
 use super::rebalance::Timer;
-use super::wire::{self, Caller, Identity, SyncRequest};
 use crate::wire::Code;
+use crate::wire::group::{Caller, Identity, SyncRequest, subscribed_topics};
 
 pub(crate) const SESSION_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(1800);
@@ -348,7 +348,7 @@ impl Membership {
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
             let metadata = member.profile.metadata(&self.protocol);
-            match metadata.and_then(wire::subscribed_topics) {
+            match metadata.and_then(subscribed_topics) {
                 Some(more) => topics.extend(more),
                 None => return Ok(Subscribed::Unknown),
             }

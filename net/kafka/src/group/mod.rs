@@ -6,7 +6,7 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `wire`, `requests` | decoding, grants and responses |
+//! | `requests` | grants and responses |
 //! | `election`, `coordinator` | which listener coordinates, and its loop |
 //! | `table`, `quota` | all groups, and their memory |
 //! | `membership`, `rebalance`, `member`, `offsets` | the state of one group; no I/O and no clock |
@@ -32,7 +32,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transaction;
-pub(crate) mod wire;
 
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::election::COORDINATOR_LEASE;

@@ -16,12 +16,13 @@ use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::topology::CATALOG;
 use serde::{Deserialize, Serialize};
 
-use super::member::{Member, Profile, Protocol};
+use super::member::{Member, Profile};
 use super::membership::{Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
 use super::quota::Owner;
 use super::table::{Group, Groups};
 use super::transaction::Transaction;
+use crate::wire::group::Protocol;
 
 /// Starts each piece of a membership that does not fit in one record.
 const PART_PREFIX: &[u8] = b"part:";

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use ringwood_net::client::{Client, ClusterStatus, FetchError};
 
+use super::offsets::Partition;
 use super::store;
 use super::table::Group;
-use super::wire::assigned_partitions;
 use crate::names::log_name;
+use crate::wire::group::assigned_partitions;
 
 /// A consumer group, as of its last completed rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,9 +60,10 @@ fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<Par
     let offsets = group.offsets.all();
     let mut readers: BTreeMap<_, _> = offsets.keys().map(|it| (it.clone(), None)).collect();
     for (id, member) in &group.membership.members {
-        let assigned = assigned_partitions(&member.assignment)
-            .into_iter()
-            .flatten();
+        let topics = assigned_partitions(&member.assignment).unwrap_or_default();
+        let assigned = topics
+            .iter()
+            .flat_map(|(topic, indexes)| indexes.iter().map(|index| Partition::new(topic, *index)));
         let known = assigned.filter(|it| status.logs.contains_key(&log_name(&it.topic, it.index)));
         readers.extend(known.map(|partition| (partition, Some(id.clone()))));
     }

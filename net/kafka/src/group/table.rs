@@ -12,8 +12,8 @@ use super::membership::{Join, Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
 use super::quota::{Owner, Usage};
 use super::transaction::Transactions;
-use super::wire::{Caller, Identity, SyncRequest};
 use crate::wire::Code;
+use crate::wire::group::{Caller, Identity, SyncRequest};
 
 pub(super) const NAME_SIZE_MAX: usize = 1024;
 /// The memory of a group without its name, members and offsets. Most is the first node of each map.

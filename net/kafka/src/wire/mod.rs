@@ -1,11 +1,13 @@
 //! Decodes what clients send. Every length and count is checked before memory is allocated for it.
 
 pub(crate) mod batch;
+pub(crate) mod group;
 pub(crate) mod legacy;
 pub(crate) mod reader;
 pub(crate) mod request;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transaction;
 
 use bytes::Bytes;
 pub(crate) use kafka_protocol::ResponseError as Code;

@@ -8,7 +8,7 @@ use kafka_protocol::messages::ApiKey;
 use uuid::Uuid;
 
 use super::reader::Reader;
-use crate::group::{self, transaction};
+use super::{group, transaction};
 
 /// Each API with its lowest and highest version.
 const VERSIONS: &[(ApiKey, i16, i16)] = &[
@@ -43,7 +43,7 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
 ];
 
 pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
-    let all = [VERSIONS, group::wire::VERSIONS, transaction::wire::VERSIONS];
+    let all = [VERSIONS, group::VERSIONS, transaction::VERSIONS];
     all.into_iter().flatten().copied()
 }
 
@@ -150,8 +150,8 @@ pub(crate) enum Query {
     DescribeQuotas,
     /// No names stand for all users.
     DescribePasswords(Vec<String>),
-    Group(group::wire::Request),
-    Transaction(transaction::wire::Request),
+    Group(group::Request),
+    Transaction(transaction::Request),
 }
 
 #[derive(Debug)]
@@ -289,7 +289,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         },
         ApiKey::InitProducerId => match r.nullable_string()? {
             None => Query::InitProducerId,
-            Some(id) => Query::Transaction(transaction::wire::decode_init(id, r)?),
+            Some(id) => Query::Transaction(transaction::decode_init(id, r)?),
         },
         ApiKey::Fetch => Query::Fetch(fetch(r)?),
         ApiKey::ListOffsets => Query::ListOffsets {
@@ -354,10 +354,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::DescribeUserScramCredentials => {
             Query::DescribePasswords(r.structs(Reader::string)?)
         }
-        _ if transaction::wire::VERSIONS.iter().any(|it| it.0 == key) => {
-            Query::Transaction(transaction::wire::decode(key, r)?)
+        _ if transaction::VERSIONS.iter().any(|it| it.0 == key) => {
+            Query::Transaction(transaction::decode(key, r)?)
         }
-        _ => Query::Group(group::wire::decode(key, r)?),
+        _ => Query::Group(group::decode(key, r)?),
     })
 }
 

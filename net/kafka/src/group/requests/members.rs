@@ -17,7 +17,7 @@ use crate::access::User;
 use crate::group::member::{Joined, Profile, Reply};
 use crate::group::membership::Join;
 use crate::group::table::Groups;
-use crate::group::wire::{Caller, Identity, JoinRequest, SyncRequest};
+use crate::wire::group::{Caller, Identity, JoinRequest, SyncRequest};
 use crate::wire::request::Header;
 use crate::wire::{Code, code, text};
 

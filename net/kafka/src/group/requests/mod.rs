@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use ringwood_core::catalog::access::{Principal, Right};
 
 use super::quota::Owner;
-use super::wire::Request;
 use crate::Broker;
 use crate::access::User;
+use crate::wire::group::Request;
 use crate::wire::legacy::encode_as;
 use crate::wire::request::Header;
 use crate::wire::{Code, Frame, encode};

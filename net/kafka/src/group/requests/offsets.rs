@@ -22,8 +22,8 @@ use crate::Broker;
 use crate::access::User;
 use crate::group::offsets::{Committed, Offsets, Partition};
 use crate::group::table::Groups;
-use crate::group::wire::{Caller, Commit, Selection};
 use crate::names::log_name;
+use crate::wire::group::{Caller, Commit, Selection};
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, text};
 

@@ -11,15 +11,15 @@ use bytes::Bytes;
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
-use super::member::{Joined, Profile, Protocol, Reply, Synced};
+use super::member::{Joined, Profile, Reply, Synced};
 use super::membership::{Join, Membership, State};
 use super::offsets::{Committed, Partition};
 use super::quota::Owner;
 use super::record::Replay;
 use super::store::Writer;
 use super::table::{Groups, Sweep};
-use super::wire::{Caller, Identity, SyncRequest};
 use crate::wire::Code;
+use crate::wire::group::{Caller, Identity, Protocol, SyncRequest};
 
 const SESSION_SECONDS: u64 = 10;
 const REBALANCE_SECONDS: u64 = 30;

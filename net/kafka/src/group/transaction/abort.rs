@@ -15,10 +15,9 @@ use ringwood_net::client::OpenTransaction;
 use tokio::time::{sleep, timeout};
 
 use super::now;
-use super::state::Producer;
-use super::wire::Marker;
 use crate::access::User;
 use crate::group::table::Groups;
+use crate::wire::transaction::{Marker, Producer};
 use crate::wire::{Code, code, text};
 use crate::{Broker, RETRY_PAUSE};
 

@@ -19,11 +19,11 @@ use ringwood_net::client::{FetchError, OpenTransaction};
 use super::now;
 use super::state::Transaction;
 use super::table::check_id;
-use super::wire::{Filter, Partitions};
 use crate::Broker;
 use crate::access::User;
 use crate::group::table::Groups;
 use crate::names::{log_name, partition_of};
+use crate::wire::transaction::{Filter, Partitions};
 use crate::wire::{Code, code, text};
 
 /// The states that Kafka knows. The last two never occur here.

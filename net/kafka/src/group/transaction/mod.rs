@@ -9,7 +9,7 @@
 //! | `state` | one transactional id, and what each request does to it |
 //! | `table` | all ids: their records, memory, steps and timeouts; no I/O and no clock |
 //! | `steps` | sends the steps to the partitions |
-//! | `wire`, `requests`, `admin` | decoding, grants and responses |
+//! | `requests`, `admin` | grants and responses |
 //! | `abort` | an operator's abort |
 //! | `decided` | the commits that a backup has to finish |
 
@@ -22,7 +22,6 @@ mod steps;
 mod table;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wire;
 
 use std::time::SystemTime;
 

@@ -17,17 +17,17 @@ use ringwood_core::catalog::access::Right;
 use ringwood_core::id::GroupId;
 
 use super::now;
-use super::state::{Init, Producer};
+use super::state::Init;
 use super::table::LATE;
-use super::wire::{Partitions, Request, Sender};
 use crate::Broker;
 use crate::access::User;
 use crate::group::requests::{authorize, owner};
 use crate::group::table::Groups;
-use crate::group::wire::{Caller, Commit};
 use crate::names::log_name;
 use crate::produce::new_producer_id;
+use crate::wire::group::{Caller, Commit};
 use crate::wire::request::{ByPartition, Header};
+use crate::wire::transaction::{Partitions, Producer, Request, Sender};
 use crate::wire::{Code, Error, Frame, code, encode, text};
 
 impl Broker {

@@ -14,6 +14,7 @@ use crate::group::offsets::{self, Committed, Partition};
 use crate::group::quota::Owner;
 use crate::group::table::GROUP_OVERHEAD;
 use crate::wire::Code;
+use crate::wire::transaction::Producer;
 
 /// A producer gets a new id in place of a higher epoch, as in Kafka.
 pub(super) const EPOCH_MAX: i16 = i16::MAX - 1;
@@ -22,12 +23,6 @@ const ID_OVERHEAD: usize = 512;
 /// The memory of a transaction's progress, and of each partition with its step.
 const PROGRESS_OVERHEAD: usize = 1024;
 const LOG_OVERHEAD: usize = 1024;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Producer {
-    pub(super) id: i64,
-    pub(super) epoch: i16,
-}
 
 /// The names are Kafka's. They appear in responses and in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,15 +79,6 @@ pub(super) struct Init {
     /// Differs after a restore or a recovery, when the logs may know later epochs than the coordinator.
     pub(super) origin: u32,
     pub(super) owner: Owner,
-}
-
-impl Producer {
-    pub(super) const NONE: Self = Self { id: -1, epoch: -1 };
-
-    /// Its id and epoch as a log has them.
-    pub(super) fn in_log(self) -> (u64, u32) {
-        (self.id.cast_unsigned(), self.epoch.cast_unsigned().into())
-    }
 }
 
 impl Transaction {

@@ -15,14 +15,14 @@ use ringwood_net::client::{Ticket, TransactionStep};
 use tokio::sync::watch;
 
 use super::Millis;
-use super::state::{Init, Producer, State, Transaction};
-use super::wire::Sender;
+use super::state::{Init, State, Transaction};
 use crate::group::offsets::{Committed, Partition};
 use crate::group::quota::GROUP_STATE_MAX;
 use crate::group::record;
 use crate::group::table::{Groups, NAME_SIZE_MAX, Refusal, SWEEP_COUNT};
-use crate::group::wire::Caller;
 use crate::wire::Code;
+use crate::wire::group::Caller;
+use crate::wire::transaction::{Producer, Sender};
 
 const HOUR: Millis = 3_600_000;
 /// Kafka's defaults.

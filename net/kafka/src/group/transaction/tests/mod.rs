@@ -11,15 +11,15 @@ use ringwood_core::id::GroupId;
 use ringwood_net::client::TransactionStep;
 
 use super::Millis;
-use super::state::{Init, Producer, State};
+use super::state::{Init, State};
 use super::table::Step;
-use super::wire::Sender;
 use crate::group::offsets::{Committed, Partition};
 use crate::group::record::Replay;
 use crate::group::store::Writer;
 use crate::group::table::Groups;
-use crate::group::wire::Caller;
 use crate::wire::Code;
+use crate::wire::group::Caller;
+use crate::wire::transaction::{Producer, Sender};
 
 const TIMEOUT: i32 = 10_000;
 const WAIT: Code = Code::ConcurrentTransactions;

@@ -7,10 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
 
-use super::member::Protocol;
-use super::offsets::Partition;
-use crate::wire::reader::Reader;
-use crate::wire::request::{ByPartition, by_partition, millis};
+use super::reader::Reader;
+use super::request::{ByPartition, by_partition, millis};
 
 /// Each API with its lowest and highest version. Later versions name topics by id.
 pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
@@ -27,7 +25,7 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
 ];
 
 /// The generation of a client that is not a member.
-pub(super) const NO_GENERATION: i32 = -1;
+pub(crate) const NO_GENERATION: i32 = -1;
 
 #[derive(Debug)]
 pub(crate) enum Request {
@@ -66,42 +64,49 @@ pub(crate) type Selection = Option<BTreeMap<String, BTreeSet<i32>>>;
 /// The member of a group that sends a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    pub(super) group: String,
-    pub(super) generation: i32,
-    pub(super) member: String,
-    pub(super) instance: Option<String>,
+    pub(crate) group: String,
+    pub(crate) generation: i32,
+    pub(crate) member: String,
+    pub(crate) instance: Option<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Identity {
-    pub(super) member: String,
-    pub(super) instance: Option<String>,
+    pub(crate) member: String,
+    pub(crate) instance: Option<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct JoinRequest {
-    pub(super) group: String,
-    pub(super) session_timeout: Duration,
-    pub(super) rebalance_timeout: Duration,
-    pub(super) identity: Identity,
-    pub(super) protocol_type: String,
-    pub(super) protocols: Vec<Protocol>,
+    pub(crate) group: String,
+    pub(crate) session_timeout: Duration,
+    pub(crate) rebalance_timeout: Duration,
+    pub(crate) identity: Identity,
+    pub(crate) protocol_type: String,
+    pub(crate) protocols: Vec<Protocol>,
+}
+
+/// An assignment strategy, and the member's subscription in its format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Protocol {
+    pub(crate) name: String,
+    pub(crate) metadata: Bytes,
 }
 
 #[derive(Debug)]
 pub(crate) struct SyncRequest {
-    pub(super) caller: Caller,
-    pub(super) protocol_type: Option<String>,
-    pub(super) protocol: Option<String>,
+    pub(crate) caller: Caller,
+    pub(crate) protocol_type: Option<String>,
+    pub(crate) protocol: Option<String>,
     /// By member id. Only the leader sends them.
-    pub(super) assignments: BTreeMap<String, Bytes>,
+    pub(crate) assignments: BTreeMap<String, Bytes>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Commit {
-    pub(super) offset: i64,
-    pub(super) leader_epoch: Option<i32>,
-    pub(super) metadata: String,
+    pub(crate) offset: i64,
+    pub(crate) leader_epoch: Option<i32>,
+    pub(crate) metadata: String,
 }
 
 /// `None` if the request is malformed.
@@ -243,18 +248,15 @@ pub(super) fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {
 }
 
 /// The topics in a subscription of the `consumer` protocol.
-pub(super) fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
+pub(crate) fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
     let mut r = Reader::new(subscription.clone());
     let _version = r.i16()?;
     r.array(Reader::string)
 }
 
-/// The partitions in an assignment of the `consumer` protocol.
-pub(super) fn assigned_partitions(assignment: &Bytes) -> Option<impl Iterator<Item = Partition>> {
+/// The partitions of each topic in an assignment of the `consumer` protocol.
+pub(crate) fn assigned_partitions(assignment: &Bytes) -> Option<Vec<(String, Vec<i32>)>> {
     let mut r = Reader::new(assignment.clone());
     let _version = r.i16()?;
-    let topics = r.structs(topic_partitions)?.into_iter();
-    Some(topics.flat_map(|(topic, indexes)| {
-        (indexes.into_iter()).map(move |index| Partition::new(&topic, index))
-    }))
+    r.structs(topic_partitions)
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::ApiKey;
+use serde::{Deserialize, Serialize};
 
-use super::state::Producer;
-use crate::group::wire::{Caller, Commit, NO_GENERATION, topic_partitions};
-use crate::wire::reader::Reader;
-use crate::wire::request::{ByPartition, by_partition};
+use super::group::{Caller, Commit, NO_GENERATION, topic_partitions};
+use super::reader::Reader;
+use super::request::{ByPartition, by_partition};
 
 /// Each API with its lowest and highest version. Later versions belong to KIP-890, or filter ids
 /// by a regular expression.
@@ -42,27 +42,42 @@ pub(crate) enum Request {
     WriteMarkers(Vec<Marker>),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Producer {
+    pub(crate) id: i64,
+    pub(crate) epoch: i16,
+}
+
+impl Producer {
+    pub(crate) const NONE: Self = Self { id: -1, epoch: -1 };
+
+    /// Its id and epoch as a log has them.
+    pub(crate) fn in_log(self) -> (u64, u32) {
+        (self.id.cast_unsigned(), self.epoch.cast_unsigned().into())
+    }
+}
+
 /// The transactional producer that sends a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Sender {
-    pub(super) id: String,
-    pub(super) producer: Producer,
+    pub(crate) id: String,
+    pub(crate) producer: Producer,
 }
 
 /// An empty set matches everything.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    pub(super) states: BTreeSet<String>,
-    pub(super) producers: BTreeSet<i64>,
+    pub(crate) states: BTreeSet<String>,
+    pub(crate) producers: BTreeSet<i64>,
     /// In milliseconds.
-    pub(super) older_than: Option<i64>,
+    pub(crate) older_than: Option<i64>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Marker {
-    pub(super) producer: Producer,
-    pub(super) commits: bool,
-    pub(super) partitions: Partitions,
+    pub(crate) producer: Producer,
+    pub(crate) commits: bool,
+    pub(crate) partitions: Partitions,
 }
 
 /// The rest of an InitProducerId request that has a transactional id.
