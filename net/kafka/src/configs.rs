@@ -12,7 +12,7 @@ use ringwood_net::security::Right;
 use crate::Broker;
 use crate::access::User;
 use crate::group::SESSION_TIMEOUTS;
-use crate::settings::{self, BATCH_SIZE_MAX, Kind, Rules, Settings};
+use crate::settings::{self, BATCH_SIZE_MAX, Kind, Settings};
 use crate::survey::broker_id;
 use crate::wire::request::{Edit, Resource};
 use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
@@ -42,14 +42,6 @@ pub(crate) fn topic_entries(set: &Settings, replicas: usize) -> Vec<Entry> {
 }
 
 impl Broker {
-    /// A log whose topic has no first partition gets the default rules.
-    pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
-        match self.partition(topic, 0).await {
-            Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
-            first => first.map(|it| Rules::new(&it.settings, it.compaction)),
-        }
-    }
-
     pub(crate) async fn describe_configs(
         &self,
         user: &User,

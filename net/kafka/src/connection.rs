@@ -1,14 +1,19 @@
 //! One client connection. Replies leave in the order of the requests. A Produce request starts as
 //! soon as it arrives; any other is decoded only in its turn.
 
+use std::cell::Cell;
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
+use ringwood_net::security::{Principal, handshake_failure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 
 use crate::Broker;
 use crate::access::User;
@@ -32,6 +37,10 @@ const PIPELINE_COUNT_MAX: usize = 16;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Kafka's default.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// For the TLS handshake and the login together.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The content type of a TLS handshake record. No request is large enough to start with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 struct Connection<'a> {
     broker: &'a Broker,
@@ -54,8 +63,67 @@ enum Work {
     Query(Reader, User),
 }
 
-/// Any protocol error closes the connection, as it does in Kafka.
+/// Serves a connection, and closes it unless it authenticates in time.
 pub(crate) async fn serve(
+    broker: Rc<Broker>,
+    stream: TcpStream,
+    peer: IpAddr,
+    is_pending: Rc<Cell<bool>>,
+) {
+    let login = Login::new(peer, Rc::clone(&is_pending));
+    let overdue = async {
+        sleep(LOGIN_TIMEOUT).await;
+        is_pending.get()
+    };
+    tokio::select! {
+        _ = accept(&broker, stream, login) => {}
+        true = overdue => {}
+    }
+}
+
+/// Starts TLS if the client does, and then serves the connection.
+async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Option<()> {
+    let _ = stream.set_nodelay(true);
+    let (security, mut first) = (&broker.security, [0]);
+    if security.server_config().is_some() {
+        stream
+            .peek(&mut first)
+            .await
+            .ok()
+            .filter(|count| *count > 0)?;
+    }
+    match security.server_config() {
+        Some(config) if first == [HANDSHAKE_RECORD] => {
+            let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
+            let stream = accepted
+                .map_err(|error| {
+                    handshake_failure(&error).map(|cause| login.report(broker, &cause))
+                })
+                .ok()?;
+            login.set_principal(
+                broker,
+                security.principal(stream.get_ref().1.peer_certificates().unwrap_or_default()),
+            );
+            let (reader, writer) = tokio::io::split(stream);
+            serve_requests(broker, reader, writer, login).await;
+        }
+        _ if security.accepts_plaintext() => {
+            login.set_principal(broker, Some(Principal::Anonymous));
+            let (reader, writer) = stream.split();
+            serve_requests(broker, reader, writer, login).await;
+        }
+        _ => {
+            login.report(broker, "plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
+            // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
+            let _ = stream.try_read(&mut [0; 1024]);
+            let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
+        }
+    }
+    Some(())
+}
+
+/// Any protocol error closes the connection, as it does in Kafka.
+async fn serve_requests(
     broker: &Broker,
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,

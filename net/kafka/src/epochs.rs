@@ -12,9 +12,8 @@ use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
-use crate::fetch::code_of;
 use crate::wire::request::ByPartition;
-use crate::wire::{Code, code, text};
+use crate::wire::{Code, code, code_of, text};
 
 /// In a batch, the length ends and the leader epoch starts here. The checksum covers neither.
 const EPOCH_AT: usize = 12;

@@ -21,7 +21,7 @@ use crate::memory::Charge;
 use crate::names::log_name;
 use crate::tails::Offsets;
 use crate::wire::request::{Fetch, Position};
-use crate::wire::{Code, batch, text};
+use crate::wire::{Code, batch, code_of, text};
 use crate::{Broker, epochs};
 
 /// A response takes at most this part of the memory that is left for records. Responses therefore
@@ -70,15 +70,6 @@ struct Response<'a> {
     /// A partition has an error or records that do not fit, so waiting would gain nothing.
     is_final: bool,
     left_out: Option<GroupId>,
-}
-
-pub(crate) fn code_of(error: FetchError) -> Code {
-    match error {
-        FetchError::UnknownLog => Code::UnknownTopicOrPartition,
-        FetchError::BeyondEnd { .. } | FetchError::Trimmed { .. } => Code::OffsetOutOfRange,
-        FetchError::Damaged | FetchError::BadBlocks(_) => Code::KafkaStorageError,
-        _ => Code::NotLeaderOrFollower,
-    }
 }
 
 /// Starts a read at once. An offset past the end resets the consumer, so a majority must confirm it.

@@ -15,7 +15,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `wire` | bounded decoding of requests and record batches |
-//! | `threads` | which thread serves a connection or request |
+//! | `threads`, `route` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `memory` | the memory budget |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
@@ -23,10 +23,11 @@
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
 //! | `epochs` | how consumers learn of a restore |
 //! | `topic` | the rules for topics that the command line shares |
-//! | `topics`, `settings`, `configs`, `replicas` | administration |
+//! | `topics`, `settings`, `configs`, `replicas`, `catalog` | administration |
 //! | `group` | consumer groups, their offsets, and transactions |
 
 mod access;
+mod catalog;
 mod configs;
 mod connection;
 mod dispatch;
@@ -40,6 +41,7 @@ mod names;
 mod offsets;
 mod produce;
 mod replicas;
+mod route;
 mod scram;
 mod settings;
 mod survey;
@@ -141,7 +143,7 @@ struct Broker {
     cluster: ClusterId,
     client: Client,
     /// `None` on that thread itself.
-    first_thread: Option<mpsc::UnboundedSender<threads::Job>>,
+    first_thread: Option<mpsc::UnboundedSender<route::Job>>,
     survey: survey::Survey,
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
@@ -161,7 +163,7 @@ impl Broker {
     fn new(
         common: Arc<Common>,
         client: Client,
-        first_thread: Option<mpsc::UnboundedSender<threads::Job>>,
+        first_thread: Option<mpsc::UnboundedSender<route::Job>>,
     ) -> Self {
         Self {
             common,

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::describe_user_scram_credentials_response::{
@@ -12,22 +11,14 @@ use kafka_protocol::messages::describe_user_scram_credentials_response::{
 use kafka_protocol::messages::{
     DescribeUserScramCredentialsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
-use ringwood_net::security::{Principal, handshake_failure};
-use tokio::net::TcpStream;
-use tokio::time::sleep;
-use tokio_rustls::TlsAcceptor;
+use ringwood_net::security::Principal;
 
+use crate::Broker;
 use crate::access::User;
 use crate::memory::{Charge, Owner};
 use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
 use crate::wire::request::Sasl;
 use crate::wire::{Code, text};
-use crate::{Broker, connection};
-
-/// For the TLS handshake and the login together.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The content type of a TLS handshake record. No request is large enough to start with it.
-const HANDSHAKE_RECORD: u8 = 0x16;
 
 const NO_LOGIN: &str = "it did not authenticate; give it a certificate, or use SASL_SSL with SCRAM";
 const NO_GRANTS: &str = "its user has no grants; see `ringwood user grant`";
@@ -66,71 +57,17 @@ impl Reply {
     }
 }
 
-/// Serves a connection, and closes it unless it authenticates in time.
-pub(crate) async fn serve(
-    broker: Rc<Broker>,
-    stream: TcpStream,
-    peer: IpAddr,
-    is_pending: Rc<Cell<bool>>,
-) {
-    let login = Login {
-        peer,
-        admitted: Err(NO_LOGIN),
-        is_pending: Rc::clone(&is_pending),
-        step: Step::Start,
-    };
-    let overdue = async {
-        sleep(LOGIN_TIMEOUT).await;
-        is_pending.get()
-    };
-    tokio::select! {
-        _ = login.connect(&broker, stream) => {}
-        true = overdue => {}
-    }
-}
-
 impl Login {
-    async fn connect(mut self, broker: &Broker, mut stream: TcpStream) -> Option<()> {
-        let _ = stream.set_nodelay(true);
-        let (security, mut first) = (&broker.security, [0]);
-        if security.server_config().is_some() {
-            stream
-                .peek(&mut first)
-                .await
-                .ok()
-                .filter(|count| *count > 0)?;
+    pub(crate) fn new(peer: IpAddr, is_pending: Rc<Cell<bool>>) -> Self {
+        Self {
+            peer,
+            admitted: Err(NO_LOGIN),
+            is_pending,
+            step: Step::Start,
         }
-        match security.server_config() {
-            Some(config) if first == [HANDSHAKE_RECORD] => {
-                let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
-                let stream = accepted
-                    .map_err(|error| {
-                        handshake_failure(&error).map(|cause| self.report(broker, &cause))
-                    })
-                    .ok()?;
-                self.set_principal(
-                    broker,
-                    security.principal(stream.get_ref().1.peer_certificates().unwrap_or_default()),
-                );
-                let (reader, writer) = tokio::io::split(stream);
-                connection::serve(broker, reader, writer, self).await;
-            }
-            _ if security.accepts_plaintext() => {
-                self.set_principal(broker, Some(Principal::Anonymous));
-                let (reader, writer) = stream.split();
-                connection::serve(broker, reader, writer, self).await;
-            }
-            _ => {
-                self.report(broker, "plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
-                // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
-                let _ = stream.try_read(&mut [0; 1024]);
-                let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
-            }
-        }
-        Some(())
     }
 
-    fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
+    pub(crate) fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
         self.admitted = Err(NO_LOGIN);
         let Some(user) = principal.map(|it| User::new(it, &broker.security)) else {
             return;
@@ -162,7 +99,7 @@ impl Login {
         None
     }
 
-    fn report(&self, broker: &Broker, cause: &str) {
+    pub(crate) fn report(&self, broker: &Broker, cause: &str) {
         broker
             .security
             .report_refusal("Kafka client", self.peer, cause);

@@ -6,15 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use futures_util::StreamExt;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Log;
 use ringwood_net::client::Client;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::settings::Rules;
 use crate::wire::request::TopicRef;
 use crate::wire::{Code, Error};
 use crate::{Broker, CATALOG_TIMEOUT};
+
+/// Partitions of one request that are handled at a time.
+const PARALLEL_COUNT_MAX: usize = 8;
 
 /// Kafka's limit.
 const TOPIC_SIZE_MAX: usize = 249;
@@ -125,6 +130,14 @@ impl Broker {
         }
     }
 
+    /// A log whose topic has no first partition gets the default rules.
+    pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
+        match self.partition(topic, 0).await {
+            Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
+            first => first.map(|it| Rules::new(&it.settings, it.compaction)),
+        }
+    }
+
     /// The logs of a topic, as far as their numbers are consecutive from 0.
     pub(crate) fn logs_of(&self, topic: &str) -> Result<Vec<String>, Code> {
         let names = (0..).map(|partition| log_name(topic, partition));
@@ -132,6 +145,31 @@ impl Broker {
         Some(logs)
             .filter(|it| !it.is_empty())
             .ok_or(Code::UnknownTopicOrPartition)
+    }
+
+    /// Checks a right, and then runs `operation` on each partition's log.
+    pub(crate) async fn on_partitions<V, T>(
+        &self,
+        allowed: Result<(), Code>,
+        topic: &str,
+        partitions: Vec<(i32, V)>,
+        operation: impl AsyncFn(&str, V) -> Result<T, Code>,
+    ) -> Vec<(i32, Result<T, Code>)> {
+        if allowed.is_ok() {
+            self.expect_named(partitions.iter().map(|it| log_name(topic, it.0)))
+                .await;
+        }
+        let run = async |index, value| {
+            allowed?;
+            let log = log_name(topic, index);
+            let result = self.unless_leaderless(&log, operation(&log, value)).await;
+            result.unwrap_or(Err(Code::NotLeaderOrFollower))
+        };
+        let all = futures_util::stream::iter(partitions).map(|(index, value)| {
+            let run = run(index, value);
+            async move { (index, run.await) }
+        });
+        all.buffered(PARALLEL_COUNT_MAX).collect().await
     }
 
     /// Learns of the logs that other listeners have created, if one of these is unknown.

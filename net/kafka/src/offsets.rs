@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
@@ -19,11 +18,11 @@ use ringwood_net::security::Right;
 use tokio::time::timeout;
 
 use crate::access::User;
-use crate::fetch::{code_of, read};
+use crate::fetch::read;
 use crate::names::log_name;
 use crate::settings;
 use crate::wire::request::ByPartition;
-use crate::wire::{Code, code, text};
+use crate::wire::{Code, code, code_of, text};
 use crate::{Broker, epochs, lock};
 
 /// The special times of ListOffsets.
@@ -32,8 +31,6 @@ const EARLIEST: i64 = -2;
 const HIGHEST_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
-/// Partitions of one request that are handled at a time.
-const PARALLEL_COUNT_MAX: usize = 8;
 /// How long a start offset is reported to producers before it is read again.
 const START_CACHE_TIME: Duration = Duration::from_secs(1);
 /// How long that read may delay an acknowledgement.
@@ -46,31 +43,6 @@ pub(crate) type Starts = BTreeMap<GroupId, (Option<u64>, Instant)>;
 type Found = Option<(u64, Option<i64>)>;
 
 impl Broker {
-    /// Checks a right, and then runs `operation` on each partition's log.
-    pub(crate) async fn on_partitions<V, T>(
-        &self,
-        allowed: Result<(), Code>,
-        topic: &str,
-        partitions: Vec<(i32, V)>,
-        operation: impl AsyncFn(&str, V) -> Result<T, Code>,
-    ) -> Vec<(i32, Result<T, Code>)> {
-        if allowed.is_ok() {
-            self.expect_named(partitions.iter().map(|it| log_name(topic, it.0)))
-                .await;
-        }
-        let run = async |index, value| {
-            allowed?;
-            let log = log_name(topic, index);
-            let result = self.unless_leaderless(&log, operation(&log, value)).await;
-            result.unwrap_or(Err(Code::NotLeaderOrFollower))
-        };
-        let all = futures_util::stream::iter(partitions).map(|(index, value)| {
-            let run = run(index, value);
-            async move { (index, run.await) }
-        });
-        all.buffered(PARALLEL_COUNT_MAX).collect().await
-    }
-
     pub(crate) async fn list_offsets(
         &self,
         user: &User,

@@ -18,9 +18,9 @@ use ringwood_net::client::{Client, ClusterStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::group::COORDINATOR_LEASE;
 use crate::{Broker, CATALOG_TIMEOUT, RETRY_PAUSE};
 
+pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
 const BROKER_LEASE_PREFIX: &str = "kafka/broker/";
 /// A node that is down is left out at once. This only matters for one that restarts without a listener.
 const BROKER_TTL: Duration = Duration::from_secs(15);

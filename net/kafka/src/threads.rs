@@ -4,42 +4,24 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use kafka_protocol::messages::ApiKey;
 use ringwood_net::client::ClientBuilder;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use crate::access::User;
-use crate::wire::Frame;
-use crate::wire::request::{Header, Query};
-use crate::{Broker, CONNECTION_COUNT_MAX, Common, RETRY_PAUSE, THREAD_NAME, login};
+use crate::route::Job;
+use crate::{Broker, CONNECTION_COUNT_MAX, Common, RETRY_PAUSE, THREAD_NAME, connection};
 
 /// Connections that have not authenticated, on all threads. Beyond its part, a thread closes its oldest.
 const PENDING_COUNT_MAX: usize = 512;
 /// How long a stop waits to hand over the coordination of groups.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Work for a thread. Each connection has at most one job queued, which bounds the queues.
-pub(crate) enum Job {
-    Connection(TcpStream, IpAddr, OwnedSemaphorePermit),
-    Query(Box<Forwarded>),
-}
-
-/// A request that another thread has received.
-pub(crate) struct Forwarded {
-    header: Header,
-    peer: IpAddr,
-    query: Query,
-    user: User,
-    reply: oneshot::Sender<Option<Frame>>,
-}
 
 /// Dropping it stops the threads.
 #[derive(Debug)]
@@ -185,7 +167,7 @@ async fn run_jobs(
                     pending.pop_front().inspect(|(task, _)| task.abort());
                 }
                 let is_pending = Rc::new(Cell::new(true));
-                let serve = login::serve(broker, stream, peer, Rc::clone(&is_pending));
+                let serve = connection::serve(broker, stream, peer, Rc::clone(&is_pending));
                 let task = tasks.spawn_local(async move {
                     serve.await;
                     drop(slot);
@@ -201,35 +183,5 @@ async fn run_jobs(
                 }
             })),
         }
-    }
-}
-
-impl Broker {
-    /// Answers a request on the thread that is responsible for it. Dropping the future abandons it there.
-    pub(crate) async fn route(
-        &self,
-        header: &Header,
-        peer: IpAddr,
-        query: Query,
-        user: &User,
-    ) -> Option<Frame> {
-        let Some(first) = self.first_thread.as_ref().filter(|_| {
-            !matches!(
-                header.key,
-                ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
-            )
-        }) else {
-            return self.answer(header, peer, query, user).await;
-        };
-        let (reply, frame) = oneshot::channel();
-        let forwarded = Forwarded {
-            header: header.clone(),
-            peer,
-            query,
-            user: user.clone(),
-            reply,
-        };
-        first.send(Job::Query(Box::new(forwarded))).ok()?;
-        frame.await.ok()?
     }
 }

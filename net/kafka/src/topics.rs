@@ -10,11 +10,10 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
-use ringwood_net::client::CatalogError;
-use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::client::admin::Change;
 use ringwood_net::security::Right;
-use tokio::time::timeout;
 
+use crate::Broker;
 use crate::access::User;
 use crate::configs::topic_entries;
 use crate::names::{check_topic, check_vacant};
@@ -23,27 +22,9 @@ use crate::survey::broker_id;
 use crate::topic::Planner;
 use crate::wire::request::{NewTopic, TopicRef};
 use crate::wire::{Code, Error, status, text};
-use crate::{Broker, CATALOG_TIMEOUT};
 
 /// In requests: use the broker's default.
 const DEFAULT: i16 = -1;
-
-impl From<CatalogError> for Error {
-    fn from(error: CatalogError) -> Self {
-        let CatalogError::Refused(refusal) = error else {
-            return Self::new(Code::RequestTimedOut, error);
-        };
-        let code = match refusal.check {
-            Check::Duplicate => Code::TopicAlreadyExists,
-            Check::NotFound => Code::UnknownTopicOrPartition,
-            Check::TooFewNodes => Code::InvalidReplicationFactor,
-            Check::Denied => Code::TopicAuthorizationFailed,
-            Check::Limit => Code::InvalidPartitions,
-            _ => Code::PolicyViolation,
-        };
-        Self::new(code, format!("{}; {}", refusal.reason, refusal.fix))
-    }
-}
 
 /// Keeps one entry per topic, and says whether the request repeats it.
 fn by_name(topics: Vec<NewTopic>) -> impl Iterator<Item = (NewTopic, Result<(), Error>)> {
@@ -59,54 +40,6 @@ fn by_name(topics: Vec<NewTopic>) -> impl Iterator<Item = (NewTopic, Result<(), 
 }
 
 impl Broker {
-    /// Returns once this listener sees the change.
-    pub(crate) async fn change(
-        &self,
-        user: &User,
-        change: &Change,
-        is_dry_run: bool,
-    ) -> Result<(), Error> {
-        if is_dry_run {
-            return Ok(self.client.plan(change).await.map(drop)?);
-        }
-        let revision = self
-            .client
-            .on_behalf_of(&user.principal)
-            .apply(change)
-            .await?
-            .revision;
-        self.await_topology(revision).await;
-        Ok(())
-    }
-
-    /// Whether this node's topology reaches a revision in time.
-    async fn await_topology(&self, revision: u64) -> bool {
-        let mut updates = self.topology.clone();
-        let reached = timeout(
-            CATALOG_TIMEOUT,
-            updates.wait_for(|it| it.revision >= revision),
-        );
-        matches!(reached.await, Ok(Ok(_)))
-    }
-
-    /// Waits until this listener has every committed change, so that a new one can be derived from its state.
-    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        let (overview, ()) = tokio::join!(self.client.overview(), self.refresh());
-        let overview = overview?;
-        match overview.problem {
-            Some(problem) => Err(Error::new(Code::RequestTimedOut, problem)),
-            None if self.await_topology(overview.revision).await => Ok(()),
-            None => Err(Error::new(
-                Code::RequestTimedOut,
-                "this node lags behind the catalog",
-            )),
-        }
-    }
-
-    pub(crate) fn planner(&self) -> Planner {
-        Planner::of(&self.topology())
-    }
-
     pub(crate) async fn create_topics(
         &self,
         user: &User,

@@ -15,12 +15,13 @@ use ringwood_net::client::lease::LeaseError;
 use ringwood_net::client::{AppendError, Batch, CatalogError, Client, FetchError};
 use tokio::time::{sleep, timeout};
 
-use super::election::{COORDINATOR_LEASE, COORDINATOR_TTL};
+use super::election::COORDINATOR_TTL;
 use super::offsets::{Committed, Partition};
 use super::store::{self, LOG};
 use super::table::Groups;
 use crate::RETRY_PAUSE;
 use crate::names::log_name;
+use crate::survey::COORDINATOR_LEASE;
 use crate::wire::Code;
 use crate::wire::group::Caller;
 

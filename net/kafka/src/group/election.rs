@@ -7,9 +7,9 @@ use tokio::time::sleep;
 
 use super::edit::await_editor;
 use super::store::LOG;
+use crate::survey::COORDINATOR_LEASE;
 use crate::{Broker, RETRY_PAUSE};
 
-pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
 /// Below the default session timeout of all common clients.
 pub(super) const COORDINATOR_TTL: Duration = Duration::from_secs(5);
 /// How often a listener checks whether its node is drained or removed.

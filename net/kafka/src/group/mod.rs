@@ -34,5 +34,4 @@ mod tests;
 pub(crate) mod transaction;
 
 pub(crate) use self::coordinator::Coordinator;
-pub(crate) use self::election::COORDINATOR_LEASE;
 pub(crate) use self::membership::SESSION_TIMEOUTS;

@@ -14,6 +14,7 @@ pub(crate) use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use ringwood_core::log::block::batch::Batch;
+use ringwood_net::client::FetchError;
 
 /// The source of a setting that has its default value.
 pub(crate) const SOURCE_DEFAULT: i8 = 5;
@@ -52,6 +53,15 @@ pub(crate) fn status<T>(result: &Result<T, Error>) -> (i16, Option<StrBytes>) {
 
 pub(crate) fn code<T>(result: &Result<T, Code>) -> i16 {
     result.as_ref().err().map_or(0, Code::code)
+}
+
+pub(crate) fn code_of(error: FetchError) -> Code {
+    match error {
+        FetchError::UnknownLog => Code::UnknownTopicOrPartition,
+        FetchError::BeyondEnd { .. } | FetchError::Trimmed { .. } => Code::OffsetOutOfRange,
+        FetchError::Damaged | FetchError::BadBlocks(_) => Code::KafkaStorageError,
+        _ => Code::NotLeaderOrFollower,
+    }
 }
 
 /// A response with its size and header.

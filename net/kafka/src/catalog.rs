@@ -1,0 +1,77 @@
+//! Commits changes to the catalog, and waits until this listener sees them.
+
+use ringwood_net::client::CatalogError;
+use ringwood_net::client::admin::{Change, Check};
+use tokio::time::timeout;
+
+use crate::access::User;
+use crate::topic::Planner;
+use crate::wire::{Code, Error};
+use crate::{Broker, CATALOG_TIMEOUT};
+
+impl From<CatalogError> for Error {
+    fn from(error: CatalogError) -> Self {
+        let CatalogError::Refused(refusal) = error else {
+            return Self::new(Code::RequestTimedOut, error);
+        };
+        let code = match refusal.check {
+            Check::Duplicate => Code::TopicAlreadyExists,
+            Check::NotFound => Code::UnknownTopicOrPartition,
+            Check::TooFewNodes => Code::InvalidReplicationFactor,
+            Check::Denied => Code::TopicAuthorizationFailed,
+            Check::Limit => Code::InvalidPartitions,
+            _ => Code::PolicyViolation,
+        };
+        Self::new(code, format!("{}; {}", refusal.reason, refusal.fix))
+    }
+}
+
+impl Broker {
+    /// Returns once this listener sees the change.
+    pub(crate) async fn change(
+        &self,
+        user: &User,
+        change: &Change,
+        is_dry_run: bool,
+    ) -> Result<(), Error> {
+        if is_dry_run {
+            return Ok(self.client.plan(change).await.map(drop)?);
+        }
+        let revision = self
+            .client
+            .on_behalf_of(&user.principal)
+            .apply(change)
+            .await?
+            .revision;
+        self.await_topology(revision).await;
+        Ok(())
+    }
+
+    /// Whether this node's topology reaches a revision in time.
+    async fn await_topology(&self, revision: u64) -> bool {
+        let mut updates = self.topology.clone();
+        let reached = timeout(
+            CATALOG_TIMEOUT,
+            updates.wait_for(|it| it.revision >= revision),
+        );
+        matches!(reached.await, Ok(Ok(_)))
+    }
+
+    /// Waits until this listener has every committed change, so that a new one can be derived from its state.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        let (overview, ()) = tokio::join!(self.client.overview(), self.refresh());
+        let overview = overview?;
+        match overview.problem {
+            Some(problem) => Err(Error::new(Code::RequestTimedOut, problem)),
+            None if self.await_topology(overview.revision).await => Ok(()),
+            None => Err(Error::new(
+                Code::RequestTimedOut,
+                "this node lags behind the catalog",
+            )),
+        }
+    }
+
+    pub(crate) fn planner(&self) -> Planner {
+        Planner::of(&self.topology())
+    }
+}

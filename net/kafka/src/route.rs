@@ -1,0 +1,56 @@
+//! Passes connections and requests to the thread that serves them.
+
+use std::net::{IpAddr, TcpStream};
+
+use kafka_protocol::messages::ApiKey;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::Broker;
+use crate::access::User;
+use crate::wire::Frame;
+use crate::wire::request::{Header, Query};
+
+/// Work for a thread. Each connection has at most one job queued, which bounds the queues.
+pub(crate) enum Job {
+    Connection(TcpStream, IpAddr, OwnedSemaphorePermit),
+    Query(Box<Forwarded>),
+}
+
+/// A request that another thread has received.
+pub(crate) struct Forwarded {
+    pub(crate) header: Header,
+    pub(crate) peer: IpAddr,
+    pub(crate) query: Query,
+    pub(crate) user: User,
+    pub(crate) reply: oneshot::Sender<Option<Frame>>,
+}
+
+impl Broker {
+    /// Answers a request on the thread that is responsible for it. Dropping the future abandons it there.
+    pub(crate) async fn route(
+        &self,
+        header: &Header,
+        peer: IpAddr,
+        query: Query,
+        user: &User,
+    ) -> Option<Frame> {
+        let Some(first) = self.first_thread.as_ref().filter(|_| {
+            !matches!(
+                header.key,
+                ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
+            )
+        }) else {
+            return self.answer(header, peer, query, user).await;
+        };
+        let (reply, frame) = oneshot::channel();
+        let forwarded = Forwarded {
+            header: header.clone(),
+            peer,
+            query,
+            user: user.clone(),
+            reply,
+        };
+        first.send(Job::Query(Box::new(forwarded))).ok()?;
+        frame.await.ok()?
+    }
+}
