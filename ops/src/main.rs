@@ -12,8 +12,8 @@ mod web;
 use std::process::ExitCode;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Cli, Verb};
-use crate::cli::{flags, logging, output, panics, streams};
+use crate::cli::{logging, output, panics, streams};
+use crate::command::line::{self, Cli, Verb};
 use crate::command::{
     admin, append, bench, cert, check, consumer, dev, doctor, dump, elect, generate, gossip, init,
     inspect, lease, log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
@@ -21,7 +21,7 @@ use crate::command::{
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
-    let cli = match flags::parse() {
+    let cli = match line::parse() {
         Ok(cli) => cli,
         Err(stopped) => return print_clap_error(stopped).into(),
     };
@@ -91,7 +91,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
 
 /// Prints `--help` and `--version` to stdout, and usage errors to stderr.
 fn print_clap_error(mut stopped: clap::Error) -> Exit {
-    let text = cli::guide::render(&mut stopped);
+    let text = line::guide::render(&mut stopped);
     if stopped.use_stderr() {
         output::message(text.trim_end());
         return Exit::Usage;

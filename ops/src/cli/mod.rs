@@ -4,7 +4,6 @@ pub(crate) mod address;
 pub(crate) mod exit;
 pub(crate) mod finding;
 pub(crate) mod flags;
-pub(crate) mod guide;
 pub(crate) mod logging;
 pub(crate) mod output;
 pub(crate) mod panics;

@@ -14,7 +14,7 @@ pub(crate) const VARIABLE: &str = "RINGWOOD_PROFILE";
 pub(crate) const CONFLICT_FIX: &str = "unset the variable to use the profile; nothing was changed";
 const KEYS: [&str; 5] = ["endpoints", "cluster", "tls-cert", "tls-key", "tls-ca"];
 /// The verbs that delete data, or take away redundancy, access or the way back to an earlier release.
-pub(super) const DESTRUCTIVE: &str = "log alter, log delete, log trim, log fence, log accept-loss, topic alter, \
+pub(crate) const DESTRUCTIVE: &str = "log alter, log delete, log trim, log fence, log accept-loss, topic alter, \
     topic delete, consumer seek, consumer delete, member remove, member replace, member set-address, \
     node drain, op cancel, cluster set, cluster upgrade, user revoke, user password, user delete, \
     lease release, check perf";
@@ -27,13 +27,13 @@ pub(crate) struct Flags {
     profile: Option<String>,
     /// Where the endpoints came from; `None` if the verb takes no profile.
     #[arg(skip)]
-    pub(super) endpoints_source: Option<ValueSource>,
+    pub(crate) endpoints_source: Option<ValueSource>,
     /// The verb is one of [`DESTRUCTIVE`].
     #[arg(skip)]
-    pub(super) is_destructive: bool,
+    pub(crate) is_destructive: bool,
     /// The cluster's name, if there is one, is not from a flag.
     #[arg(skip)]
-    pub(super) is_cluster_from_variable: bool,
+    pub(crate) is_cluster_from_variable: bool,
     /// For a destructive verb: the profile's name and endpoints, if the variable has others.
     #[arg(skip)]
     pub(crate) overridden: Option<(String, Vec<String>)>,
@@ -127,7 +127,7 @@ impl Profile {
 }
 
 /// Fills in what neither a flag nor the environment has set.
-pub(super) fn apply(global: &mut Global) -> Result<(), clap::Error> {
+pub(crate) fn apply(global: &mut Global) -> Result<(), clap::Error> {
     let flag = global.profile.profile.clone();
     let (Some(source), Some(name)) = (
         global.profile.endpoints_source,

@@ -49,7 +49,7 @@ struct Setting<'a> {
 }
 
 /// Lets a switch take a value, so that `--poll=false` overrides the file.
-pub(super) fn with_optional_value(arg: Arg) -> Arg {
+pub(crate) fn with_optional_value(arg: Arg) -> Arg {
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
         return arg;
     }
@@ -82,7 +82,7 @@ fn is_of<T: 'static>(option: &Arg) -> bool {
 }
 
 /// Returns the command line with the settings added, and notes for the log. Other verbs are unchanged.
-pub(super) fn complete(
+pub(crate) fn complete(
     root: &Command,
     line: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,

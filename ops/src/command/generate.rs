@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap_complete::Shell;
 
+use super::line;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::{flags, output};
+use crate::cli::output;
 
 /// Generate shell completions or man pages
 #[derive(Debug, clap::Args)]
@@ -37,11 +38,11 @@ pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
     match args.what {
         What::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut flags::command(), "ringwood", &mut script);
+            clap_complete::generate(shell, &mut line::command(), "ringwood", &mut script);
             let _ = output::print(&String::from_utf8_lossy(&script))?;
         }
         What::Man { dir } => std::fs::create_dir_all(&dir)
-            .and_then(|()| clap_mangen::generate_to(flags::command(), &dir))
+            .and_then(|()| clap_mangen::generate_to(line::command(), &dir))
             .map_err(|error| {
                 let cause = format!("cannot write man pages to {}: {error}", dir.display());
                 Failure::new(Exit::Refused, cause).fix("give a directory that you may write to")

@@ -1,4 +1,5 @@
 //! One module per verb. Each returns an exit code or a failure; none exits the process itself.
+//! `line` parses the command line into a verb.
 
 mod accept_loss;
 pub(crate) mod admin;
@@ -21,6 +22,7 @@ pub(crate) mod init;
 pub(crate) mod inspect;
 mod kafka;
 pub(crate) mod lease;
+pub(crate) mod line;
 pub(crate) mod log;
 pub(crate) mod profile;
 pub(crate) mod read;

@@ -1,7 +1,7 @@
 use clap::FromArgMatches;
 
 use super::*;
-use crate::cli::flags::{Cli, Verb, command};
+use crate::command::line::{Cli, Verb, command};
 
 /// The parsed options of `serve`, or the error. `variables` are `NAME=VALUE`, separated by spaces.
 fn parsed(flags: &str, variables: &str, file: &str) -> Result<String, String> {

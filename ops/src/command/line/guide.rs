@@ -5,7 +5,7 @@ mod suggest;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::flags;
+use super::command;
 
 /// Clap lists commands under one heading only, so its text is regrouped.
 const GROUPS: [(&str, &str); 8] = [
@@ -30,7 +30,7 @@ const OTHER: &str = "Other";
 
 /// The text of a help page or usage error.
 pub(crate) fn render(stopped: &mut clap::Error) -> String {
-    let root = flags::command();
+    let root = command();
     if stopped.kind() == ErrorKind::InvalidSubcommand
         && let Some(ContextValue::String(unknown)) = stopped.get(ContextKind::InvalidSubcommand)
     {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn every_command_is_listed_once_and_in_a_group() {
-        let mut root = flags::command();
+        let mut root = command();
         let help = render(&mut root.try_get_matches_from_mut(["r", "-h"]).unwrap_err());
         assert!(help.contains("\nRecords:\n  append "), "{help}");
         assert!(

@@ -171,10 +171,10 @@ fn under(root: &Command, nouns: &[&str], verb: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::flags;
+    use crate::command::line;
 
     fn meant(typed: &str) -> Vec<String> {
-        let root = flags::command();
+        let root = line::command();
         let line: Vec<String> = typed.split(' ').map(String::from).collect();
         let unknown = &line[usize::from(root.find_subcommand(&line[0]).is_some())];
         commands(&root, &line, unknown)
