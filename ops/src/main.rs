@@ -20,7 +20,11 @@ use crate::command::{
 };
 
 fn main() -> ExitCode {
-    panics::abort_on_panic();
+    panics::abort_on_panic(&[
+        ringwood_net::gossip::THREAD_NAME,
+        ringwood_kafka::THREAD_NAME,
+        web::THREAD_NAME,
+    ]);
     let cli = match line::parse() {
         Ok(cli) => cli,
         Err(stopped) => return print_clap_error(stopped).into(),

@@ -19,7 +19,7 @@ use super::manifest::{self, LogCopy, Manifest, Piece};
 use super::previous::{self, Previous};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
-use crate::command::admin;
+use crate::remote::connect;
 
 /// An object is closed before it would exceed this size. Small logs share one.
 const OBJECT_SIZE: usize = 8 << 20;
@@ -117,7 +117,7 @@ pub(crate) async fn create(
             }
             continue;
         }
-        let latest = client.catalog().await.map_err(admin::failure)?;
+        let latest = client.catalog().await.map_err(connect::catalog_failure)?;
         // A topic that was deleted meanwhile would lack some of its partitions.
         let logs = &latest.topology().logs;
         backup.manifest.logs.retain(|it, _| logs.contains_key(it));

@@ -18,7 +18,7 @@ use ringwood_net::client::{AppendError, Client, FetchError, NotCommittedReason};
 use super::exclude::{Excluded, read_failure};
 use super::transactions::{Coordinator, Window};
 use crate::cli::exit::Failure;
-use crate::command::admin;
+use crate::remote::connect;
 
 pub(super) const FETCH_SIZE: u32 = 1 << 20;
 /// Logs that are asked at once.
@@ -73,7 +73,7 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
         let groups = logs.iter().find(|(_, log)| log.name == KAFKA_GROUPS_LOG);
         (groups.map(|(group, _)| *group), logs)
     };
-    let (groups, logs) = select(&client.catalog().await.map_err(admin::failure)?);
+    let (groups, logs) = select(&client.catalog().await.map_err(connect::catalog_failure)?);
     let mut early = ask(client, &logs, async |group, log| {
         begin(client, group, log).await
     })
@@ -99,7 +99,7 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
         };
     }
     // A decided transaction may have written to a log that is newer than the first catalog.
-    let catalog = client.catalog().await.map_err(admin::failure)?;
+    let catalog = client.catalog().await.map_err(connect::catalog_failure)?;
     let (latest_groups, logs) = select(&catalog);
     if latest_groups != groups {
         return Ok(None);

@@ -11,7 +11,7 @@ use super::read::add_earlier_pieces;
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::time;
-use crate::command::admin;
+use crate::remote::connect;
 
 /// Clocks that differ by more are reported.
 const SKEW_MAX_MS: u64 = 60_000;
@@ -36,7 +36,7 @@ pub(super) async fn check(
     is_full: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Previous, Failure> {
-    let catalog = client.catalog().await.map_err(admin::failure)?;
+    let catalog = client.catalog().await.map_err(connect::catalog_failure)?;
     let (cluster, names) = (client.cluster(), manifest::names(store).await?);
     let mut manifest = Manifest {
         format: FORMAT,
@@ -79,7 +79,11 @@ pub(super) async fn check(
         parent.make_child();
         manifest = parent;
     }
-    let node = client.overview().await.map_err(admin::failure)?.time;
+    let node = client
+        .overview()
+        .await
+        .map_err(connect::catalog_failure)?
+        .time;
     let node = node.map(|it| it.saturating_mul(1000));
     let lead = check_clock(now(), node, manifest.written_ms, warnings);
     Ok(Previous {

@@ -13,18 +13,14 @@ thread_local! {
     static IS_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Installs the hook that prints a panic and aborts.
-pub(crate) fn abort_on_panic() {
+/// Installs the hook that prints a panic and aborts, except on the threads with these names.
+pub(crate) fn abort_on_panic(exempt: &'static [&str]) {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if matches!(
-            thread::current().name(),
-            Some(
-                ringwood_net::gossip::THREAD_NAME
-                    | ringwood_kafka::THREAD_NAME
-                    | crate::web::THREAD_NAME
-            )
-        ) {
+        if thread::current()
+            .name()
+            .is_some_and(|name| exempt.contains(&name))
+        {
             // Queued, so that a full pipe cannot block the thread.
             super::output::message(info);
         } else if !IS_EXPECTED.get() {

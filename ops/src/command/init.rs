@@ -10,7 +10,6 @@ use ringwood_net::node::core_count;
 use ringwood_net::security::Principal;
 use ringwood_net::{JoinError, Layout, VoterAddress};
 
-use super::admin;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_address, parse_name};
 use crate::cli::output;
@@ -171,7 +170,11 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         .fix("use the new node's own certificate"));
     }
     let cluster = client.cluster().name;
-    let members = client.overview().await.map_err(admin::failure)?.members;
+    let members = client
+        .overview()
+        .await
+        .map_err(connect::catalog_failure)?
+        .members;
     let node = VoterAddress {
         name: args.node,
         address,
@@ -179,7 +182,7 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
     ringwood_net::join(&args.dir, &client, &node, args.rack.as_deref())
         .await
         .map_err(|error| match error {
-            JoinError::Catalog(error) => admin::failure(error),
+            JoinError::Catalog(error) => connect::catalog_failure(error),
             JoinError::Config(error) => refusal::of_config(&error),
             error => Failure::new(Exit::Internal, error),
         })?;

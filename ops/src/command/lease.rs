@@ -6,7 +6,7 @@ use ringwood_net::client::CatalogError;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
 use serde_json::{Value, json};
 
-use super::admin::{self, print};
+use super::admin::print;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Reader, Wide};
@@ -158,7 +158,7 @@ fn list(leases: &[LeaseInfo], global: &Global) -> Result<Exit, Failure> {
 
 pub(super) fn failure(error: LeaseError) -> Failure {
     match error {
-        LeaseError::Catalog(error) => admin::failure(error),
+        LeaseError::Catalog(error) => connect::catalog_failure(error),
         LeaseError::Refused(LeaseRefusal::InvalidTtl | LeaseRefusal::InvalidName) => {
             Failure::new(Exit::Usage, error)
         }

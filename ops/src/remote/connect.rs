@@ -3,9 +3,12 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_core::client::LinkFault;
-use ringwood_net::client::admin::Overview;
-use ringwood_net::client::{Client, ClientBuilder, ConnectError, FetchError, NodeReport};
+use ringwood_net::client::admin::{Check, Overview};
+use ringwood_net::client::{
+    CatalogError, Client, ClientBuilder, ConnectError, FetchError, NodeReport,
+};
 use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
@@ -270,6 +273,18 @@ pub(crate) async fn note_full_nodes(client: &Client) {
         {
             output::message(format!("note: {name} is running, but {fault}"));
         }
+    }
+}
+
+pub(crate) fn catalog_failure(error: CatalogError) -> Failure {
+    match error {
+        CatalogError::Refused(it) if it.check == Check::Denied => Failure::new(Exit::Auth, it.reason).fix(it.fix),
+        CatalogError::Refused(refusal) => Failure::new(Exit::Refused, refusal.reason).fix(refusal.fix),
+        CatalogError::Unavailable(reason) if reason == NO_QUORUM => Failure::new(Exit::NoLeader, reason)
+            .fix("start a majority of the catalog's nodes, which 'ringwood member list' shows; nothing was changed"),
+        CatalogError::Unavailable(reason) => Failure::new(Exit::NoLeader, reason).fix("check 'ringwood status'; nothing was changed"),
+        CatalogError::Unreachable(_) => Failure::new(Exit::Unreachable, error).fix("check --endpoints, or use a longer --timeout"),
+        _ => Failure::new(Exit::Unknown, error).fix("check 'ringwood status', and whether the change is listed, before trying again"),
     }
 }
 

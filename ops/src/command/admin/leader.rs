@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, TransferError};
 
-use super::{Ask, Flags, change_json, failure, print, wait_until};
+use super::{Ask, Flags, change_json, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name, parse_name};
 use crate::cli::signals;
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 use crate::remote::survey::Survey;
 
 /// Choose which nodes lead the logs
@@ -42,7 +42,7 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
-    let mut plan = client.empty_plan().await.map_err(failure)?;
+    let mut plan = client.empty_plan().await.map_err(catalog_failure)?;
     let mut state = "done";
     match args.subcommand {
         Subcommand::Transfer {
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             if !flags.confirm(&plan, Ask::Always, global).await? {
                 return Ok(Exit::Ok);
             }
-            client.balance_leaders().await.map_err(failure)?;
+            client.balance_leaders().await.map_err(catalog_failure)?;
             if flags.wait {
                 wait_until(global, async || {
                     let _ = client.balance_leaders().await;

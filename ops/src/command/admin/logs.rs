@@ -8,12 +8,12 @@ use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, failure, overview_with_sizes, parse_optional, print, wait_until};
+use super::{Ask, Flags, overview_with_sizes, parse_optional, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_size, show_size};
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 use crate::remote::survey::{Log, Retention};
 use crate::remote::topic::{gap_warnings, refuse_topics};
 
@@ -174,7 +174,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             refuse_topics(&client, &names)?;
             let gaps = gap_warnings(&client, &names);
             let change = Change::DeleteLogs(names);
-            let mut plan = client.plan(&change).await.map_err(failure)?;
+            let mut plan = client.plan(&change).await.map_err(catalog_failure)?;
             plan.warnings.extend(gaps);
             let done = async { Ok(()) };
             (flags.commit(&client, change, plan, Ask::Always, global, done)).await

@@ -23,6 +23,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Wide};
 use crate::cli::units::show_size;
+use crate::remote::connect::catalog_failure;
 
 /// Flags of every change.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -47,18 +48,6 @@ pub(crate) enum Ask {
     Always,
 }
 
-pub(crate) fn failure(error: CatalogError) -> Failure {
-    match error {
-        CatalogError::Refused(it) if it.check == Check::Denied => Failure::new(Exit::Auth, it.reason).fix(it.fix),
-        CatalogError::Refused(refusal) => Failure::new(Exit::Refused, refusal.reason).fix(refusal.fix),
-        CatalogError::Unavailable(reason) if reason == NO_QUORUM => Failure::new(Exit::NoLeader, reason)
-            .fix("start a majority of the catalog's nodes, which 'ringwood member list' shows; nothing was changed"),
-        CatalogError::Unavailable(reason) => Failure::new(Exit::NoLeader, reason).fix("check 'ringwood status'; nothing was changed"),
-        CatalogError::Unreachable(_) => Failure::new(Exit::Unreachable, error).fix("check --endpoints, or use a longer --timeout"),
-        _ => Failure::new(Exit::Unknown, error).fix("check 'ringwood status', and whether the change is listed, before trying again"),
-    }
-}
-
 /// The overview, with a warning if it may be out of date.
 pub(crate) async fn overview(client: &Client) -> Result<Overview, Failure> {
     warn_if_stale(client.overview().await)
@@ -69,7 +58,7 @@ async fn overview_with_sizes(client: &Client) -> Result<Overview, Failure> {
 }
 
 fn warn_if_stale(overview: Result<Overview, CatalogError>) -> Result<Overview, Failure> {
-    let overview = overview.map_err(failure)?;
+    let overview = overview.map_err(catalog_failure)?;
     if let Some(problem) = &overview.problem {
         output::message(format!("warning: this may be out of date: {problem}"));
     }
@@ -260,7 +249,7 @@ impl Flags {
                 Failure::new(Exit::Refused, format!("there is no live majority: {reason}"))
                     .fix("start the nodes that are down; if they are lost for good, see 'ringwood recover --help'")
             }
-            error => failure(error),
+            error => catalog_failure(error),
         })?;
         self.commit(client, change, plan, ask, global, completion)
             .await
@@ -283,7 +272,7 @@ impl Flags {
             true => client.apply_planned(&change, &plan).await,
             false => client.apply(&change).await,
         };
-        let operation = accepted.map_err(failure)?.operation;
+        let operation = accepted.map_err(catalog_failure)?.operation;
         if let Some(id) = operation.filter(|_| plan.logs_moved > 0) {
             if !self.wait {
                 let text =

@@ -4,11 +4,11 @@ use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
 use serde_json::json;
 
-use super::{Ask, Flags, failure, print, wait_until};
+use super::{Ask, Flags, print, wait_until};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_name};
 use crate::cli::signals;
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 
 /// Prepare a node for a restart or maintenance
 #[derive(Debug, clap::Args)]
@@ -83,9 +83,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 ),
                 Err(CatalogError::Refused(refusal)) if refusal.check == Check::NoMajority => {
                     print(global, &document(Some(&refusal.reason)), "")?;
-                    Err(failure(refusal.into()))
+                    Err(catalog_failure(refusal.into()))
                 }
-                Err(error) => Err(failure(error)),
+                Err(error) => Err(catalog_failure(error)),
             }
         }
     }

@@ -7,13 +7,13 @@ use ringwood_net::client::admin::{Change, Operation, OperationState};
 use ringwood_net::client::{CatalogError, Client};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, failure, history, print};
+use super::{Ask, Flags, history, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
 use crate::cli::signals;
 use crate::cli::units::show_size;
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 
 /// Without a terminal, progress is printed at most this often.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
@@ -110,7 +110,7 @@ pub(super) async fn follow(
                 bar.set_position(operation.bytes_done + operation.logs_done as u64 * LOG_WEIGHT);
                 (progress(&operation), Some(operation))
             }
-            Err(error @ CatalogError::Refused(_)) => return Err(failure(error)),
+            Err(error @ CatalogError::Refused(_)) => return Err(catalog_failure(error)),
             Err(error) => (format!("waiting: {error}"), None),
         };
         if global

@@ -8,13 +8,13 @@ use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, Overview, Plan};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, failure, logs, overview, overview_with_sizes, print};
+use super::{Ask, Flags, logs, overview, overview_with_sizes, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
 use crate::cli::units::{parse_age, parse_count, parse_size, show_size};
 use crate::cli::{refusal, signals};
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 use crate::remote::topic::{Partitions, gap_warnings, parse_topic, unknown_topic};
 
 type Settings = BTreeMap<String, String>;
@@ -123,7 +123,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
     if !matches!(subcommand, Subcommand::List | Subcommand::Describe { .. }) {
-        client.refresh().await.map_err(failure)?;
+        client.refresh().await.map_err(catalog_failure)?;
     }
     match subcommand {
         Subcommand::Create(args) => create(&client, args, global).await,
@@ -159,7 +159,7 @@ pub(crate) fn find<'a>(
 
 /// The catalog's plan, which speaks of logs, under a summary that names the topic.
 async fn plan(client: &Client, change: &Change, summary: String) -> Result<Plan, Failure> {
-    let mut plan = client.plan(change).await.map_err(failure)?;
+    let mut plan = client.plan(change).await.map_err(catalog_failure)?;
     plan.summary = summary;
     Ok(plan)
 }

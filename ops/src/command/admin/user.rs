@@ -10,12 +10,12 @@ use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, failure, print};
+use super::{Ask, Flags, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Output};
 use crate::cli::signals;
-use crate::remote::connect;
+use crate::remote::connect::{self, catalog_failure};
 
 const PASSWORD_SIZE_MAX: usize = 1024;
 
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     .await?
                     .users()
                     .await
-                    .map_err(failure)?,
+                    .map_err(catalog_failure)?,
             );
         }
         Subcommand::Password {
@@ -189,7 +189,7 @@ async fn set_password(
         .await?
         .apply(&change)
         .await
-        .map_err(failure)?;
+        .map_err(catalog_failure)?;
     if global.output == Output::Table {
         output::message(format!(
             "{} the password of {user}",

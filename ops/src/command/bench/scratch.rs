@@ -11,7 +11,6 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::signals::Stop;
-use crate::command::admin;
 use crate::remote::connect;
 
 /// A name that no other log starts with.
@@ -51,10 +50,10 @@ pub(super) async fn run(
                     announce();
                     until_stopped(&mut stop, measure(&client, args, global, environment)).await
                 }
-                Err(CatalogError::Unknown) => Err(admin::failure(CatalogError::Unknown)),
+                Err(CatalogError::Unknown) => Err(connect::catalog_failure(CatalogError::Unknown)),
                 Err(error) => {
                     output::message("cannot create a scratch log; --log names an existing log");
-                    return Err(admin::failure(error));
+                    return Err(connect::catalog_failure(error));
                 }
             };
             let deleted = match client.delete_logs(&args.log).await {

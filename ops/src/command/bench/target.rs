@@ -14,8 +14,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output;
 use crate::cli::units::parse_size;
+use crate::command::dev;
 use crate::command::fence::append_failure;
-use crate::command::{admin, dev};
 use crate::remote::connect;
 
 /// Kafka's default limit.
@@ -174,7 +174,7 @@ async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure>
     }
     output::message(format!("creating {} logs", missing.len()));
     let created = client.create_logs(missing, LogOptions::default()).await;
-    created.map_err(admin::failure)?;
+    created.map_err(connect::catalog_failure)?;
     dev::await_leaders(client).await;
     Ok(())
 }

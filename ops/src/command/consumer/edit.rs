@@ -14,7 +14,7 @@ use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
 use crate::cli::time::parse_time;
 use crate::cli::units::parse_count;
-use crate::command::admin::{self, Ask, Flags, print};
+use crate::command::admin::{Ask, Flags, print};
 use crate::command::cursor::{Start, parse_start};
 use crate::command::fence::append_failure;
 use crate::remote::connect;
@@ -279,7 +279,7 @@ fn failure(group: &str, error: EditError) -> Failure {
             .fix("delete unused groups"),
         EditError::NoHandover => refused("was not changed: the coordinator did not step down")
             .fix("run this release on every node, or use a Kafka client"),
-        EditError::Catalog(error) => admin::failure(error),
+        EditError::Catalog(error) => connect::catalog_failure(error),
         EditError::Read(error) => connect::fetch_failure(GROUPS_LOG, 0, error),
         EditError::Append(error @ AppendError::Unknown(_)) | EditError::Incomplete(error) => {
             Failure::new(Exit::Unknown, format!("the change may be stored: {error}"))
