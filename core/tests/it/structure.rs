@@ -1,5 +1,6 @@
 //! Modules import only from lower layers, so there is no import cycle between them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -26,6 +27,49 @@ const NET: &[&str] = &[
     "notices text threading",
     "ring",
     "clock skip",
+];
+const KAFKA: &[&str] = &[
+    "threads",
+    "connection",
+    "route",
+    "dispatch",
+    "login metadata replicas topics",
+    "configs",
+    "group",
+    "produce",
+    "offsets",
+    "fetch",
+    "catalog epochs",
+    "topic",
+    "names",
+    "access scram settings survey tails",
+    "memory wire",
+    // The crate root's state and constants. A method of `Broker` belongs to the module that defines it.
+    "Broker Common lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
+];
+const BENCH: &[&str] = &[
+    "html",
+    "findings",
+    "annotated",
+    "levers objective",
+    "repeats sweep",
+    "readers runs text",
+    "kafka",
+    "fake report",
+    "target",
+    "failover stamp",
+    "workload",
+    "floor_report in_flight",
+    "breakdown comparison floor gossip hiccups relay tally witness",
+    "intervals writer",
+    "environment histogram offer payload reading rounding schedule skip wait",
+];
+const OPS: &[&str] = &[
+    "main",
+    "command",
+    "backup offline web",
+    "local records remote",
+    "cli",
 ];
 
 /// The shard's components, and exactly those that each one uses.
@@ -55,15 +99,18 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// The root-level names that a file uses, outside comments and its test module. The file's module is
-/// `depth` levels below the crate root.
-fn imports(source: &str, depth: usize) -> Vec<String> {
+/// A file without its comments and its test module.
+fn product_code(source: &str) -> String {
     let product = source.split("\nmod tests {").next().unwrap();
-    let code: String = product
-        .lines()
-        .flat_map(|line| [line.split("//").next().unwrap(), " "])
-        .collect();
-    let code = code.replace(&"super::".repeat(depth), "crate::");
+    let lines = product.lines();
+    lines
+        .flat_map(|line| [line.split("//").next().unwrap(), "\n"])
+        .collect()
+}
+
+/// The root-level names that a file uses. The file's module is `depth` levels below the crate root.
+fn imports(source: &str, depth: usize) -> Vec<String> {
+    let code = product_code(source).replace(&"super::".repeat(depth), "crate::");
     let mut names = Vec::new();
     for path in code.split("crate::").skip(1) {
         // In `{a::{b, c}, d}`, the names are `a` and `d`.
@@ -85,14 +132,39 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
     names
 }
 
-/// Describes each import that does not lead to a lower layer. Test files may import anything.
+/// The Kafka listener's modules add methods to one type, and a call of those needs no import.
+fn broker_blocks(code: &str) -> impl Iterator<Item = &str> {
+    let blocks = code.split("\nimpl Broker {").skip(1);
+    blocks.map(|block| block.split("\n}").next().unwrap())
+}
+
+fn broker_methods(source: &str) -> Vec<String> {
+    let code = product_code(source).replace("async fn", "fn");
+    let methods = broker_blocks(&code).flat_map(|block| block.split("pub(crate) fn ").skip(1));
+    let names = methods.map(|it| it.split(['(', '<']).next().unwrap());
+    names.map(str::to_owned).collect()
+}
+
+/// The names that follow `broker.`, or `self.` in a method of `Broker`, and are called.
+fn broker_calls(source: &str) -> Vec<String> {
+    let code = product_code(source);
+    let own: String = broker_blocks(&code).collect();
+    let code: String = (own.replace("self", "broker") + &code)
+        .split_whitespace()
+        .collect();
+    let calls = code.split("broker.").skip(1);
+    let names = calls.filter_map(|it| Some(it.split_once('(')?.0));
+    names.map(str::to_owned).collect()
+}
+
+/// Describes each use that does not lead to a lower layer. Test files may use anything.
 fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
     let layer = |name: &str| {
         layers
             .iter()
             .position(|layer| layer.split(' ').any(|it| it == name))
     };
-    let mut found = Vec::new();
+    let (mut sources, mut owners) = (Vec::new(), BTreeMap::new());
     for file in files(root) {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
         let parts = name.trim_end_matches(".rs").split('/');
@@ -100,10 +172,19 @@ fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
         if !name.ends_with(".rs") || parts == ["lib"] || parts.contains(&"tests") {
             continue;
         }
-        let own = layer(parts[0]).unwrap_or_else(|| panic!("{} has no layer", parts[0]));
-        for used in imports(&fs::read_to_string(&file).unwrap(), parts.len()) {
-            if used != parts[0] && layer(&used).is_none_or(|it| it <= own) {
-                found.push(format!("{name} imports {used}, which is in no lower layer"));
+        let (module, source) = (parts[0].to_owned(), fs::read_to_string(&file).unwrap());
+        let methods = broker_methods(&source).into_iter();
+        owners.extend(methods.map(|method| (method, module.clone())));
+        sources.push((name.to_owned(), module, parts.len(), source));
+    }
+    let mut found = Vec::new();
+    for (name, module, depth, source) in sources {
+        let own = layer(&module).unwrap_or_else(|| panic!("{module} has no layer"));
+        let calls = broker_calls(&source);
+        let called = calls.iter().filter_map(|method| owners.get(method));
+        for used in imports(&source, depth).iter().chain(called) {
+            if *used != module && layer(used).is_none_or(|it| it <= own) {
+                found.push(format!("{name} uses {used}, which is in no lower layer"));
             }
         }
     }
@@ -112,10 +193,33 @@ fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
 
 #[test]
 fn modules_import_only_from_lower_layers() {
-    for (root, layers) in [("src", CORE), ("../net/src", NET)] {
-        let found = violations(&path(root), layers);
-        assert!(found.is_empty(), "in {root}:\n{}", found.join("\n"));
+    let mut found = Vec::new();
+    for (root, layers) in [
+        ("src", CORE),
+        ("../net/src", NET),
+        ("../net/kafka/src", KAFKA),
+        ("../bench/src", BENCH),
+        ("../ops/src", OPS),
+    ] {
+        let lines = violations(&path(root), layers).into_iter();
+        found.extend(lines.map(|line| format!("{root}/{line}")));
     }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn methods_of_the_broker_and_their_calls_are_found() {
+    let source = "
+impl Broker {
+    pub(crate) async fn a<T>(&self) { self
+        .b() }
+    fn private(&self) {}
+}
+impl Other {
+    pub(crate) fn c(&self) { self.d(); self.broker.e() }
+}";
+    assert_eq!(broker_methods(source), ["a"]);
+    assert_eq!(broker_calls(source), ["b", "e"]);
 }
 
 #[test]
