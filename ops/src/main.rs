@@ -79,7 +79,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Verb::Init(args) => init::run(args, &global).await,
             Verb::Serve(args) => serve::run(*args).await,
             Verb::Inspect(args) => inspect::run(&args, &global),
-            Verb::Verify(args) => verify::run(&args, &global),
+            Verb::Verify(args) => verify::run(&args, &global).await,
             Verb::Dump(args) => dump::run(&args, &global),
             Verb::Recover(args) => recover::run(args).await,
             Verb::Unpin(args) => unpin::run(&args),

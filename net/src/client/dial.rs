@@ -52,16 +52,17 @@ pub fn check_address(text: &str) -> Result<(), String> {
     }
 }
 
-/// Resolves `address` again and tries all results.
+/// Resolves `address` again and tries all results. `limit` applies to connecting, and to each read.
 pub(super) async fn connect(
     address: String,
     hello: Bytes,
     policy: TagPolicy,
     tls: Option<Tls>,
+    limit: Duration,
 ) -> io::Result<Greeted> {
     let addresses = lookup_host(&address).await?.collect();
     let start_tls = || tls.as_ref().map(|tls| tls.connect(&address)).transpose();
-    connect_any(addresses, hello, policy, start_tls).await
+    connect_any(addresses, hello, policy, limit, start_tls).await
 }
 
 /// Returns the first connection whose hello is accepted. Failing that, prefers one that was opened
@@ -70,6 +71,7 @@ pub(super) async fn connect_any(
     addresses: Vec<SocketAddr>,
     hello: Bytes,
     policy: TagPolicy,
+    limit: Duration,
     start_tls: impl Fn() -> io::Result<Option<Session>>,
 ) -> io::Result<Greeted> {
     let pause = STAGGER / addresses.len().max(1) as u32;
@@ -81,7 +83,7 @@ pub(super) async fn connect_any(
     ));
     loop {
         if let Some(address) = addresses.next() {
-            attempts.spawn(greet(address, hello.clone(), policy, start_tls()?));
+            attempts.spawn(greet(address, hello.clone(), policy, limit, start_tls()?));
         }
         let Ok(finished) = timeout(pause, attempts.join_next()).await else {
             continue;
@@ -104,9 +106,12 @@ async fn greet(
     address: SocketAddr,
     hello: Bytes,
     policy: TagPolicy,
+    limit: Duration,
     mut tls: Option<Session>,
 ) -> io::Result<Greeted> {
-    let mut stream = TcpStream::connect(address).await?;
+    let connected = timeout(limit, TcpStream::connect(address)).await;
+    let mut stream = connected
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
     stream.set_nodelay(true)?;
     stream.write_all(&encrypt(&mut tls, hello)).await?;
     let mut assembler = Assembler::new(policy);
@@ -116,7 +121,7 @@ async fn greet(
         if buffer.capacity() == 0 {
             buffer.reserve(READ_SIZE);
         }
-        if stream.read_buf(&mut buffer).await? == 0 {
+        if read(&mut stream, &mut buffer, limit).await? == 0 {
             break false;
         }
         let chunk = decrypt(&mut tls, &mut buffer)?;
@@ -139,6 +144,16 @@ async fn greet(
         received,
         is_accepted,
     })
+}
+
+/// Like a blocking read with a timeout, this fails with `WouldBlock`.
+pub(super) async fn read(
+    stream: &mut TcpStream,
+    buffer: &mut BytesMut,
+    limit: Duration,
+) -> io::Result<usize> {
+    let read = timeout(limit, stream.read_buf(buffer)).await;
+    read.map_err(|_| io::Error::new(io::ErrorKind::WouldBlock, "did not reply in time"))?
 }
 
 /// The bytes to send for a frame.

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::client::LinkFault;
@@ -113,7 +114,13 @@ impl Link {
                     return Read::Opened;
                 }
                 let hello = self.unsent.drain(..).flatten().collect();
-                let dial = dial::connect(std::mem::take(address), hello, *policy, tls.take());
+                let dial = dial::connect(
+                    std::mem::take(address),
+                    hello,
+                    *policy,
+                    tls.take(),
+                    Duration::MAX,
+                );
                 self.stage = Stage::Dialling(Box::pin(dial));
                 return self.poll_read(cx);
             }

@@ -15,6 +15,7 @@ pub(crate) mod channel;
 mod cluster_status;
 mod committed;
 pub(crate) mod compacted;
+mod connection;
 mod dial;
 mod driver;
 mod error;
@@ -52,6 +53,8 @@ pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
 #[doc(hidden)]
 pub use committed::CommittedMessages;
+#[doc(hidden)]
+pub use connection::{Connection, ConnectionError};
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};

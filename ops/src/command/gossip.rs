@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
-use ringwood_core::catalog::access::DENIED_PREFIX;
-use ringwood_core::client::LinkFault;
 use ringwood_core::id::ClusterId;
 use ringwood_net::security::Tls;
 
@@ -73,24 +71,18 @@ impl Sources {
     }
 
     async fn view(&mut self) -> Result<View, Failure> {
-        let (mut errors, mut has_old_node) = (Vec::new(), false);
+        let (mut errors, mut denial, mut has_old_node) = (Vec::new(), None, false);
         for _ in 0..self.addresses.len() {
-            let fetched = gossip::fetch(
-                self.cluster,
-                self.addresses[0].clone(),
-                self.timeout,
-                self.tls.clone(),
-            );
-            match fetched.await.expect("a panic aborts the process") {
+            let address = &self.addresses[0];
+            match gossip::fetch(self.cluster, address, self.timeout, self.tls.clone()).await {
                 Ok(Some(view)) => return Ok(view),
                 Ok(None) => has_old_node = true,
-                Err(error) => errors.push(error),
+                Err(error) if error.is_denied() => denial = denial.or(Some(error.at(address))),
+                Err(error) => errors.push(error.at(address)),
             }
             self.addresses.rotate_left(1);
         }
-        let denials = [DENIED_PREFIX, LinkFault::TLS_PREFIX];
-        let is_denial = |error: &&String| denials.iter().any(|it| error.contains(it));
-        Err(if let Some(denial) = errors.iter().find(is_denial) {
+        Err(if let Some(denial) = denial {
             refusal::with_exit(Exit::Auth, denial)
         } else if has_old_node {
             Failure::new(

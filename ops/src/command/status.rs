@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::MemberState;
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use super::admin::op::progress;
 use crate::cli::exit::{Exit, Failure};
@@ -136,24 +137,19 @@ async fn collect(client: &Client) -> Document {
 async fn add_gossip(survey: &mut Survey, client: &Client) {
     let cluster = client.cluster().id;
     let reachable = survey.nodes.iter().filter(|node| node.reachable);
-    let requests: Vec<_> = reachable
-        .take(ROW_COUNT_SHORT)
-        .map(|node| {
+    let ask = |node: &Node| {
+        let (name, address, tls) = (node.name.clone(), node.address.clone(), client.tls());
+        async move {
+            let view = gossip::fetch(cluster, &address, GOSSIP_TIMEOUT, tls).await;
+            let view = view.map_err(|error| error.at(&address));
             (
-                node.name.clone(),
-                gossip::fetch(cluster, node.address.clone(), GOSSIP_TIMEOUT, client.tls()),
+                name,
+                view.and_then(|it| it.ok_or("not supported by its release".into())),
             )
-        })
-        .collect();
-    let mut replies = BTreeMap::new();
-    for (name, request) in requests {
-        let reply = request.await.expect("a panic aborts the process");
-        replies.insert(
-            name,
-            reply.and_then(|view| view.ok_or("not supported by its release".into())),
-        );
-    }
-    survey.add_gossip(&replies);
+        }
+    };
+    let requests: JoinSet<_> = reachable.take(ROW_COUNT_SHORT).map(ask).collect();
+    survey.add_gossip(&requests.join_all().await.into_iter().collect());
 }
 
 fn page(Document { survey, capacity }: &Document) -> String {

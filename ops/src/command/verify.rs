@@ -83,11 +83,11 @@ struct LogReport {
     bytes: Wide,
 }
 
-pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let report = match args.repair_from.is_empty() {
         true => examine(&Directory::lock(&args.dir)?)?,
-        false => repair(args, global)?,
+        false => repair(args, global).await?,
     };
     let _ = match global.output {
         Output::Json => output::print_json(&report)?,
@@ -114,7 +114,7 @@ fn identity(directory: &Directory) -> Result<&Identity, Failure> {
 }
 
 /// Rebuilds as many damaged segments as possible, then verifies the directory.
-fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
+async fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
     let directory = Directory::open(&args.dir)?;
     identity(&directory)?;
     // Lock the directory before reading data, so that no node can change it.
@@ -138,7 +138,8 @@ fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
             &mut donors,
             args,
             global,
-        )?;
+        )
+        .await?;
         repaired.extend(done);
         not_repaired.extend(failed);
     }
@@ -149,7 +150,7 @@ fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
     })
 }
 
-fn repair_shard(
+async fn repair_shard(
     directory: &Directory,
     writer: &disk::Directory,
     donors: &mut Option<Donors>,
@@ -172,14 +173,17 @@ fn repair_shard(
                 let donors = match &mut *donors {
                     Some(donors) => donors,
                     // If no node is reachable, this fails before any file has changed.
-                    none => none.insert(Donors::reach(
-                        repairer.identity,
-                        &args.repair_from,
-                        global.timeout(),
-                        global.tls.load()?.as_ref(),
-                    )?),
+                    none => none.insert(
+                        Donors::reach(
+                            repairer.identity,
+                            &args.repair_from,
+                            global.timeout(),
+                            global.tls.load()?.as_ref(),
+                        )
+                        .await?,
+                    ),
                 };
-                match repairer.repair(&log, damaged, donors) {
+                match repairer.repair(&log, damaged, donors).await {
                     Ok(mut done) => {
                         done.file = directory.in_node(&done.file);
                         repaired.push(done);

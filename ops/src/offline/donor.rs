@@ -1,26 +1,24 @@
-//! Fetches blocks from running nodes for an offline repair, over blocking client connections.
+//! Fetches blocks from running nodes for an offline repair.
 //!
 //! Blocks are requested by index and checksum, so any replica can serve them. The caller must
 //! verify what it receives.
 
 use std::fmt::Display;
-use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ringwood_core::catalog::access::DENIED_PREFIX;
-use ringwood_core::client::LinkFault;
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::peer::{BlockReply, BlockRequest};
 use ringwood_core::id::{GroupId, Index};
 use ringwood_core::log::block::blocks;
 use ringwood_core::log::offline::Missing;
+use ringwood_net::client::Connection;
 use ringwood_net::config::Identity;
 use ringwood_net::security::Tls;
 
 use crate::cli::exit::{Exit, Failure};
-use crate::remote::wire::{Wire, describe_reply};
+use crate::cli::refusal;
 
 /// Retry interval for a busy node.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -29,7 +27,7 @@ const BUSY_COUNT_MAX: u32 = 100;
 /// One running node.
 struct Donor {
     address: String,
-    wire: Wire,
+    connection: Connection,
     last_number: u64,
 }
 
@@ -40,7 +38,7 @@ pub(crate) struct Donors {
 
 impl Donors {
     /// Connects to `endpoints` and the nodes that they list, except the one under repair.
-    pub(crate) fn reach(
+    pub(crate) async fn reach(
         identity: &Identity,
         endpoints: &[String],
         timeout: Duration,
@@ -49,14 +47,14 @@ impl Donors {
         let mut pending: Vec<String> = endpoints.iter().rev().cloned().collect();
         let mut tried: Vec<String> = Vec::new();
         let mut list = Vec::new();
-        let mut last_error = "no endpoint was given".to_string();
+        let (mut last_error, mut is_denied) = ("no endpoint was given".to_string(), false);
         while let Some(address) = pending.pop() {
             if tried.contains(&address) {
                 continue;
             }
             tried.push(address.clone());
-            match Wire::connect_with(identity.cluster, &address, timeout, tls) {
-                Ok((wire, welcome)) => {
+            match Connection::open(&address, identity.cluster, tls.cloned(), timeout).await {
+                Ok((connection, welcome)) => {
                     let others = welcome.nodes.iter();
                     let others = others.filter(|node| node.id != identity.node.0);
                     pending.extend(others.filter_map(|node| {
@@ -67,22 +65,18 @@ impl Donors {
                     if !is_known {
                         let donor = Donor {
                             address,
-                            wire,
+                            connection,
                             last_number: 0,
                         };
                         list.push((welcome.node, donor));
                     }
                 }
-                Err(error) => last_error = error,
+                Err(error) => (last_error, is_denied) = (error.at(&address), error.is_denied()),
             }
         }
         let list: Vec<Donor> = list.into_iter().map(|(_, donor)| donor).collect();
-        if list.is_empty()
-            && [DENIED_PREFIX, LinkFault::TLS_PREFIX]
-                .iter()
-                .any(|it| last_error.contains(it))
-        {
-            return Err(crate::cli::refusal::with_exit(Exit::Auth, last_error));
+        if list.is_empty() && is_denied {
+            return Err(refusal::with_exit(Exit::Auth, last_error));
         }
         if list.is_empty() {
             return Err(Failure::new(Exit::Unreachable, last_error)
@@ -92,7 +86,7 @@ impl Donors {
     }
 
     /// Tries each node until `accept` accepts its blocks. On failure, returns every node's error.
-    pub(crate) fn fetch<E: Display>(
+    pub(crate) async fn fetch<E: Display>(
         &mut self,
         group: GroupId,
         missing: Missing,
@@ -100,7 +94,7 @@ impl Donors {
     ) -> Result<(), String> {
         let mut errors = Vec::new();
         for donor in &mut self.list {
-            let error = match donor.fetch(group, missing) {
+            let error = match donor.fetch(group, missing).await {
                 Ok(bytes) => match accept(&bytes) {
                     Ok(()) => return Ok(()),
                     Err(error) => format!("sent unusable blocks: {error}"),
@@ -114,23 +108,28 @@ impl Donors {
 
     /// Returns the header and state snapshot of the log's first segment, from each node that has
     /// block `last` with checksum `sum`.
-    pub(crate) fn heads(&mut self, group: GroupId, last: Index, sum: u32) -> Vec<Vec<u8>> {
+    pub(crate) async fn heads(&mut self, group: GroupId, last: Index, sum: u32) -> Vec<Vec<u8>> {
         let missing = Missing {
             first: Index(0),
             last,
             sum,
         };
-        let heads = self.list.iter_mut().filter_map(|donor| {
-            let (outcome, head) = donor.request_blocks(group, missing).ok()?;
-            (outcome == Some(BlockOutcome::Trimmed) && !head.is_empty()).then_some(head)
-        });
-        heads.collect()
+        let mut heads = Vec::new();
+        for donor in &mut self.list {
+            if let Ok((Some(BlockOutcome::Trimmed), head)) =
+                donor.request_blocks(group, missing).await
+                && !head.is_empty()
+            {
+                heads.push(head);
+            }
+        }
+        heads
     }
 }
 
 impl Donor {
     /// Sends one block request, and returns its outcome and payload.
-    fn request_blocks(
+    async fn request_blocks(
         &mut self,
         group: GroupId,
         missing: Missing,
@@ -147,14 +146,16 @@ impl Donor {
                 fragment_size: 0,
                 fragment_sum: 0,
             };
-            self.wire.send(&request)?;
-            let (reply, payload) = self.wire.receive(|frame| match frame.message() {
-                Ok(Message::BlockReply(body)) => {
-                    let reply = BlockReply::owned(body).map_err(|why| why.to_string())?;
-                    Ok((reply, frame.payload().contiguous().into_owned()))
-                }
-                other => Err(describe_reply(other)),
-            })?;
+            let replied = self
+                .connection
+                .call(&request, |message, frame| match message {
+                    Message::BlockReply(body) => Some((
+                        BlockReply::owned(body).ok()?,
+                        frame.payload().contiguous().into_owned(),
+                    )),
+                    _ => None,
+                });
+            let (reply, payload) = replied.await.map_err(|error| error.to_string())?;
             let requested = (request.number, request.first, request.group);
             if (reply.number, reply.first, reply.group) != requested {
                 return Err("replied to a different request".into());
@@ -164,12 +165,12 @@ impl Donor {
                 return Ok((outcome, payload));
             }
             busy_count += 1;
-            thread::sleep(BUSY_PAUSE);
+            tokio::time::sleep(BUSY_PAUSE).await;
         }
     }
 
     /// Fetches all blocks of a range.
-    fn fetch(&mut self, group: GroupId, missing: Missing) -> Result<Bytes, String> {
+    async fn fetch(&mut self, group: GroupId, missing: Missing) -> Result<Bytes, String> {
         let mut found = BytesMut::new();
         let mut next = missing.first;
         while next <= missing.last {
@@ -177,7 +178,7 @@ impl Donor {
                 first: next,
                 ..missing
             };
-            let (outcome, payload) = self.request_blocks(group, rest)?;
+            let (outcome, payload) = self.request_blocks(group, rest).await?;
             match outcome {
                 Some(BlockOutcome::Found) => {
                     next = index_after(&payload, next).ok_or("sent the wrong blocks")?;

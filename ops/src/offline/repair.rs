@@ -67,14 +67,14 @@ struct Metadata {
 }
 
 impl Repairer<'_> {
-    pub(crate) fn repair(
+    pub(crate) async fn repair(
         &self,
         log: &Log,
         damaged: DamagedSegment,
         donors: &mut Donors,
     ) -> Result<Repaired, NotRepaired> {
         let file = segment_file(log.group, damaged.number);
-        let count = self.rewrite(log, damaged, donors);
+        let count = self.rewrite(log, damaged, donors).await;
         match count {
             Ok(count) => Ok(Repaired {
                 log: log.name.clone(),
@@ -90,7 +90,7 @@ impl Repairer<'_> {
     }
 
     /// Returns the number of blocks fetched from other nodes.
-    fn rewrite(
+    async fn rewrite(
         &self,
         log: &Log,
         damaged: DamagedSegment,
@@ -104,17 +104,17 @@ impl Repairer<'_> {
             Some(header) => Some((*header, self.first_state(header))),
             None => self.derived_head(log, &metadata, number),
         };
-        let built = known.ok_or(HEAD_UNKNOWN.to_owned());
-        let built = built.and_then(|(header, fresh_state)| {
-            let rebuild = self.collect_blocks(log, header, end, donors)?;
+        let built = async {
+            let (header, fresh_state) = known.ok_or(HEAD_UNKNOWN.to_owned())?;
+            let rebuild = self.collect_blocks(log, header, end, donors).await?;
             let state = fresh_state.unwrap_or_else(|| self.state_bytes(log, number, &header));
             let is_known = header.state.is_known() && SegmentState::check(&header, &state).is_ok();
-            Ok((rebuild, state, is_known))
-        });
-        let (rebuild, state) = match built {
+            Ok::<_, String>((rebuild, state, is_known))
+        };
+        let (rebuild, state) = match built.await {
             Ok((rebuild, state, true)) => (rebuild, state),
             Ok((rebuild, state, false)) => {
-                match self.rebuild_from_snapshot(log, number, end, donors) {
+                match self.rebuild_from_snapshot(log, number, end, donors).await {
                     Some(rebuilt) => rebuilt,
                     None if damaged.is_state_only => return Err(STATE_UNKNOWN.to_owned()),
                     // The blocks are worth restoring even without the snapshot.
@@ -123,6 +123,7 @@ impl Repairer<'_> {
             }
             Err(why) => self
                 .rebuild_from_snapshot(log, number, end, donors)
+                .await
                 .ok_or(why)?,
         };
         let count = rebuild.given_count();
@@ -138,7 +139,7 @@ impl Repairer<'_> {
     }
 
     /// Collects a segment's valid local blocks, and fetches the rest.
-    fn collect_blocks(
+    async fn collect_blocks(
         &self,
         log: &Log,
         header: SegmentHeader,
@@ -155,7 +156,7 @@ impl Repairer<'_> {
         }
         while let Some(missing) = rebuild.missing() {
             let taken = donors.fetch(log.group, missing, |bytes| rebuild.give(missing, bytes));
-            taken.map_err(|errors| {
+            taken.await.map_err(|errors| {
                 format!("blocks {} to {}: {errors}", missing.first, missing.last)
             })?;
         }
@@ -164,7 +165,7 @@ impl Repairer<'_> {
 
     /// Rebuilds the first segment of a trimmed log from a peer's state snapshot at or before the
     /// trim point, so it may start at a later block. Returns the blocks and the encoded snapshot.
-    fn rebuild_from_snapshot(
+    async fn rebuild_from_snapshot(
         &self,
         log: &Log,
         number: u32,
@@ -174,7 +175,7 @@ impl Repairer<'_> {
         let checkpoint = log.trimmed_at(number)?;
         // The journal's checksum over the active segment's blocks must remain valid.
         let blocks_sum = (checkpoint.segment == number).then_some(checkpoint.blocks_sum);
-        let heads = donors.heads(log.group, end.last, end.sum);
+        let heads = donors.heads(log.group, end.last, end.sum).await;
         let snapshots = heads
             .iter()
             .filter_map(|head| SegmentState::told(self.identity.cluster, log.group, head));
@@ -183,7 +184,7 @@ impl Repairer<'_> {
             .filter(|(header, _)| header.first_index <= end.last)
             .collect();
         snapshots.sort_by_key(|(header, _)| Reverse(header.first_index));
-        snapshots.into_iter().find_map(|(header, state)| {
+        for (header, state) in snapshots {
             let header = SegmentHeader {
                 node_tag: self.tag,
                 segment: number,
@@ -191,10 +192,13 @@ impl Repairer<'_> {
                 made_at: UnixSeconds(0),
                 ..header
             };
-            let mut rebuild = self.collect_blocks(log, header, end, donors).ok()?;
-            let state = rebuild.begin_anew(state, checkpoint.start, blocks_sum);
-            Some((rebuild, state.ok()?.to_vec()))
-        })
+            if let Ok(mut rebuild) = self.collect_blocks(log, header, end, donors).await
+                && let Ok(state) = rebuild.begin_anew(state, checkpoint.start, blocks_sum)
+            {
+                return Some((rebuild, state.to_vec()));
+            }
+        }
+        None
     }
 
     /// Reads headers and footers. A damaged header is replaced by the copy in its footer.

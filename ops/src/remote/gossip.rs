@@ -5,11 +5,10 @@ use std::time::Duration;
 use ringwood_core::frame::v2::{MemberStatus, Members};
 use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
+use ringwood_net::client::{Connection, ConnectionError};
 use ringwood_net::security::Tls;
 use serde::Serialize;
-use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::wire::Wire;
 use crate::cli::output::Wide;
 
 /// The document of `gossip members -o json`.
@@ -104,31 +103,26 @@ impl View {
     }
 }
 
-/// Starts the request at once. Yields `None` if the node's release has no gossip.
-pub(crate) fn fetch(
+/// `None` if the node's release has no gossip.
+pub(crate) async fn fetch(
     cluster: ClusterId,
-    address: String,
+    address: &str,
     timeout: Duration,
     tls: Option<Tls>,
-) -> JoinHandle<Result<Option<View>, String>> {
-    spawn_blocking(move || {
-        let (mut wire, welcome) = Wire::connect_with(cluster, &address, timeout, tls.as_ref())?;
-        let reply = wire
-            .members()
-            .map_err(|error| format!("{address} {error}"))?;
-        Ok(reply.map(|reply| {
-            let me = welcome.nodes.iter().find(|it| it.id == welcome.node);
-            let unseen = welcome
-                .nodes
-                .iter()
-                .filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
-            View {
-                schema: "ringwood.gossip.members/v1",
-                node: me.map_or(address, |it| text(&it.name)),
-                condition: Condition::new(&reply),
-                members: reply.members.iter().map(Member::new).collect(),
-                unseen: unseen.map(|it| text(&it.name)).collect(),
-            }
-        }))
-    })
+) -> Result<Option<View>, ConnectionError> {
+    let (mut connection, welcome) = Connection::open(address, cluster, tls, timeout).await?;
+    Ok(connection.members().await?.map(|reply| {
+        let me = welcome.nodes.iter().find(|it| it.id == welcome.node);
+        let unseen = welcome
+            .nodes
+            .iter()
+            .filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
+        View {
+            schema: "ringwood.gossip.members/v1",
+            node: me.map_or(address.into(), |it| text(&it.name)),
+            condition: Condition::new(&reply),
+            members: reply.members.iter().map(Member::new).collect(),
+            unseen: unseen.map(|it| text(&it.name)).collect(),
+        }
+    }))
 }

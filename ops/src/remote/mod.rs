@@ -4,4 +4,3 @@ pub(crate) mod connect;
 pub(crate) mod gossip;
 pub(crate) mod survey;
 pub(crate) mod topic;
-pub(crate) mod wire;

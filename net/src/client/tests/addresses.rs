@@ -43,9 +43,13 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
     let mut hello = BytesMut::new();
     FrameWriter::new(ClusterTag::UNKNOWN).write(&Hello::default(), &mut hello);
     let dial = |addresses| {
-        dial::connect_any(addresses, hello.clone().freeze(), TagPolicy::Learn, || {
-            Ok(None)
-        })
+        dial::connect_any(
+            addresses,
+            hello.clone().freeze(),
+            TagPolicy::Learn,
+            Duration::MAX,
+            || Ok(None),
+        )
     };
     let greeted = timeout(ms(20_000), dial(addresses)).await.unwrap().unwrap();
     assert_eq!(greeted.stream.peer_addr().unwrap(), cluster.addresses[2]);

@@ -11,11 +11,11 @@ use ringwood_core::frame::client::Fetch;
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_core::frame::message::Message;
 use ringwood_core::id::Nanos;
-use ringwood_net::client::ClusterInfo;
+use ringwood_net::client::{ClusterInfo, Connection, ConnectionError};
 use ringwood_net::clock;
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
-
-use crate::remote::wire::{Wire, describe_reply};
 
 /// Short enough to time an election, and long enough to add little load.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct ElectionWatch {
-    pollers: Vec<JoinHandle<Result<(), String>>>,
+    pollers: Vec<JoinHandle<()>>,
     elected_at: Arc<OnceLock<Nanos>>,
 }
 
@@ -39,14 +39,6 @@ impl ElectionWatch {
         let group = known
             .ok_or_else(|| format!("log {log} does not exist"))?
             .group;
-        let id = cluster.id;
-        let connect =
-            |address: String| spawn_blocking(move || Wire::connect(id, &address, TIMEOUT));
-        let connecting: Vec<_> = addresses.into_iter().map(connect).collect();
-        let mut wires = Vec::new();
-        for wire in connecting {
-            wires.push(wire.await.expect("connecting does not panic")?.0);
-        }
         // A leader rejects this offset immediately; other nodes reply `NotLeader`.
         let request = Fetch {
             from: u64::MAX,
@@ -55,11 +47,22 @@ impl ElectionWatch {
             ..Fetch::default()
         };
         let elected_at = Arc::new(OnceLock::new());
-        let poll = |wire: Wire| {
-            let elected_at = Arc::clone(&elected_at);
-            spawn_blocking(move || poll(wire, &request, &elected_at))
-        };
-        let pollers = wires.into_iter().map(poll).collect();
+        let mut pollers = Vec::new();
+        for address in addresses {
+            let (id, elected_at) = (cluster.id, Arc::clone(&elected_at));
+            let (report, connected) = oneshot::channel();
+            let watch = async move {
+                let opened = Connection::open(&address, id, None, TIMEOUT).await;
+                let _ = report.send(opened.as_ref().map(drop).map_err(|it| it.at(&address)));
+                poll(opened?.0, &request, &elected_at).await
+            };
+            // A runtime of its own, so that the load on the caller's does not delay it.
+            let runtime = Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.map_err(|error| error.to_string())?;
+            // If polling one node fails, another may still become leader.
+            pollers.push(spawn_blocking(move || drop(runtime.block_on(watch))));
+            connected.await.expect("connecting does not panic")?;
+        }
         Ok(Self {
             pollers,
             elected_at,
@@ -69,26 +72,29 @@ impl ElectionWatch {
     /// Waits for a new leader and returns when it was first seen, or `None` on timeout.
     pub(crate) async fn end(self) -> Option<Nanos> {
         for poller in self.pollers {
-            // If polling one node fails, another may still become leader.
-            let _ = poller.await.expect("polling does not panic");
+            poller.await.expect("polling does not panic");
         }
         self.elected_at.get().copied()
     }
 }
 
 /// Polls one node until any node leads.
-fn poll(mut wire: Wire, request: &Fetch, elected_at: &OnceLock<Nanos>) -> Result<(), String> {
+async fn poll(
+    mut connection: Connection,
+    request: &Fetch,
+    elected_at: &OnceLock<Nanos>,
+) -> Result<(), ConnectionError> {
     let started = Instant::now();
     while elected_at.get().is_none() && started.elapsed() < TIMEOUT {
-        wire.send(request)?;
-        let leads = wire.receive(|frame| match frame.message() {
-            Ok(Message::FetchReply(reply)) => Ok(reply.outcome != FetchOutcome::NotLeader.code()),
-            other => Err(describe_reply(other)),
-        })?;
-        if leads {
+        let leads = connection.call(request, |message, _| match message {
+            Message::FetchReply(reply) => Some(reply.outcome != FetchOutcome::NotLeader.code()),
+            _ => None,
+        });
+        if leads.await? {
             elected_at.get_or_init(clock::now);
             break;
         }
+        // Tokio's timer would round the pause up to the next millisecond.
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
