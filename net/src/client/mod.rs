@@ -52,6 +52,8 @@ pub use builder::ClientBuilder;
 pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
 #[doc(hidden)]
+pub use cluster_status::{LogReports, ReplicaReports};
+#[doc(hidden)]
 pub use committed::CommittedMessages;
 #[doc(hidden)]
 pub use connection::{Connection, ConnectionError};

@@ -1,10 +1,10 @@
-//! Merges the nodes' status replies into one row per node and per log. Where replies disagree, the
-//! highest term and the leader's view take precedence.
+//! Turns the nodes' status replies into one row per node and per log.
 
 use std::collections::{BTreeMap, HashMap};
 
-use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
+use ringwood_core::frame::client::{ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
+use ringwood_net::client::{LogReports, ReplicaReports};
 use ringwood_net::node::backend::{poll_report, split_storage_text};
 
 use super::{Answer, Log, Node, Replica, Scrub, StageSpan, gossip};
@@ -14,7 +14,7 @@ use crate::cli::output::Wide;
 ///
 /// `logs` holds group ids and names in display order.
 pub(super) fn merge(logs: &[(u32, String)], answers: &[Answer]) -> (Vec<Node>, Vec<Log>) {
-    let mut views = View::by_group(answers);
+    let mut reports = LogReports::by_group(answers.iter().flat_map(|it| &it.status));
     let index = Index::new(answers);
     let logs = logs
         .iter()
@@ -22,7 +22,7 @@ pub(super) fn merge(logs: &[(u32, String)], answers: &[Answer]) -> (Vec<Node>, V
             log(
                 *group,
                 name,
-                &views.remove(group).unwrap_or_default(),
+                &reports.remove(group).unwrap_or_default(),
                 &index,
             )
         })
@@ -102,22 +102,18 @@ fn stages(status: &Status) -> BTreeMap<&'static str, StageSpan> {
     known.collect()
 }
 
-fn log(group: u32, name: &str, views: &[View<'_>], index: &Index<'_>) -> Log {
-    let term = views.iter().map(|view| view.own.term).max();
-    let newest = || views.iter().filter(|view| Some(view.own.term) == term);
-    let leader = newest().find(|view| view.leads());
+fn log(group: u32, name: &str, reports: &LogReports<'_>, index: &Index<'_>) -> Log {
+    let leader = reports.leader.map(|it| it.0);
     // Trust followers only about an unreachable leader: they may name one that has stepped down.
-    let named = newest()
-        .map(|view| view.own.leader)
+    let named = reports
+        .own()
+        .filter(|it| it.term == reports.term)
+        .map(|it| it.leader)
         .find(|id| *id != 0 && index.answer(*id).is_none_or(|it| it.status.is_err()));
-    let most_committed = views.iter().max_by_key(|view| view.own.commit);
-    let reported = leader.iter().flat_map(|leader| leader.progress);
-    let holders = views
-        .iter()
-        .map(|view| view.node)
-        .chain(reported.map(|it| it.node));
+    let most_committed = reports.own().max_by_key(|it| it.commit);
+    let holders = reports.replicas.iter();
     let mut positions: Vec<usize> = holders
-        .filter_map(|id| index.positions.get(&id).copied())
+        .filter_map(|it| index.positions.get(&it.node.0).copied())
         .collect();
     if leader.is_none() {
         // Any unreachable node may have a replica.
@@ -127,108 +123,43 @@ fn log(group: u32, name: &str, views: &[View<'_>], index: &Index<'_>) -> Log {
     positions.dedup();
     let replica = |position: usize| {
         let answer = &index.answers[position];
-        let own = views.iter().find(|view| view.node == answer.id);
-        let reported = leader.and_then(|leader| leader.progress_of(answer.id));
-        replica(answer, own, reported, leader)
+        let found = reports.replicas.iter().find(|it| it.node.0 == answer.id);
+        replica(&answer.name, found, leader == Some(answer.id))
     };
     Log {
         name: name.to_string(),
         group,
         shard: 0,
         retention: None,
-        term: term.map(Wide),
-        leader: leader
-            .map(|view| view.node)
-            .or(named)
-            .map(|id| index.name_of(id)),
-        commit: most_committed.map(|view| Wide(view.own.commit)),
-        end_offset: most_committed.map(|view| Wide(view.own.end_offset)),
-        first_offset: most_committed.map(|view| Wide(view.own.first_offset)),
+        term: most_committed.and(Some(Wide(reports.term))),
+        leader: leader.or(named).map(|id| index.name_of(id)),
+        commit: most_committed.map(|it| Wide(it.commit)),
+        end_offset: most_committed.map(|it| Wide(it.end_offset)),
+        first_offset: most_committed.map(|it| Wide(it.first_offset)),
         size_bytes: None,
         replicas: positions.into_iter().map(replica).collect(),
     }
 }
 
-/// One node's view of one group.
-struct View<'a> {
-    node: u64,
-    own: &'a GroupStatus,
-    progress: &'a [ReplicaStatus],
-}
-
-impl<'a> View<'a> {
-    fn by_group(answers: &'a [Answer]) -> BTreeMap<u32, Vec<Self>> {
-        let mut views: BTreeMap<u32, Vec<Self>> = BTreeMap::new();
-        for answer in answers {
-            let Ok(status) = &answer.status else { continue };
-            let runs = status
-                .progress
-                .chunk_by(|one, next| one.group == next.group);
-            let progress: BTreeMap<_, _> = runs.map(|run| (run[0].group, run)).collect();
-            for own in &status.groups {
-                let progress = progress.get(&own.group).copied().unwrap_or_default();
-                views.entry(own.group).or_default().push(Self {
-                    node: answer.id,
-                    own,
-                    progress,
-                });
-            }
-        }
-        views
-    }
-
-    fn leads(&self) -> bool {
-        self.own.state == ReplicaState::Leader.code()
-    }
-
-    fn progress_of(&self, node: u64) -> Option<&'a ReplicaStatus> {
-        self.progress
-            .iter()
-            .find(|reported| reported.group == self.own.group && reported.node == node)
-    }
-}
-
-/// Combines a replica's own report with its leader's.
-fn replica(
-    answer: &Answer,
-    own: Option<&View<'_>>,
-    reported: Option<&ReplicaStatus>,
-    leader: Option<&View<'_>>,
-) -> Replica {
-    let is_leader = leader.is_some_and(|leader| leader.node == answer.id);
-    let own_state = own.map(|view| state(view.own.state));
-    let reported_state = reported.map(|reported| state(reported.state));
-    let state = match (own_state, reported_state) {
+fn replica(name: &str, reports: Option<&ReplicaReports<'_>>, is_leader: bool) -> Replica {
+    let state = match reports.map(ReplicaReports::state) {
         _ if is_leader => ReplicaState::Leader,
         // A stale leader does not take part in the current term.
-        (Some(ReplicaState::Leader), reported) => reported.unwrap_or(ReplicaState::Absent),
-        // Only the leader knows whether a follower keeps up.
-        (Some(ReplicaState::Follower), Some(reported)) => reported,
-        (Some(own), _) => own,
-        (None, reported) => reported.unwrap_or(ReplicaState::Absent),
+        None | Some(ReplicaState::Leader) => ReplicaState::Absent,
+        Some(state) => state,
     };
-    let lag = reported
-        .and_then(ReplicaStatus::known_lag)
-        .or(is_leader.then_some(0));
+    let (own, progress) = reports.map_or((None, None), |it| (it.own, it.progress));
+    // Zero means that the leader has not heard from it in this term.
+    let acknowledged = progress.map(|it| it.durable).filter(|durable| *durable > 0);
+    let lag = progress.and_then(ReplicaStatus::known_lag);
     Replica {
-        node: answer.name.clone(),
+        node: name.into(),
         role: "voter",
         state: state.word(),
-        durable: own
-            .map(|view| view.own.durable)
-            // Zero means that the leader has not heard from it in this term.
-            .or(reported
-                .map(|reported| reported.durable)
-                .filter(|durable| *durable > 0))
-            .map(Wide),
-        lag_bytes: lag.map(Wide),
+        durable: own.map(|it| it.durable).or(acknowledged).map(Wide),
+        lag_bytes: lag.or(is_leader.then_some(0)).map(Wide),
         retention: None,
     }
-}
-
-/// Treats unknown state codes as unsure.
-fn state(code: u8) -> ReplicaState {
-    ReplicaState::from_code(code).unwrap_or(ReplicaState::Unsure)
 }
 
 /// Finds answers by node id.
