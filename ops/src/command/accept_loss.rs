@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use ringwood_core::topology::{CATALOG_NAME, KEPT_LABEL, kept_name};
-use ringwood_net::client::{Client, FetchError};
+use ringwood_net::client::{Client, FetchError, ReplicaState};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
@@ -161,7 +161,7 @@ async fn accept_for_kept(
 
 fn is_stuck(log: &Log) -> bool {
     let mut replicas = log.replicas.iter();
-    log.leader.is_none() && replicas.any(|replica| replica.state == "unsure")
+    log.leader.is_none() && replicas.any(|replica| replica.state == ReplicaState::Unsure)
 }
 
 /// The named logs that have no leader.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
+use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
 use ringwood_net::security::Tls;
 
@@ -144,7 +145,7 @@ fn page(view: &View) -> String {
         table.add_row([
             &member.name,
             &member.address,
-            &member.state,
+            &gossip::show_state(member.state),
             &phi,
             member.rack.as_deref().unwrap_or("-"),
             &member.version,
@@ -152,7 +153,10 @@ fn page(view: &View) -> String {
     }
     let mut page = format!(
         "{} of {} members alive, as seen by {}; gossip is {}encrypted\n",
-        view.members.iter().filter(|it| it.state == "alive").count(),
+        view.members
+            .iter()
+            .filter(|it| it.state == Some(State::Alive))
+            .count(),
         view.members.len() + view.unseen.len(),
         view.node,
         if view.condition.encrypted == Some(true) {
@@ -190,7 +194,10 @@ fn change_lines(before: &View, after: &View) -> String {
         .map(|it| {
             format!(
                 "{now} {} {} {}, as seen by {}\n",
-                it.name, it.address, it.state, after.node
+                it.name,
+                it.address,
+                gossip::show_state(it.state),
+                after.node
             )
         })
         .collect()

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant, SystemTime};
 
-use ringwood_net::client::Client;
+use ringwood_core::gossip::State;
 use ringwood_net::client::admin::MemberState;
+use ringwood_net::client::{Client, ReplicaState};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -17,7 +18,9 @@ use crate::cli::flags::Global;
 use crate::cli::output::{self, Output, Reader, Wide};
 use crate::cli::units::{show_duration, show_size};
 use crate::cli::{refusal, signals};
-use crate::remote::survey::{Capacity, Log, Node, Replica, Retention, Stalls, Survey};
+use crate::remote::survey::{
+    Capacity, Log, Node, Replica, Retention, Role, Stalls, Survey, Verdict,
+};
 use crate::remote::{connect, gossip};
 use layout::paragraphs;
 
@@ -108,7 +111,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         };
         // A closed pipe does not change the exit code.
         if !args.watch || reader == Reader::Gone {
-            return Ok(document.survey.exit());
+            return Ok(match document.survey.verdict() {
+                Verdict::Healthy => Exit::Ok,
+                Verdict::Unhealthy => Exit::Unhealthy,
+                Verdict::Leaderless => Exit::NoLeader,
+                Verdict::Unreachable => Exit::Unreachable,
+            });
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
@@ -268,11 +276,11 @@ fn rtt_cell(node: &Node) -> String {
 fn node_lines(survey: &Survey) -> impl Iterator<Item = String> {
     let mut by_text: BTreeMap<(usize, &str, String), Vec<&str>> = BTreeMap::new();
     for node in &survey.nodes {
-        let gossip = node.gossip.state.filter(|it| *it != "alive");
+        let gossip = node.gossip.state.filter(|it| *it != State::Alive);
         let epoll = node.io_backend_reason.as_ref();
         let facts = [
             ("version", node.version.clone()),
-            ("gossip state", gossip.map(String::from)),
+            ("gossip state", gossip.map(|it| it.to_string())),
             (
                 "I/O backend",
                 epoll.map(|reason| format!("epoll, {reason}")),
@@ -343,9 +351,7 @@ fn log_table(survey: &Survey) -> String {
         let is_healthy = |log: &Log| {
             (
                 log.leader.is_some(),
-                log.replicas
-                    .iter()
-                    .all(|it| ["leader", "follower"].contains(&it.state)),
+                log.replicas.iter().all(Replica::is_active),
             )
         };
         rows.sort_by_key(|runs| is_healthy(&runs[0][0]));
@@ -439,8 +445,8 @@ fn log_cells(log: &Log) -> Vec<String> {
 /// A line for each replica that is not known to be in sync, or else the count.
 fn replicas_cell(replicas: &[Replica]) -> String {
     let is_in_sync = |it: &Replica| {
-        let is_current = it.state == "follower" && it.lag_bytes == Some(Wide(0));
-        it.role == "voter" && (it.state == "leader" || is_current)
+        let is_current = it.state == ReplicaState::Follower && it.lag_bytes == Some(Wide(0));
+        it.role == Role::Voter && (it.state == ReplicaState::Leader || is_current)
     };
     let others = replicas.iter().filter(|it| !is_in_sync(it));
     let lines = Vec::from_iter(others.map(|it| format!("{} {}", it.node, replica_cell(it))));
@@ -452,12 +458,7 @@ fn replicas_cell(replicas: &[Replica]) -> String {
 }
 
 fn replica_cell(replica: &Replica) -> String {
-    let mut cell = if replica.role == "learner" {
-        replica.role
-    } else {
-        replica.state
-    }
-    .to_string();
+    let mut cell = replica.label().to_string();
     if let Some(Wide(durable)) = replica.durable {
         cell.push_str(&format!(" {durable}"));
     }

@@ -7,7 +7,7 @@ use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
 use ringwood_net::client::{Connection, ConnectionError};
 use ringwood_net::security::Tls;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::cli::output::Wide;
 
@@ -47,13 +47,23 @@ struct Packets {
 pub(crate) struct Member {
     id: Wide,
     pub(crate) name: String,
-    pub(crate) state: String,
+    /// `None` if this release does not know the code.
+    #[serde(serialize_with = "state_as_text")]
+    pub(crate) state: Option<State>,
     pub(crate) phi: Option<f64>,
     pub(crate) address: String,
     pub(crate) rack: Option<String>,
     pub(crate) version: String,
     /// The id of its data directory, as in `status`.
     incarnation: Wide,
+}
+
+pub(crate) fn show_state(state: Option<State>) -> String {
+    state.map_or("unknown".into(), |it| it.to_string())
+}
+
+fn state_as_text<S: Serializer>(state: &Option<State>, serializer: S) -> Result<S::Ok, S::Error> {
+    show_state(*state).serialize(serializer)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -69,7 +79,7 @@ impl Member {
         Self {
             id: Wide(status.node),
             name: text(&status.name),
-            state: State::from_code(status.state).map_or("unknown".into(), |it| it.to_string()),
+            state: State::from_code(status.state),
             phi: (status.phi != u32::MAX).then(|| f64::from(status.phi) / 100.0),
             address: text(&status.address),
             rack: optional_text(&status.rack),
@@ -98,8 +108,8 @@ impl Condition {
 }
 
 impl View {
-    pub(crate) fn state_of(&self, name: &str) -> Option<&str> {
-        Some(&self.members.iter().find(|it| it.name == name)?.state)
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|it| it.name == name)
     }
 }
 

@@ -13,13 +13,14 @@ mod stalls;
 pub(crate) mod tests;
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 
 use ringwood_core::frame::client::Status;
+use ringwood_net::client::ReplicaState;
 use ringwood_net::client::admin::{MemberState, Operation};
 use ringwood_net::ring::PollReport;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use crate::cli::exit::Exit;
 use crate::cli::output::Wide;
 pub(crate) use capacity::Capacity;
 pub(crate) use settings::Retention;
@@ -144,8 +145,9 @@ pub(crate) struct Log {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Replica {
     pub(crate) node: String,
-    pub(crate) role: &'static str,
-    pub(crate) state: &'static str,
+    pub(crate) role: Role,
+    #[serde(serialize_with = "as_text")]
+    pub(crate) state: ReplicaState,
     /// The last durable index.
     pub(crate) durable: Option<Wide>,
     /// As reported by the leader; null if the replica has not answered it.
@@ -153,6 +155,51 @@ pub(crate) struct Replica {
     /// The limits that apply while this replica leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retention: Option<Retention>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Learner,
+    Voter,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Healthy,
+    Unhealthy,
+    /// No log has a leader.
+    Leaderless,
+    /// No node answered.
+    Unreachable,
+}
+
+fn as_text<S: Serializer>(value: &impl fmt::Display, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
+}
+
+impl Role {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Learner => "learner",
+            Self::Voter => "voter",
+        }
+    }
+}
+
+impl Replica {
+    /// Whether it leads or follows.
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(self.state, ReplicaState::Leader | ReplicaState::Follower)
+    }
+
+    /// The state of a voter, or else the role.
+    pub(crate) fn label(&self) -> &'static str {
+        match self.role {
+            Role::Learner => self.role.word(),
+            Role::Voter => self.state.word(),
+        }
+    }
 }
 
 impl Survey {
@@ -182,16 +229,15 @@ impl Survey {
         self.logs.iter().filter(|log| log.leader.is_some()).count()
     }
 
-    /// The exit code of `status`.
-    pub(crate) fn exit(&self) -> Exit {
+    pub(crate) fn verdict(&self) -> Verdict {
         if self.reachable_count() == 0 {
-            Exit::Unreachable
+            Verdict::Unreachable
         } else if self.healthy {
-            Exit::Ok
+            Verdict::Healthy
         } else if self.led_count() == 0 && !self.logs.is_empty() {
-            Exit::NoLeader
+            Verdict::Leaderless
         } else {
-            Exit::Unhealthy
+            Verdict::Unhealthy
         }
     }
 
@@ -235,11 +281,11 @@ impl Survey {
         let mut counts: HashMap<&String, BTreeMap<&str, usize>> = HashMap::new();
         let led = self.logs.iter().filter(|log| log.leader.is_some());
         for replica in led.flat_map(|log| &log.replicas) {
-            if replica.role == "voter" && !matches!(replica.state, "leader" | "follower") {
+            if replica.role == Role::Voter && !replica.is_active() {
                 *counts
                     .entry(&replica.node)
                     .or_default()
-                    .entry(replica.state)
+                    .entry(replica.state.word())
                     .or_default() += 1;
             }
         }

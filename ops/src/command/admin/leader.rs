@@ -10,7 +10,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name, parse_name};
 use crate::cli::signals;
 use crate::remote::connect::{self, catalog_failure};
-use crate::remote::survey::Survey;
+use crate::remote::survey::{Role, Survey};
 
 /// Choose which nodes lead the logs
 #[derive(Debug, clap::Args)]
@@ -120,7 +120,7 @@ fn check_target(survey: &Survey, name: &str, node: &str) -> Result<String, Failu
     let voters: Vec<&str> = log
         .replicas
         .iter()
-        .filter(|it| it.role == "voter")
+        .filter(|it| it.role == Role::Voter)
         .map(|it| it.node.as_str())
         .collect();
     if !voters.contains(&node) {

@@ -302,8 +302,8 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         let node = survey.nodes.iter().find(|node| node.name == it.node);
         table.add_row([
             &it.node,
-            it.role,
-            it.state,
+            it.role.word(),
+            it.state.word(),
             &number(it.durable),
             &size(it.lag_bytes),
             &size(node.and_then(|node| node.disk_available_bytes)),

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 
 use ringwood_core::id::NodeId;
+use ringwood_net::client::ReplicaState;
 use ringwood_net::client::admin::{OperationState, Overview};
 
-use super::{Replica, Survey};
+use super::{Replica, Role, Survey};
 use crate::cli::output::Wide;
 
 impl Survey {
@@ -32,8 +33,8 @@ impl Survey {
             let holders = placed
                 .voters
                 .iter()
-                .map(|id| (id, "voter"))
-                .chain(placed.learners.iter().map(|id| (id, "learner")));
+                .map(|id| (id, Role::Voter))
+                .chain(placed.learners.iter().map(|id| (id, Role::Learner)));
             let mut holders: Vec<_> = holders
                 .filter_map(|(id, role)| Some((names.get(id)?, role)))
                 .collect();
@@ -43,7 +44,7 @@ impl Survey {
                 let absent = || Replica {
                     node: (*name).clone(),
                     role,
-                    state: "absent",
+                    state: ReplicaState::Absent,
                     durable: None,
                     lag_bytes: None,
                     retention: None,

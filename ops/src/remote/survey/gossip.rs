@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use ringwood_core::gossip::State;
+use serde::{Serialize, Serializer};
 
 use super::Survey;
 use crate::remote::gossip::{Condition, View};
@@ -11,9 +12,14 @@ use crate::remote::gossip::{Condition, View};
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct NodeGossip {
     /// The best state in which another node sees it.
-    pub(crate) state: Option<&'static str>,
+    #[serde(serialize_with = "as_text_or_null")]
+    pub(crate) state: Option<State>,
     #[serde(flatten)]
     pub(crate) condition: Condition,
+}
+
+fn as_text_or_null<S: Serializer>(state: &Option<State>, serializer: S) -> Result<S::Ok, S::Error> {
+    state.map(|it| it.to_string()).serialize(serializer)
 }
 
 impl Survey {
@@ -27,9 +33,10 @@ impl Survey {
                     .flatten()
                     .filter(|view| is_alone || view.node != node.name)
             };
-            node.gossip.state = ["alive", "suspect", "left", "dead"]
+            let seen = || observers().filter_map(|view| view.member(&node.name)?.state);
+            node.gossip.state = [State::Alive, State::Suspect, State::Left, State::Dead]
                 .into_iter()
-                .find(|state| observers().any(|view| view.state_of(&node.name) == Some(state)));
+                .find(|state| seen().any(|it| it == *state));
             let condition = &mut node.gossip.condition;
             match replies.get(&node.name) {
                 Some(Ok(view)) => {
@@ -51,7 +58,10 @@ fn blocked_paths<'a>(view: &View, others: impl Iterator<Item = &'a View>) -> Opt
     let silent: Vec<_> = others
         .filter(|other| other.condition.problem.is_none())
         .map(|other| other.node.as_str())
-        .filter(|name| matches!(view.state_of(name), None | Some("dead" | "left")))
+        .filter(|name| {
+            view.member(name)
+                .is_none_or(|it| matches!(it.state, Some(State::Dead | State::Left)))
+        })
         .collect();
     (!silent.is_empty()).then(|| {
         format!(

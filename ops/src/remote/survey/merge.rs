@@ -7,7 +7,7 @@ use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_net::client::{LogReports, ReplicaReports};
 use ringwood_net::node::backend::{poll_report, split_storage_text};
 
-use super::{Answer, Log, Node, Replica, Scrub, StageSpan, gossip};
+use super::{Answer, Log, Node, Replica, Role, Scrub, StageSpan, gossip};
 use crate::cli::output::Wide;
 
 /// Combines the nodes' answers into one entry per node and one per log.
@@ -154,8 +154,8 @@ fn replica(name: &str, reports: Option<&ReplicaReports<'_>>, is_leader: bool) ->
     let lag = progress.and_then(ReplicaStatus::known_lag);
     Replica {
         node: name.into(),
-        role: "voter",
-        state: state.word(),
+        role: Role::Voter,
+        state,
         durable: own.map(|it| it.durable).or(acknowledged).map(Wide),
         lag_bytes: lag.or(is_leader.then_some(0)).map(Wide),
         retention: None,

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use ringwood_net::client::ReplicaState;
+
 use super::Survey;
 use crate::cli::units::show_size;
 
@@ -25,12 +27,16 @@ impl Stalls {
             for replica in log
                 .replicas
                 .iter()
-                .filter(|it| it.state == "follower" && is_up(&it.node))
+                .filter(|it| it.state == ReplicaState::Follower && is_up(&it.node))
             {
                 let durable = replica.durable.unwrap_or_default().0;
                 let lag = replica.lag_bytes.map(|it| it.0);
                 // A leader knows no lag of a follower that has acknowledged nothing to it.
-                let is_led = || log.replicas.iter().any(|it| it.state == "leader");
+                let is_led = || {
+                    log.replicas
+                        .iter()
+                        .any(|it| it.state == ReplicaState::Leader)
+                };
                 if lag.map_or_else(is_led, |lag| lag > 0) {
                     replicas.insert((replica.node.clone(), log.name.clone(), durable), lag);
                 }

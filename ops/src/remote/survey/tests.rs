@@ -132,7 +132,7 @@ fn states(survey: &Survey) -> Vec<&str> {
     survey.logs[0]
         .replicas
         .iter()
-        .map(|replica| replica.state)
+        .map(|replica| replica.state.word())
         .collect()
 }
 
@@ -140,7 +140,7 @@ fn states(survey: &Survey) -> Vec<&str> {
 fn a_healthy_cluster_reports_lag_from_the_leader() {
     let survey = survey(&led());
     assert_eq!(survey.reasons, Vec::<String>::new());
-    assert_eq!(survey.exit(), Exit::Ok);
+    assert_eq!(survey.verdict(), Verdict::Healthy);
     let log = &survey.logs[0];
     assert_eq!(log.leader.as_deref(), Some("node-1"));
     assert_eq!((log.term, log.commit), (Some(Wide(3)), Some(Wide(9))));
@@ -177,7 +177,7 @@ fn a_dead_follower_is_absent_and_makes_the_cluster_unhealthy() {
     let mut answers = led();
     answers[1] = answer(2, None);
     let survey = survey(&answers);
-    assert_eq!(survey.exit(), Exit::Unhealthy);
+    assert_eq!(survey.verdict(), Verdict::Unhealthy);
     assert_eq!(
         survey.reasons,
         ["node-2 is unreachable: connection refused"]
@@ -194,7 +194,7 @@ fn unreachable_leader_is_taken_from_its_followers() {
     let survey = survey(&answers);
     assert_eq!(survey.logs[0].leader.as_deref(), Some("node-1"));
     assert_eq!(states(&survey), ["absent", "follower", "follower"]);
-    assert_eq!(survey.exit(), Exit::Unhealthy);
+    assert_eq!(survey.verdict(), Verdict::Unhealthy);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn leader_that_stepped_down_is_not_reported() {
     answers[0] = answer(1, Some(own(ReplicaState::Follower, 3, 0, 9)));
     let survey = survey(&answers);
     assert_eq!(survey.logs[0].leader, None);
-    assert_eq!(survey.exit(), Exit::NoLeader);
+    assert_eq!(survey.verdict(), Verdict::Leaderless);
     assert_eq!(survey.reasons, ["no log has a leader"]);
 }
 
@@ -229,13 +229,13 @@ fn catch_up_state_is_taken_from_the_leader() {
 }
 
 #[test]
-fn alarms_and_unreachable_clusters_have_distinct_exit_codes() {
+fn alarms_and_unreachable_clusters_have_distinct_verdicts() {
     let mut answers = led();
     answers[2].status.as_mut().expect("reachable").alarms = vec![b"disk full".to_vec()];
     let alarmed = survey(&answers);
     assert_eq!(alarmed.reasons, ["node-3: disk full"]);
-    assert_eq!(alarmed.exit(), Exit::Unhealthy);
+    assert_eq!(alarmed.verdict(), Verdict::Unhealthy);
     let all_down = survey(&[answer(1, None), answer(2, None), answer(3, None)]);
-    assert_eq!(all_down.exit(), Exit::Unreachable);
+    assert_eq!(all_down.verdict(), Verdict::Unreachable);
     assert_eq!(all_down.logs[0].term, None);
 }

@@ -13,7 +13,7 @@ use super::elections::ElectionRow;
 use super::logs::Logs;
 use super::watch::{Sample, unix_ms};
 use crate::cli::output::Wide;
-use crate::remote::survey::{Capacity, Log, Survey};
+use crate::remote::survey::{Capacity, Log, Role, Survey};
 
 const NODES_PER_PAGE: usize = 10;
 const LOGS_PER_PAGE: usize = 16;
@@ -244,14 +244,7 @@ fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
 
 impl LogRow {
     pub(super) fn of(log: &Log) -> Self {
-        let replicas = log.replicas.iter().map(|it| {
-            let state = if it.role == "learner" {
-                it.role
-            } else {
-                it.state
-            };
-            (it.node.clone(), state)
-        });
+        let replicas = log.replicas.iter().map(|it| (it.node.clone(), it.label()));
         Self {
             name: log.name.clone(),
             leader: log.leader.clone(),
@@ -269,15 +262,13 @@ impl LogRow {
 }
 
 fn log_rows(survey: &Survey) -> Vec<LogRow> {
-    let mut rows = Vec::from_iter(survey.logs.iter().map(LogRow::of));
-    rows.sort_by_cached_key(|log| {
-        let abnormal = log
-            .replicas
-            .iter()
-            .filter(|(_, state)| !["leader", "follower"].contains(state));
+    let mut logs = Vec::from_iter(&survey.logs);
+    logs.sort_by_cached_key(|log| {
+        let replicas = log.replicas.iter();
+        let abnormal = replicas.filter(|it| it.role == Role::Learner || !it.is_active());
         (log.leader.is_some(), Reverse(abnormal.count()))
     });
-    rows
+    logs.into_iter().map(LogRow::of).collect()
 }
 
 #[cfg(test)]
