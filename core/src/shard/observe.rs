@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use super::common::{Counters, Election, ElectionCause, Histogram};
+use super::input::Shortage;
 use super::status::replica_state;
 use super::{Effects, Shard};
 use crate::frame::code::{ReplicaState, Stage, TimeoutReason};
@@ -40,6 +41,8 @@ pub struct Observation {
     pub catalog_has_leader: Option<bool>,
     /// Bytes that the journal can still take.
     pub journal_free_bytes: u64,
+    /// Segments cannot grow for lack of space.
+    pub is_disk_full: bool,
     /// Scrub passes completed.
     pub scrub_passes: u64,
     /// Corrupt ranges found.
@@ -130,6 +133,7 @@ impl Shard {
             catalog_has_leader: (groups.find(CATALOG))
                 .map(|it| groups[it].raft().leader().is_some()),
             journal_free_bytes: self.replicas.journal.pressure().size_free,
+            is_disk_full: self.storage.shortage() == Some(Shortage::Space),
             scrub_passes: repair.scrub_passes,
             corruptions_found: repair.damage_found,
             corruptions_repaired: repair.damage_healed,

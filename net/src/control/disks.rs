@@ -73,8 +73,7 @@ impl Control {
 
     pub(super) async fn own_obstacles(&self) -> Vec<Obstacle> {
         let shards = self.setup.shards.observations().await;
-        let mut alarms = shards.iter().flat_map(|it| &it.state.alarms);
-        let is_disk_full = alarms.any(|alarm| alarm.starts_with("disk full"))
+        let is_disk_full = shards.iter().any(|it| it.state.is_disk_full)
             || self
                 .own_disk()
                 .is_some_and(|it| it.available < AVAILABLE_SIZE_MIN);

@@ -78,6 +78,10 @@ impl Failure {
         &self.cause
     }
 
+    pub(crate) fn suggested_fix(&self) -> Option<&str> {
+        self.fix.as_deref()
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         self.exit
     }

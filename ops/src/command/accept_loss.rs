@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringwood_core::topology::{CATALOG_NAME, KEPT_LABEL, kept_name};
+use ringwood_core::topology::{CATALOG_NAME, kept_name};
 use ringwood_net::client::{Client, FetchError, ReplicaState};
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::{Global, parse_log_name};
 use crate::cli::output::{self, Output, Wide};
 use crate::remote::connect;
-use crate::remote::survey::{Log, Survey};
+use crate::remote::survey::{Log, Survey, lacks_quorum};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -119,18 +119,10 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 /// The catalog shares the journal of shard 0, so the same fault usually stops it too. Nodes that
 /// applied a change that is now lost report that in `status`.
 async fn accept_for_catalog(client: &Client, survey: &Survey, deadline: Instant) {
-    let is_stuck = survey
-        .nodes
-        .iter()
-        .flat_map(|node| &node.alarms)
-        .any(|alarm| alarm.contains(CATALOG_NAME));
+    let is_stuck = survey.has_catalog_alarm();
     while is_stuck && Instant::now() < deadline {
         let _ = client.accept_loss(CATALOG_NAME).await;
-        if !client
-            .overview()
-            .await
-            .is_ok_and(|it| it.problem.is_some_and(|problem| problem.contains("quorum")))
-        {
+        if !client.overview().await.is_ok_and(|it| lacks_quorum(&it)) {
             return;
         }
     }
@@ -143,8 +135,7 @@ async fn accept_for_kept(
     log: &str,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let mut alarms = survey.nodes.iter().flat_map(|node| &node.alarms);
-    if !client.has_kept_log(log) || !alarms.any(|it| it.contains(KEPT_LABEL)) {
+    if !client.has_kept_log(log) || !survey.has_kept_log_alarm() {
         return Ok(());
     }
     let kept = kept_name(log);

@@ -11,6 +11,7 @@ mod settings;
 mod stalls;
 #[cfg(test)]
 pub(crate) mod tests;
+mod text;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -25,6 +26,7 @@ use crate::cli::output::Wide;
 pub(crate) use capacity::Capacity;
 pub(crate) use settings::Retention;
 pub(crate) use stalls::Stalls;
+pub(crate) use text::lacks_quorum;
 
 /// One node's status, or the error from requesting it.
 #[derive(Debug)]

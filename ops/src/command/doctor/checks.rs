@@ -44,12 +44,10 @@ const ROUNDS_FACTOR_MAX: u64 = 3;
 
 /// Converts a startup failure to a finding.
 fn of_failure(check: &'static str, failure: &Failure) -> Finding {
-    let text = failure.to_string();
-    let text = text.strip_prefix("error: ").unwrap_or(&text);
-    let (cause, fix) = text
-        .split_once("\n  fix: ")
-        .unwrap_or((text, "check the kernel log (dmesg)"));
-    Finding::ok(check, "a node cannot start").problem(State::Bad, cause, fix)
+    let fix = failure
+        .suggested_fix()
+        .unwrap_or("check the kernel log (dmesg)");
+    Finding::ok(check, "a node cannot start").problem(State::Bad, failure.cause(), fix)
 }
 
 pub(super) fn kernel(release: &str) -> Finding {

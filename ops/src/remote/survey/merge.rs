@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use ringwood_core::frame::client::{ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_net::client::{LogReports, ReplicaReports};
-use ringwood_net::node::backend::{poll_report, split_storage_text};
 
 use super::{Answer, Log, Node, Replica, Role, Scrub, StageSpan, gossip};
 use crate::cli::output::Wide;
@@ -44,10 +43,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
             .collect()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let storage = status.map(|status| text(&status.storage));
-    let polled_mode = storage.as_deref().and_then(poll_report);
-    let storage = storage.as_deref().map(split_storage_text);
-    Node {
+    let mut node = Node {
         id: Wide(answer.id),
         name: answer.name.clone(),
         address: answer.address.clone(),
@@ -71,10 +67,10 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
             TimeoutReason::from_code(status.timeout_reason).map_or("unknown", TimeoutReason::word)
         }),
         rtt_us: status.map(rtt).unwrap_or_default(),
-        storage: storage.map(|(storage, _)| storage.to_owned()),
-        io_backend: storage.map(|(_, reason)| reason.map_or("io_uring", |_| "epoll")),
-        io_backend_reason: storage.and_then(|(_, reason)| reason.map(String::from)),
-        polled_mode,
+        storage: None,
+        io_backend: None,
+        io_backend_reason: None,
+        polled_mode: None,
         scrub: status.map(|status| Scrub {
             done_bytes: status.scrub_done,
             total_bytes: status.scrub_total,
@@ -86,7 +82,11 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         alarms: status.map_or(Vec::new(), |s| {
             s.alarms.iter().map(|alarm| text(alarm)).collect()
         }),
+    };
+    if let Some(status) = status {
+        node.set_storage(&text(&status.storage));
     }
+    node
 }
 
 fn stages(status: &Status) -> BTreeMap<&'static str, StageSpan> {

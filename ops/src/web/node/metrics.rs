@@ -282,6 +282,7 @@ mod tests {
             log_sizes: Vec::new(),
             catalog_has_leader: Some(true),
             journal_free_bytes: 0,
+            is_disk_full: false,
             scrub_passes: 0,
             corruptions_found: 0,
             corruptions_repaired: 0,
