@@ -91,10 +91,12 @@ impl FileSystem {
         unmount(&self.mount);
     }
 
-    pub(crate) fn freeze(&self, is_frozen: bool) {
-        let flag = if is_frozen { "-f" } else { "-u" };
+    /// Blocks all writes until the result is dropped. A node cannot stop while its file system is
+    /// frozen, so declare the result after the node.
+    pub(crate) fn freeze(&self) -> Frozen {
         let at = self.mount.display().to_string();
-        run("fsfreeze", &[flag, &at]).unwrap();
+        run("fsfreeze", &["-f", &at]).unwrap();
+        Frozen(at)
     }
 
     /// Uses up all free space, and returns the file that holds it.
@@ -120,9 +122,16 @@ impl FileSystem {
 
 impl Drop for FileSystem {
     fn drop(&mut self) {
-        let at = self.mount.display().to_string();
-        let _ = run("fsfreeze", &["-u", &at]);
         self.unmount();
+    }
+}
+
+/// The mount point of a frozen file system.
+pub(crate) struct Frozen(String);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = run("fsfreeze", &["-u", &self.0]);
     }
 }
 

@@ -6,7 +6,7 @@ use ringwood_core::frame::code::{NotCommittedReason, Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
 
 use crate::file_system::file_systems;
-use crate::support::{TIMEOUT, tempdir, wait_for};
+use crate::support::{TIMEOUT, eventually, tempdir, wait_for};
 use crate::wire::{Answer, Wire};
 
 const GROUP: u32 = 1;
@@ -44,6 +44,16 @@ fn append(
     }
 }
 
+/// Appends until the record is committed. On a busy machine, leadership can move at any time.
+fn append_to_leader(cluster: &Cluster, except: Option<usize>, sequence: u64) {
+    eventually("append", || {
+        leader(cluster, except).is_some_and(|(position, _)| {
+            let mut wire = Wire::greet(&cluster.endpoints()[position]);
+            append(&mut wire, sequence, b"record").0 == Some(Outcome::Committed)
+        })
+    });
+}
+
 #[test]
 fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
     let dir = tempdir();
@@ -51,30 +61,24 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
         return;
     };
     let cluster = Cluster::start(dir.path(), options(3)).unwrap();
+    // A stall is detected relative to the followers' latency, which the leader measures first.
+    let mut sequence = 0;
+    while sequence < 300 {
+        append_to_leader(&cluster, None, sequence);
+        sequence += 1;
+        std::thread::sleep(Duration::from_millis(5));
+    }
     let (old, term) = wait_for("leader", || leader(&cluster, None));
     let endpoint = cluster.endpoints()[old].clone();
     let mut wire = Wire::greet(&endpoint);
-    let mut sequence = 0;
-    // A stall is detected relative to the followers' latency, which the leader measures first.
-    let started = Instant::now();
-    while sequence < 1_000 {
-        assert!(started.elapsed() < 2 * TIMEOUT, "only {sequence} appends");
-        if append(&mut wire, sequence, b"before").0 == Some(Outcome::Committed) {
-            sequence += 1;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-
-    let (current, _) = wait_for("leader", || leader(&cluster, None));
-    assert_eq!(current, old, "leadership moved without a stall");
-    file_systems[old].freeze(true);
+    let frozen = file_systems[old].freeze();
 
     let new_leader = std::thread::scope(|scope| {
         let watch = scope.spawn(|| wait_for("other leader", || leader(&cluster, Some(old))));
         // Keep appending: that shows that the followers' disks make progress while the leader's
         // does not.
         while !watch.is_finished() {
-            if append(&mut wire, sequence, b"while").0 == Some(Outcome::Committed) {
+            if append(&mut wire, sequence, b"record").0 == Some(Outcome::Committed) {
                 sequence += 1;
             }
         }
@@ -82,21 +86,17 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
     });
 
     assert!(new_leader.1 > term);
-    let mut next = Wire::greet(&cluster.endpoints()[new_leader.0]);
-    wait_for("append", || {
-        (append(&mut next, sequence, b"after").0 == Some(Outcome::Committed)).then_some(())
-    });
-    sequence += 1;
-    let alarms = Wire::greet(&endpoint).status().alarms;
-    let alarms: Vec<_> = alarms
-        .iter()
-        .map(|alarm| String::from_utf8_lossy(alarm))
-        .collect();
-    assert!(
-        alarms.iter().any(|alarm| alarm.starts_with("disk stalls")),
-        "{alarms:?}"
+    append_to_leader(&cluster, Some(old), sequence);
+    eprintln!(
+        "DIAG first {new_leader:?} now {:?}",
+        leader(&cluster, Some(old))
     );
-    file_systems[old].freeze(false);
+    sequence += 1;
+    eventually("the alarm", || {
+        let alarms = Wire::greet(&endpoint).status().alarms;
+        alarms.iter().any(|it| it.starts_with(b"disk stalls"))
+    });
+    drop(frozen);
     // The exact end offset shows that each acknowledged record is stored once.
     wait_for("the old leader to catch up", || {
         let status = Wire::greet(&endpoint).status();

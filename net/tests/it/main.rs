@@ -24,4 +24,5 @@ mod smoke;
 mod support;
 mod tails;
 mod trim;
+mod watchdog;
 mod wire;

@@ -2,10 +2,11 @@
 //! Their stderr is captured, and printed if the test fails.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
@@ -121,15 +122,19 @@ impl Drop for Processes {
     }
 }
 
-/// Addresses that were free a moment ago.
+/// Addresses on a loopback host unique to this process, so that nobody takes a port while its node
+/// restarts.
 pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap())
-        .collect();
-    listeners
-        .iter()
-        .map(|listener| listener.local_addr().unwrap())
-        .collect()
+    static PORT: AtomicU16 = AtomicU16::new(19_500);
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let next = |_| {
+        (
+            [127, high + 1, middle, low],
+            PORT.fetch_add(1, Ordering::Relaxed),
+        )
+            .into()
+    };
+    (0..count).map(next).collect()
 }
 
 /// Initialises `dirs` as the nodes of one cluster, and returns their addresses.

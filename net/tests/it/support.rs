@@ -8,7 +8,10 @@ use tempfile::TempDir;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory on the build's disk. /tmp may be a tmpfs, which a node refuses.
+///
+/// Every test that runs a node calls this, so it also starts the test's time limit.
 pub(crate) fn tempdir() -> TempDir {
+    crate::watchdog::watch();
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 

@@ -48,6 +48,8 @@ mod shards;
 mod skip;
 mod status;
 mod unsure;
+#[path = "../../../net/tests/it/watchdog.rs"]
+mod watchdog;
 mod web;
 mod write_paths;
 
@@ -291,7 +293,10 @@ impl Drop for Served {
 }
 
 /// A directory on the build's disk. /tmp may be a tmpfs, which a node refuses.
+///
+/// Every test that runs a node calls this, so it also starts the test's time limit.
 fn tempdir() -> TempDir {
+    watchdog::watch();
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! A cluster made with `init` and `serve`, in which every command can come from a different binary.
 
 use std::io::BufReader;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -96,9 +96,13 @@ pub(crate) fn unused_address() -> String {
 /// They are below the ephemeral range, so that no outgoing connection takes one while its node is
 /// down. A listener on the preceding port keeps other tests out of the block until this process exits.
 pub(crate) fn reserve_ports() -> String {
+    let listen = |port| TcpListener::bind(("127.0.0.1", port)).ok();
+    // Gossip uses the UDP port of the same number.
+    let is_free = |port| listen(port).is_some() && UdpSocket::bind(("127.0.0.1", port)).is_ok();
     let (port, guard) = (21_000..27_000u16)
         .step_by(8)
-        .find_map(|port| Some((port, TcpListener::bind(("127.0.0.1", port)).ok()?)))
+        .filter_map(|port| Some((port, listen(port)?)))
+        .find(|(port, _)| (port + 1..port + 8).all(is_free))
         .expect("a free block of ports");
     std::mem::forget(guard);
     (port + 1).to_string()
