@@ -31,9 +31,9 @@ pub use ringwood_core::catalog::{
 };
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::ReplicaSummary;
-use serde::de::DeserializeOwned;
 
 use super::queue::Command;
+use super::reply::Reply;
 use super::{CatalogError, Client};
 use crate::security::Principal;
 
@@ -43,10 +43,7 @@ const QUERY_TIME: Duration = Duration::from_secs(3);
 const CHANGE_TIME: Duration = Duration::from_secs(8);
 
 impl Client {
-    pub(crate) async fn query<T: DeserializeOwned + Send + 'static>(
-        &self,
-        request: Request,
-    ) -> Result<T, CatalogError> {
+    pub(crate) async fn query<T: Reply>(&self, request: Request) -> Result<T, CatalogError> {
         self.shared().calls.call(request, QUERY_TIME).await
     }
 

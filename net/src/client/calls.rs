@@ -5,19 +5,21 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Change, Check, Refusal};
 use ringwood_core::id::ClusterId;
 use ringwood_core::lease::Command;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::IgnoredAny;
 use thiserror::Error;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
 use super::nanos;
+use super::reply::{AnyReply, Decoder, Reply};
 use crate::clock;
 use crate::security::Tls;
 use crate::threading::lock;
@@ -96,14 +98,31 @@ impl Calls {
 
     /// Asks another node after each failure, and after each `hedge` without an answer. Gives up after
     /// `hedge` plus the request timeout.
-    pub(super) async fn call<T>(
+    pub(super) async fn call<T: Reply>(
+        &self,
+        request: Request,
+        hedge: Duration,
+    ) -> Result<T, CatalogError> {
+        Ok(self.call_any(request, hedge, T::decode).await?.take())
+    }
+
+    /// The future is boxed so that only this crate compiles it.
+    #[inline(never)]
+    fn call_any(
+        &self,
+        request: Request,
+        hedge: Duration,
+        decode: Decoder,
+    ) -> BoxFuture<'_, Result<AnyReply, CatalogError>> {
+        Box::pin(self.ask_nodes(request, hedge, decode))
+    }
+
+    async fn ask_nodes(
         &self,
         mut request: Request,
         hedge: Duration,
-    ) -> Result<T, CatalogError>
-    where
-        T: DeserializeOwned + Send + 'static,
-    {
+        decode: Decoder,
+    ) -> Result<AnyReply, CatalogError> {
         let addresses = Arc::clone(&lock(&self.nodes).addresses);
         let caller = Caller::new(
             clock::now(),
@@ -142,7 +161,8 @@ impl Calls {
             let next = lock(&caller).poll(now);
             match next {
                 Next::Ask(at) => {
-                    let attempt = self.attempt::<T>(&addresses[at], request.clone(), id, &caller);
+                    let attempt =
+                        self.attempt(&addresses[at], request.clone(), id, &caller, decode);
                     attempts.push(async move { (at, attempt.await) });
                 }
                 Next::Restart => (id, attempts) = (clock::random_u64(), FuturesUnordered::new()),
@@ -163,11 +183,7 @@ impl Calls {
     }
 
     /// Sends a request about one node to that node, once.
-    pub(super) async fn call_local<T: DeserializeOwned>(
-        &self,
-        address: &str,
-        request: Local,
-    ) -> Option<T> {
+    pub(super) async fn call_local<T: Reply>(&self, address: &str, request: Local) -> Option<T> {
         let ask = async {
             self.channel(address, false)
                 .await?
@@ -178,13 +194,14 @@ impl Calls {
     }
 
     /// Returns whether a write got as far as being sent, and the result.
-    async fn attempt<T: DeserializeOwned>(
+    async fn attempt(
         &self,
         address: &str,
         mut request: Request,
         write_id: u64,
         caller: &Mutex<Caller>,
-    ) -> (bool, Result<T, Fault>) {
+        decode: Decoder,
+    ) -> (bool, Result<AnyReply, Fault>) {
         let mut was_stamped = false;
         let ask = async {
             let is_long_poll = matches!(request, Request::WatchLease { .. });
@@ -213,7 +230,7 @@ impl Calls {
                 (*id, *guard) = (write_id, lock(caller).on_stamp(clock::now(), stamp));
                 was_stamped = true;
             }
-            channel.call(&request).await
+            channel.call_any(&request, decode).await
         };
         let result = match ask.await {
             Ok(result) => result.map_err(Fault::Reply),

@@ -10,12 +10,12 @@ use ringwood_core::catalog::{Check, Refusal};
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::{ClusterId, NodeId};
-use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
 use super::connection::{Connection, READ_SIZE};
 use super::dial;
+use super::reply::{AnyReply, Decoder, Reply};
 use crate::security::Tls;
 
 /// Requests without a reply. A node refuses a connection with too many.
@@ -59,10 +59,18 @@ impl Channel {
     }
 
     /// Sends a request. The outer error means that the connection broke.
-    pub(crate) async fn call<T: DeserializeOwned>(
+    pub(crate) async fn call<T: Reply>(
         &self,
         request: &Request,
     ) -> io::Result<Result<T, CallError>> {
+        Ok(self.call_any(request, T::decode).await?.map(AnyReply::take))
+    }
+
+    pub(crate) async fn call_any(
+        &self,
+        request: &Request,
+        decode: Decoder,
+    ) -> io::Result<Result<AnyReply, CallError>> {
         let body = serde_json::to_vec(request)?;
         if body.len() > v2::CALL_SIZE_MAX {
             return Ok(Err(too_large().into()));
@@ -72,7 +80,7 @@ impl Channel {
         let body = replied
             .await
             .map_err(|_| io::Error::other("the connection was closed"))?;
-        Ok(serde_json::from_slice(&body)?)
+        Ok(decode(&body)?)
     }
 }
 

@@ -26,6 +26,7 @@ pub mod log;
 pub(crate) mod loopback;
 mod pending;
 mod queue;
+pub(crate) mod reply;
 mod search;
 mod stored;
 mod tail;

@@ -7,12 +7,12 @@ use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Disk, Health, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::ReplicaSummary;
-use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
+use crate::client::reply::{AnyReply, Decoder, Reply};
 use crate::event_loop::Elections;
 use crate::gossip::MemberState;
 use crate::security::Tls;
@@ -24,13 +24,14 @@ pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 /// Tries all addresses at once. Only an answer from the expected node counts.
-async fn ask<T: DeserializeOwned>(
+async fn ask(
     cluster: ClusterId,
     tls: Option<Tls>,
     node: NodeId,
     addresses: Vec<String>,
     request: Local,
-) -> io::Result<(String, T)> {
+    decode: Decoder,
+) -> io::Result<(String, AnyReply)> {
     let open = |address: String| {
         let tls = tls.clone();
         async move { (Channel::open(&address, cluster, tls).await, address) }
@@ -41,7 +42,7 @@ async fn ask<T: DeserializeOwned>(
         while let Some(attempt) = attempts.join_next().await {
             match attempt? {
                 (Ok(channel), address) if channel.node == node => {
-                    let answer = channel.call(&Request::Local(request)).await?;
+                    let answer = channel.call_any(&Request::Local(request), decode).await?;
                     let answer = answer.map_err(|error| match error {
                         // An older release does not know the request.
                         CallError::Refused(it) if it.check == Check::Invalid => {
@@ -65,10 +66,7 @@ impl Control {
         self.catalog().topology().nodes.keys().copied().collect()
     }
 
-    pub(super) async fn ask_all<T>(&self, nodes: Vec<NodeId>, request: Local) -> Answers<T>
-    where
-        T: DeserializeOwned + Send + 'static,
-    {
+    pub(super) async fn ask_all<T: Reply>(&self, nodes: Vec<NodeId>, request: Local) -> Answers<T> {
         let mut answers = BTreeMap::new();
         let keep = |node, answer| drop(answers.insert(node, answer));
         self.ask_each(nodes, request, keep).await;
@@ -83,9 +81,28 @@ impl Control {
         mut on_answer: F,
     ) -> impl Future<Output = ()> + use<T, F>
     where
-        T: DeserializeOwned + Send + 'static,
+        T: Reply,
         F: FnMut(NodeId, io::Result<(String, T)>),
     {
+        let mut unsent = self.questions(nodes, &request, T::decode).into_iter();
+        async move {
+            let mut asking: JoinSet<_> = unsent.by_ref().take(PARALLEL_COUNT_MAX).collect();
+            while let Some(Ok((node, answer))) = asking.join_next().await {
+                on_answer(node, answer.map(|(address, reply)| (address, reply.take())));
+                if let Some(next) = unsent.next() {
+                    asking.spawn(next);
+                }
+            }
+        }
+    }
+
+    /// For each node, a future that asks it.
+    fn questions(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &Local,
+        decode: Decoder,
+    ) -> Vec<impl Future<Output = (NodeId, io::Result<(String, AnyReply)>)> + use<>> {
         let gossiped: BTreeMap<_, _> = self
             .setup
             .shards
@@ -107,19 +124,11 @@ impl Control {
                 node,
                 addresses,
                 request.clone(),
+                decode,
             );
             unsent.push(async move { (node, answer.await) });
         }
-        async move {
-            let mut unsent = unsent.into_iter();
-            let mut asking: JoinSet<_> = unsent.by_ref().take(PARALLEL_COUNT_MAX).collect();
-            while let Some(Ok((node, answer))) = asking.join_next().await {
-                on_answer(node, answer);
-                if let Some(next) = unsent.next() {
-                    asking.spawn(next);
-                }
-            }
-        }
+        unsent
     }
 
     pub(super) async fn replicas(&self, nodes: Vec<NodeId>) -> Answers<Vec<ReplicaSummary>> {
@@ -212,17 +221,15 @@ impl Control {
         if let Some(Change::SetAddress { node, address }) = change {
             let found = self.catalog().find_node(node);
             if let Ok(node) = found {
-                answers.insert(
+                let answer = ask(
+                    self.setup.identity.cluster,
+                    self.setup.security.dialling().cloned(),
                     node,
-                    ask(
-                        self.setup.identity.cluster,
-                        self.setup.security.dialling().cloned(),
-                        node,
-                        vec![address.clone()],
-                        Local::Replicas,
-                    )
-                    .await,
+                    vec![address.clone()],
+                    Local::Replicas,
+                    Vec::<ReplicaSummary>::decode,
                 );
+                answers.insert(node, answer.await.map(|(address, it)| (address, it.take())));
             }
         }
         Health {
