@@ -60,7 +60,14 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
             "compacted",
             "single",
         ];
-        let reads = logs.map(|log| fleet.run(&format!("read {log} -o json")));
+        // A debug build writes JSON slowly, so the large records are compared as text.
+        let reads = logs.map(|log| {
+            [
+                format!("read {log} --count 52 -o json"),
+                format!("read {log}"),
+            ]
+            .map(|args| fleet.run(&args))
+        });
         let settings = ["name", "retention", "compaction", "first_offset"];
         let settings = settings.map(|field| fleet.column("log list", "logs", field));
         let rest = ["user list", "log fence plain", "read plain --since 2h"];

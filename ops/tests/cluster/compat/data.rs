@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::hash::{DefaultHasher, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use ringwood_core::frame::sum::crc32c;
 use ringwood_net::client::Client;
 use serde_json::Value;
 
@@ -256,17 +256,16 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
     succeed(command(CURRENT, "verify").arg(dir), "");
 }
 
-/// A hash of every file below `dir`.
-fn contents(dir: &Path) -> BTreeMap<PathBuf, u64> {
+/// A checksum of every file below `dir`.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        let mut hasher = DefaultHasher::new();
-        match path.is_dir() {
-            true => found.extend(contents(&path)),
-            false => hasher.write(&fs::read(&path).unwrap()),
+        if path.is_dir() {
+            found.extend(contents(&path));
         }
-        found.insert(path, hasher.finish());
+        let bytes = path.is_file().then(|| fs::read(&path).unwrap());
+        found.insert(path, bytes.map_or(0, |it| crc32c(&it)));
     }
     found
 }
