@@ -202,7 +202,7 @@ fn every_change_survives_an_election() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn every_change_survives_an_election_and_a_crash() {
     check(
         Start::Learner,
@@ -232,7 +232,7 @@ fn accepting_a_loss_keeps_what_only_a_learner_has() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn competing_changes_are_safe() {
     let budget = Budget {
         changes: 2,
@@ -242,7 +242,7 @@ fn competing_changes_are_safe() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn every_change_survives_a_disk_fault() {
     let budget = Budget {
         changes: 1,
@@ -253,7 +253,7 @@ fn every_change_survives_a_disk_fault() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn two_elections_with_an_unsure_replica_are_safe() {
     let budget = Budget {
         elections: 2,
@@ -263,7 +263,7 @@ fn two_elections_with_an_unsure_replica_are_safe() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn accepting_a_loss_during_a_change_keeps_a_complete_log() {
     let budget = Budget {
         damages: 2,

@@ -1,11 +1,10 @@
 //! Model checking of the production Raft code, on three or four nodes within bounds.
 //!
 //! ```text
-//! cargo test --release -p ringwood-core --test exhaustive                    ten million states
-//! cargo test --release -p ringwood-core --test exhaustive -- --ignored       twice as many
-//! RINGWOOD_CASE=transfer cargo test --release -p ringwood-core --test exhaustive
-//! RINGWOOD_BUG=ReadQuorumTooSmall \
-//!     cargo test --release -p ringwood-core --features bugs,sim --test exhaustive
+//! cargo test --workspace --test exhaustive                          a sample
+//! cargo test --workspace --release --test exhaustive -- --ignored   twenty million states
+//! RINGWOOD_CASE=transfer cargo test --workspace --release --test exhaustive -- --ignored further
+//! RINGWOOD_BUG=ReadQuorumTooSmall cargo test --workspace --release --test exhaustive -- --ignored further
 //! ```
 //! The last command injects a bug (`core/src/bugs.rs`), and must fail.
 //!
@@ -40,20 +39,6 @@ use cases::{CASES, Case};
 use mark::{MARKS, Mark};
 use search::Search;
 
-/// The step limit of each search. All searches take seconds in a debug build, and 2 to 3 minutes in release.
-const STEPS: usize = if cfg!(debug_assertions) {
-    50_000
-} else {
-    7_000_000
-};
-
-/// The minimum number of distinct states over all searches. Detects a model that has shrunk by accident.
-const STATES_MIN: usize = if cfg!(debug_assertions) {
-    200_000
-} else {
-    10_000_000
-};
-
 /// The totals of all searches.
 #[derive(Default)]
 struct Sum {
@@ -64,16 +49,26 @@ struct Sum {
 
 #[test]
 fn no_state_within_bounds_breaks_a_rule() {
-    search_all(STEPS, STATES_MIN);
+    search_all(50_000, 200_000);
 }
 
 #[test]
-#[ignore = "takes five minutes"]
+#[ignore = "slow: .ci/soak runs it"]
 fn no_state_further_out_breaks_a_rule() {
-    search_all(14_000_000, 20_000_000);
+    let Some(sum) = search_all(14_000_000, 20_000_000) else {
+        return;
+    };
+    for goal in goals() {
+        assert!(sum.reached.contains(goal), "never: {goal}");
+    }
+    for mark in MARKS {
+        assert!(sum.met.contains(&mark), "never: {mark:?}");
+    }
 }
 
-fn search_all(step_count: usize, states_min: usize) {
+/// Runs each search for `step_count` steps, and returns the totals unless only some are selected.
+/// `states_min` detects a model that has shrunk by accident.
+fn search_all(step_count: usize, states_min: usize) -> Option<Sum> {
     let only = env::var("RINGWOOD_CASE").ok();
     let is_selected = |case: &&Case| {
         only.as_deref()
@@ -91,19 +86,10 @@ fn search_all(step_count: usize, states_min: usize) {
     ));
     assert!(sum.state_count > 0, "no search has that name");
     if only.is_some() {
-        return;
+        return None;
     }
     assert!(sum.state_count >= states_min, "the model has shrunk");
-    if cfg!(debug_assertions) {
-        // The sample is too shallow to reach every goal.
-        return;
-    }
-    for goal in goals() {
-        assert!(sum.reached.contains(goal), "never: {goal}");
-    }
-    for mark in MARKS {
-        assert!(sum.met.contains(&mark), "never: {mark:?}");
-    }
+    Some(sum)
 }
 
 /// The `sometimes` properties, each of which at least one search must reach.

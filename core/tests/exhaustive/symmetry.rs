@@ -43,7 +43,7 @@ fn walk(merges_names: bool) -> (usize, HashSet<u64>) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: .ci/soak runs it")]
+#[ignore = "slow: .ci/soak runs it"]
 fn merging_names_loses_no_state() {
     let (named_count, named) = walk(false);
     let (merged_count, merged) = walk(true);

@@ -271,20 +271,18 @@ fn a_seed_replays_in_another_process() {
 #[test]
 #[ignore = "one build writes SIM_SUMS_TO, the other reads SIM_SUMS_FROM"]
 fn a_seed_replays_in_another_build() {
-    const KIND: &str = if cfg!(debug_assertions) {
-        "debug"
-    } else {
-        "release"
-    };
+    // The program is in target/PROFILE/deps.
+    let program = std::env::current_exe().unwrap();
+    let profile = program.iter().nth_back(2).unwrap().to_str().unwrap();
     if let Some(path) = std::env::var_os("SIM_SUMS_TO") {
-        std::fs::write(path, format!("{KIND}\n{}", sums())).expect("the file is writable");
+        std::fs::write(path, format!("{profile}\n{}", sums())).expect("the file is writable");
     } else {
         let path = std::env::var_os("SIM_SUMS_FROM").expect("SIM_SUMS_TO or SIM_SUMS_FROM is set");
         let text = std::fs::read_to_string(path).expect("the file is readable");
         let (kind, expected) = text
             .split_once('\n')
             .expect("the first line names the profile");
-        assert_ne!(kind, KIND, "both builds have the same profile");
+        assert_ne!(kind, profile, "both builds have the same profile");
         assert_eq!(sums(), expected, "the digests differ between builds");
     }
 }

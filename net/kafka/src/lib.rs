@@ -1,6 +1,6 @@
 //! A Kafka listener for a Ringwood node. Partition `N` of topic `T` is the log `T-N`.
 //!
-//! It is an ordinary client of the cluster, and runs on threads of its own. It uses the node's
+//! It is a client of the cluster, and runs on threads of its own. It uses the node's
 //! certificate, and enforces the cluster's grants.
 //!
 //! ```no_run
