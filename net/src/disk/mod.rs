@@ -484,10 +484,15 @@ pub fn read(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
 
 fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
     assert!(!file.is_direct() || position.is_multiple_of(SECTOR_SIZE as u64));
-    let mut buffer = AlignedBuffer::zeroed(size);
+    assert!(size > 0, "a read is not empty");
+    // Not an `AlignedBuffer`: glibc maps new pages for each large aligned allocation, and those page
+    // faults were most of the time that a node takes to start.
+    let whole = size.next_multiple_of(SECTOR_SIZE);
+    let mut buffer = vec![0; whole + SECTOR_SIZE];
+    let start = buffer.as_ptr().addr().wrapping_neg() % SECTOR_SIZE;
     let mut done = 0;
     while done < size {
-        let space = &mut buffer.as_mut_slice()[done..];
+        let space = &mut buffer[start + done..start + whole];
         match rustix::io::pread(file, space, position + done as u64) {
             Ok(0) => break,
             Ok(count) => done += count,
@@ -499,7 +504,7 @@ fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError>
             break;
         }
     }
-    Ok(buffer.into_bytes(done.min(size)))
+    Ok(Bytes::from(buffer).slice(start..start + done.min(size)))
 }
 
 /// The size of a file in bytes.
