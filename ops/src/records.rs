@@ -119,9 +119,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             self.searched <= self.buffer.len(),
             "the search position is beyond the buffer"
         );
-        let newline = self.buffer[self.searched..]
-            .iter()
-            .position(|byte| *byte == b'\n');
+        let newline = memchr::memchr(b'\n', &self.buffer[self.searched..]);
         let line = match newline {
             Some(at) => {
                 let line = self.buffer.split_to(self.searched + at).freeze();
@@ -271,9 +269,9 @@ impl Iterator for Generated {
             record.push(b' ');
         }
         // The padding is shifted per record, so that mixed-up records differ throughout.
-        let filling = (b'a'..=b'z').cycle().skip((self.next % 26) as usize);
-        let missing = self.size - record.len();
-        record.extend(filling.take(missing));
+        let (shift, missing) = ((self.next % 26) as usize, self.size - record.len());
+        let filling = b"abcdefghijklmnopqrstuvwxyz".repeat(missing / 26 + 2);
+        record.extend_from_slice(&filling[shift..shift + missing]);
         self.next += 1;
         assert_eq!(record.len(), self.size, "wrong record size");
         Some(record.into())
