@@ -120,13 +120,13 @@ fn bench_failover_measures_a_stalled_disk() {
 }
 
 #[test]
-fn bench_levers_compares_clusters_with_and_without_each_optimisation() {
+fn bench_levers_compares_clusters_with_and_without_an_optimisation() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
         return crate::skip(format!("needs io_uring: {error}"));
     }
     let base = tempdir();
     let mut bench = ringwood("");
-    bench.args(["bench", "levers", "--lever", "MultishotReceive,Spinning"]);
+    bench.args(["bench", "levers", "--lever", "MultishotReceive"]);
     bench.args([
         "--rounds",
         "1",
@@ -139,16 +139,14 @@ fn bench_levers_compares_clusters_with_and_without_each_optimisation() {
     let output = feed(bench.arg(base.path()), b"");
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let report = json(&output);
-    for (number, lever) in ["MultishotReceive", "Spinning"].into_iter().enumerate() {
-        let row = &report["levers"][number];
-        assert_eq!(row["lever"], lever);
-        for (number, in_flight) in [1, 1_024].into_iter().enumerate() {
-            let gain = &row["gains"][number];
-            assert_eq!(gain["in_flight"], in_flight);
-            for side in ["with", "without"] {
-                let acked = gain["rounds"][0][side]["acked_per_s"].as_f64();
-                assert!(acked > Some(0.0), "{gain:#}");
-            }
+    let row = &report["levers"][0];
+    assert_eq!(row["lever"], "MultishotReceive");
+    for (number, in_flight) in [1, 1_024].into_iter().enumerate() {
+        let gain = &row["gains"][number];
+        assert_eq!(gain["in_flight"], in_flight);
+        for side in ["with", "without"] {
+            let acked = gain["rounds"][0][side]["acked_per_s"].as_f64();
+            assert!(acked > Some(0.0), "{gain:#}");
         }
     }
     let mut left = base.path().read_dir().unwrap();

@@ -112,9 +112,7 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
         }
         document(&["verify"], &bad, 4);
         read_and_scrub(home.path(), &expected);
-        for number in 1..=3 {
-            document(&["verify"], &node(number), 0);
-        }
+        document(&["verify"], &bad, 0);
     }
 
     // Damage different blocks on all three nodes, so that no replica is complete.

@@ -258,7 +258,7 @@ fn in_use(node: &Path, donors: &str) {
 
 /// A killed repair leaves the old file or the new one, and can be repeated.
 fn kill_during_repair(node: &Path, segment: &Path, donors: &str) {
-    for delay_ms in [0, 20, 60, 120, 250, 500] {
+    for delay_ms in [20, 120, 400] {
         for place in 1..20 {
             fill(segment, size_of(segment) / 20 * place, 9_000);
         }

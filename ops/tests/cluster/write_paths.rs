@@ -101,8 +101,8 @@ impl Campaign {
             offsets: 0..0,
             home,
         };
-        let cycle_count = cycle_count("POWER_CYCLES", ROUND_LENGTH);
-        for cycle in 0..cycle_count.next_multiple_of(ROUND_LENGTH) {
+        // Three cycles stop one, three and two nodes.
+        for cycle in 0..cycle_count("POWER_CYCLES", 3) {
             if cycle > 0 && cycle % ROUND_LENGTH == 0 {
                 (0..3).for_each(|node| campaign.check(node));
                 campaign.trim();

@@ -56,7 +56,7 @@ const VERBS_OF_0_1_1: &[Verb] = &[
 fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> Vec<Value> {
     let home = tempdir();
     let nodes = Nodes::init(server, home.path(), 3, &format!("--logs a,b {init_args}"));
-    let mut served = nodes.serve_all(server, "");
+    let mut served = nodes.serve_all(server, "--spin never");
     nodes.await_health(client);
     for (log, size) in [("a", 10), ("b", 5_000)] {
         let mut tail = nodes.client(client, &format!("tail {log} --from 0"));

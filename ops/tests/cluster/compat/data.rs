@@ -228,7 +228,7 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
             }
         }
     }
-    for (binary, upgrades) in successors(old) {
+    for (turn, (binary, upgrades)) in successors(old).into_iter().enumerate() {
         served.clear();
         assert!(has_file("log-1", ".journal") && has_file("packs", ""));
         served = nodes.serve_all(binary, "--spin never");
@@ -237,8 +237,8 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
             continue;
         }
         let client = connect().await;
-        // The old binary is slow, so it reads a sample.
-        let step = if binary == CURRENT { 1 } else { 16 };
+        // What an earlier turn loses stays lost, so only the last one reads every log.
+        let step = if turn == 3 { 1 } else { 16 };
         for (log, end) in ends.iter_mut().enumerate().step_by(step) {
             let mut tail = client.tail(&logs[log], 0);
             for offset in 0..*end {
