@@ -87,10 +87,6 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
 
     assert!(new_leader.1 > term);
     append_to_leader(&cluster, Some(old), sequence);
-    eprintln!(
-        "DIAG first {new_leader:?} now {:?}",
-        leader(&cluster, Some(old))
-    );
     sequence += 1;
     eventually("the alarm", || {
         let alarms = Wire::greet(&endpoint).status().alarms;
