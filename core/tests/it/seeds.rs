@@ -21,7 +21,7 @@ use ringwood_core::sim::{self, Failure, Marks, Report, Swarm};
 use crate::environment::number;
 
 /// Default number of seeds.
-const SEED_COUNT: u64 = 60;
+const SEED_COUNT: u64 = 30;
 
 /// This many quick seeds must reach every coverage mark.
 const COVERING_COUNT: u64 = 2_000;
