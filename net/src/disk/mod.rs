@@ -485,8 +485,8 @@ pub fn read(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
 fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
     assert!(!file.is_direct() || position.is_multiple_of(SECTOR_SIZE as u64));
     assert!(size > 0, "a read is not empty");
-    // Not an `AlignedBuffer`: glibc maps new pages for each large aligned allocation, and those page
-    // faults were most of the time that a node takes to start.
+    // Not an `AlignedBuffer`: glibc maps new pages for each large aligned allocation, so reading the
+    // journal at startup would fault in all of its 256 MiB.
     let whole = size.next_multiple_of(SECTOR_SIZE);
     let mut buffer = vec![0; whole + SECTOR_SIZE];
     let start = buffer.as_ptr().addr().wrapping_neg() % SECTOR_SIZE;
