@@ -71,7 +71,7 @@ impl Fetched {
         Ok(self.split(&self.checked(group, from)?, from))
     }
 
-    fn split(&self, blocks: &[Block<'_>], from: Offset) -> Vec<Part> {
+    pub(super) fn split(&self, blocks: &[Block<'_>], from: Offset) -> Vec<Part> {
         let mut parts = Vec::new();
         for block in blocks {
             let term = block.header().term.0;
@@ -217,8 +217,9 @@ impl Part {
         }
     }
 
-    /// The records from offset `from`, up to [`DECODED_SIZE_MAX`].
-    fn decode_all(parts: Vec<Self>, from: u64) -> Vec<StoredMessage> {
+    /// The records from offset `from`, up to about 16 MiB of compressed ones.
+    #[must_use]
+    pub fn decode_all(parts: Vec<Self>, from: u64) -> Vec<StoredMessage> {
         let (mut all, mut size) = (Vec::new(), 0);
         for part in parts {
             match part {

@@ -32,20 +32,7 @@ impl Fetched {
 
     /// Who wrote the records, and which of them are markers.
     pub fn outline(&self, group: GroupId, from: Offset) -> Result<Outline, BadBlocks> {
-        let mut outline = Outline::default();
-        for append in self.checked(group, from)?.iter().flat_map(Block::appends) {
-            let first = append.first_offset.0;
-            let offsets = first..first + u64::from(append.header.record_count);
-            // Only a Kafka batch says whether it is in a transaction.
-            let may_abort = (append.batch()).is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
-            outline.push(
-                append.header.producer.0,
-                offsets,
-                may_abort,
-                append.marker(),
-            );
-        }
-        Ok(outline)
+        Ok(Outline::of(&self.checked(group, from)?))
     }
 }
 
@@ -60,6 +47,23 @@ pub struct Outline {
 }
 
 impl Outline {
+    pub(super) fn of(blocks: &[Block<'_>]) -> Self {
+        let mut outline = Self::default();
+        for append in blocks.iter().flat_map(Block::appends) {
+            let first = append.first_offset.0;
+            let offsets = first..first + u64::from(append.header.record_count);
+            // Only a Kafka batch says whether it is in a transaction.
+            let may_abort = (append.batch()).is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
+            outline.push(
+                append.header.producer.0,
+                offsets,
+                may_abort,
+                append.marker(),
+            );
+        }
+        outline
+    }
+
     pub(super) fn push(
         &mut self,
         producer: u64,

@@ -27,6 +27,7 @@ mod input;
 mod isolation;
 mod log;
 mod outcome;
+mod outlined;
 mod produce;
 mod receipt;
 mod records;

@@ -35,7 +35,7 @@ use std::ops::Range;
 
 pub use self::append::Append;
 pub use self::cleaner::{Cleaner, Policy};
-pub use self::reader::{Kept, find_time, read, start, trim};
+pub use self::reader::{Kept, View, find_time, read, start, trim};
 pub use self::restore::Restoration;
 use crate::client::StoredMessage;
 

@@ -3,11 +3,17 @@
 //! `first_offset` is the main log's, and must be read before the call: a manifest that is loaded
 //! afterwards has reached it, unless the main log was trimmed directly.
 
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use super::manifest::Manifest;
 use super::snapshot::Snapshot;
 use super::{Error, Logs};
 use crate::client::StoredMessage;
 use crate::limits::FETCH_SIZE_MAX;
+
+/// A view remembers where this many reads have ended.
+const RESUME_COUNT_MAX: usize = 32;
 
 /// The result of [`read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,36 +38,141 @@ macro_rules! retry {
     };
 }
 
-async fn current<L: Logs>(logs: &L, first_offset: u64) -> Result<Manifest, Error<L::Cause>> {
-    let mut manifest = Snapshot::load(logs).await?.manifest;
-    manifest.follow_trim(first_offset);
-    // The main log decides wherever it has records. They differ from the kept ones after a recovery.
-    manifest.end = first_offset;
-    Ok(manifest)
+/// A manifest as readers use it. It stays current until the main log's start or the kept log's end moves.
+#[derive(Debug)]
+pub struct View {
+    manifest: Manifest,
+    kept_end: u64,
+    has_unfinished_run: bool,
+    /// The offsets at which recent reads continue, and the numbers of their next chunks.
+    resumes: Mutex<VecDeque<(u64, u64)>>,
+}
+
+impl View {
+    async fn load<L: Logs>(logs: &L, first_offset: u64) -> Result<Self, Error<L::Cause>> {
+        let snapshot = Snapshot::load(logs).await?;
+        let has_unfinished_run = snapshot.has_unfinished_run();
+        let mut manifest = snapshot.manifest;
+        manifest.follow_trim(first_offset);
+        // The main log decides wherever it has records. They differ from the kept ones after a recovery.
+        manifest.end = first_offset;
+        Ok(Self {
+            manifest,
+            kept_end: snapshot.end,
+            has_unfinished_run,
+            resumes: Mutex::default(),
+        })
+    }
+
+    /// The main log's first offset before the manifest was loaded.
+    #[must_use]
+    pub fn main_start(&self) -> u64 {
+        self.manifest.end
+    }
+
+    /// The kept log's end when the manifest was loaded.
+    #[must_use]
+    pub fn kept_end(&self) -> u64 {
+        self.kept_end
+    }
+
+    /// Whether chunks followed the manifest.
+    #[must_use]
+    pub fn has_unfinished_run(&self) -> bool {
+        self.has_unfinished_run
+    }
+
+    /// About the bytes that it takes in memory.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let it = &self.manifest;
+        let mark_count = it.appended.0.len() + it.cleaned.0.len() + RESUME_COUNT_MAX;
+        size_of::<Self>() + size_of_val(&it.index[..]) + mark_count * size_of::<(u64, u64)>()
+    }
+
+    /// Reads about `size` bytes from an offset below the main log's start.
+    pub async fn read<L: Logs>(
+        &self,
+        logs: &L,
+        from: u64,
+        size: u32,
+    ) -> Result<Kept, Error<L::Cause>> {
+        let Manifest { start, end, .. } = self.manifest;
+        if from < start {
+            return Ok(Kept::Trimmed(start));
+        }
+        let (records, number) = self.search(logs, from, size, |_| true).await?;
+        let Some(last) = records.last() else {
+            return Ok(Kept::Resume(end));
+        };
+        let mut resumes = self.resumes();
+        resumes.truncate(RESUME_COUNT_MAX - 1);
+        resumes.push_front((last.offset + 1, number));
+        Ok(Kept::Records(records, start))
+    }
+
+    fn resumes(&self) -> MutexGuard<'_, VecDeque<(u64, u64)>> {
+        self.resumes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number of a chunk before which all records are below `from`.
+    async fn find_chunk<L: Logs>(&self, logs: &L, from: u64) -> Result<u64, Error<L::Cause>> {
+        if let Some((_, number)) = self.resumes().iter().find(|it| it.0 == from) {
+            return Ok(*number);
+        }
+        // Bisects the span for the last chunk that starts at or below `from`.
+        let manifest = &self.manifest;
+        let mut number = manifest.span_of(from) as u64 * manifest.stride;
+        let mut after = manifest.chunk_count.min(number + manifest.stride);
+        while number + 1 < after {
+            let middle = number.midpoint(after);
+            match manifest.read_chunks(logs, middle, 1).await?[0].records[0].offset <= from {
+                true => number = middle,
+                false => after = middle,
+            }
+        }
+        Ok(number)
+    }
+
+    /// The first matching records from an offset on, and the number of the chunk after theirs.
+    async fn search<L: Logs>(
+        &self,
+        logs: &L,
+        from: u64,
+        size: u32,
+        matches: impl Fn(&StoredMessage) -> bool,
+    ) -> Result<(Vec<StoredMessage>, u64), Error<L::Cause>> {
+        let (manifest, mut number) = (&self.manifest, self.find_chunk(logs, from).await?);
+        let mut records = Vec::new();
+        while records.is_empty() && number < manifest.chunk_count {
+            let chunks = manifest.read_chunks(logs, number, size).await?;
+            if chunks[0].records[0].offset >= manifest.end {
+                break;
+            }
+            number += chunks.len() as u64;
+            let all = chunks.into_iter().flat_map(|it| it.records);
+            records
+                .extend(all.filter(|it| (from..manifest.end).contains(&it.offset) && matches(it)));
+        }
+        Ok((records, number))
+    }
 }
 
 /// The lowest offset that can be read.
 pub async fn start<L: Logs>(logs: &L, first_offset: u64) -> Result<u64, Error<L::Cause>> {
-    Ok(retry!(current(logs, first_offset))?.start)
+    Ok(retry!(View::load(logs, first_offset))?.manifest.start)
 }
 
-/// Reads about `size` bytes from an offset below `first_offset`.
+/// Reads about `size` bytes from an offset below `first_offset`, through the current manifest.
 pub async fn read<L: Logs>(
     logs: &L,
     first_offset: u64,
     from: u64,
     size: u32,
-) -> Result<Kept, Error<L::Cause>> {
+) -> Result<(Kept, View), Error<L::Cause>> {
     retry!(async {
-        let manifest = current(logs, first_offset).await?;
-        if from < manifest.start {
-            return Ok(Kept::Trimmed(manifest.start));
-        }
-        let records = search(logs, &manifest, from, size, |_| true).await?;
-        Ok(match records.is_empty() {
-            true => Kept::Resume(manifest.end),
-            false => Kept::Records(records, manifest.start),
-        })
+        let view = View::load(logs, first_offset).await?;
+        Ok((view.read(logs, from, size).await?, view))
     })
 }
 
@@ -73,46 +184,16 @@ pub async fn find_time<L: Logs>(
     time: i64,
 ) -> Result<Result<u64, u64>, Error<L::Cause>> {
     retry!(async {
-        let manifest = current(logs, first_offset).await?;
+        let view = View::load(logs, first_offset).await?;
+        let manifest = &view.manifest;
         let Some(span) = manifest.index.iter().find(|it| it.time_max >= Some(time)) else {
             return Ok(Err(manifest.end));
         };
         let from = span.first_offset.max(manifest.start);
         let matches = |it: &StoredMessage| it.message.timestamp >= Some(time);
-        let found = search(logs, &manifest, from, FETCH_SIZE_MAX, matches).await?;
+        let (found, _) = view.search(logs, from, FETCH_SIZE_MAX, matches).await?;
         Ok(found.first().map(|it| it.offset).ok_or(manifest.end))
     })
-}
-
-/// The first matching records from an offset on.
-async fn search<L: Logs>(
-    logs: &L,
-    manifest: &Manifest,
-    from: u64,
-    size: u32,
-    matches: impl Fn(&StoredMessage) -> bool,
-) -> Result<Vec<StoredMessage>, Error<L::Cause>> {
-    // Bisects the span for the last chunk that starts at or below `from`.
-    let mut number = manifest.span_of(from) as u64 * manifest.stride;
-    let mut after = manifest.chunk_count.min(number + manifest.stride);
-    while number + 1 < after {
-        let middle = number.midpoint(after);
-        match manifest.read_chunks(logs, middle, 1).await?[0].records[0].offset <= from {
-            true => number = middle,
-            false => after = middle,
-        }
-    }
-    let mut records = Vec::new();
-    while records.is_empty() && number < manifest.chunk_count {
-        let chunks = manifest.read_chunks(logs, number, size).await?;
-        if chunks[0].records[0].offset >= manifest.end {
-            break;
-        }
-        number += chunks.len() as u64;
-        let all = chunks.into_iter().flat_map(|it| it.records);
-        records.extend(all.filter(|it| (from..manifest.end).contains(&it.offset) && matches(it)));
-    }
-    Ok(records)
 }
 
 /// Discards the records below `before`, which the main log must have reached. Returns the log's start.

@@ -43,7 +43,7 @@ const KAFKA: &[&str] = &[
     "topic",
     "names",
     "access scram settings survey tails",
-    "memory wire",
+    "memory partition wire",
     // The crate root's state and constants. A method of `Broker` belongs to the module that defines it.
     "Broker Common lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
 ];

@@ -12,6 +12,7 @@ use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
+use crate::partition::Partition;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
 
@@ -78,11 +79,12 @@ impl Broker {
         let find = async |log: &str, (known, epoch)| {
             let restores = self.restores(log);
             let current = check(&restores, known)?;
-            let end = self.client.end_offset(log).await.map_err(code_of)?;
+            let partition = Partition::find(&self.client, log).map_err(code_of)?;
+            let end = partition.end().await.map_err(code_of)?;
             let found = match end_of(&restores, epoch) {
                 // Below the start, a consumer would reset its position, by default to the end.
                 Some((epoch, offset)) => {
-                    let start = self.client.start_offset(log).await.map_err(code_of)?;
+                    let start = partition.start().await.map_err(code_of)?;
                     (epoch, offset.max(start))
                 }
                 None => (current, end),

@@ -4,14 +4,15 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{
     AbortedTransaction, FetchableTopicResponse, PartitionData,
 };
 use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Client, FetchError, Parts, ReadMode};
+use ringwood_net::client::{FetchError, Page};
 use ringwood_net::security::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::User;
 use crate::memory::Charge;
 use crate::names::log_name;
+use crate::partition::Partition;
 use crate::tails::Offsets;
 use crate::wire::request::{Fetch, Position};
 use crate::wire::{Code, batch, code_of, text};
@@ -41,8 +43,9 @@ pub(crate) struct Fetcher {
     resume_at: Option<GroupId>,
 }
 
+/// One partition of a response.
 #[derive(Default)]
-struct Partition {
+struct Entry {
     log: String,
     group: GroupId,
     leader_epoch: i32,
@@ -63,40 +66,13 @@ struct Response<'a> {
     broker: &'a Broker,
     isolation: Isolation,
     /// In the order of the request.
-    partitions: Vec<Partition>,
+    partitions: Vec<Entry>,
     memory: &'a mut Charge,
     size: usize,
     size_max: usize,
     /// A partition has an error or records that do not fit, so waiting would gain nothing.
     is_final: bool,
     left_out: Option<GroupId>,
-}
-
-/// Starts a read at once. An offset past the end resets the consumer, so a majority must confirm it.
-pub(crate) fn read(
-    client: &Client,
-    log: &str,
-    from: u64,
-    size_max: usize,
-    isolation: Isolation,
-) -> impl Future<Output = Result<Parts, FetchError>> + use<> {
-    let (client, log, size_max) = (
-        client.clone(),
-        log.to_owned(),
-        size_max.min(FETCH_SIZE_MAX as usize),
-    );
-    let fetch = move |mode| {
-        client.fetch_parts(&log, from, size_max as u32, Duration::ZERO, mode, isolation)
-    };
-    let first = fetch(ReadMode::Committed);
-    async move {
-        match first.await {
-            Err(FetchError::BeyondEnd { .. }) if from != u64::MAX => {
-                fetch(ReadMode::Linearizable).await
-            }
-            result => result,
-        }
-    }
 }
 
 impl Fetcher {
@@ -156,7 +132,7 @@ impl Fetcher {
                     .and_then(|name| user.check_topic(Right::Read, &name).err());
                 let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
                     denied
-                        .map_or(it, Partition::failed)
+                        .map_or(it, Entry::failed)
                         .into_data()
                         .with_partition_index(*index)
                 });
@@ -170,7 +146,7 @@ impl Fetcher {
     }
 }
 
-impl Partition {
+impl Entry {
     fn failed(code: Code) -> Self {
         Self {
             error: Some(code),
@@ -242,7 +218,7 @@ impl Response<'_> {
                     epochs::end_of(&restores, position.fetched_epoch).filter(|(_, end)| {
                         position.fetched_epoch >= 0 && next.is_ok_and(|it| it > *end)
                     });
-                Ok(Partition {
+                Ok(Entry {
                     group: broker
                         .client
                         .log_id(&log)
@@ -253,10 +229,10 @@ impl Response<'_> {
                     next: next?,
                     size_max: position.size_max,
                     format,
-                    ..Partition::default()
+                    ..Entry::default()
                 })
             });
-            let partition = partition.unwrap_or_else(Partition::failed);
+            let partition = partition.unwrap_or_else(Entry::failed);
             self.is_final |= !partition.is_readable();
             self.partitions.push(partition);
         }
@@ -327,39 +303,34 @@ impl Response<'_> {
                 let Some(slot) = slot else { break };
                 let it = &self.partitions[at];
                 // A response that is nearly full needs only the partition's end.
-                let is_skipped = self.size > self.room();
-                let from = if is_skipped { u64::MAX } else { it.next };
-                let size_max = it.size_max.min(self.room());
-                let read = read(&broker.client, &it.log, from, size_max, self.isolation);
-                reads.push_back((
-                    at,
-                    is_skipped,
-                    timeout_at(Instant::now() + READ_TIMEOUT, read),
-                    slot,
-                ));
+                let partition = Partition::new(&broker.client, &it.log, it.group);
+                let read = if self.size > self.room() {
+                    Either::Left(partition.recent_ends().map_ok(Either::Left))
+                } else {
+                    let read =
+                        partition.read(it.next, it.size_max.min(self.room()), self.isolation);
+                    Either::Right(read.map_ok(Either::Right))
+                };
+                reads.push_back((at, timeout_at(Instant::now() + READ_TIMEOUT, read), slot));
                 positions.next();
             }
-            let Some((at, is_skipped, read, _slot)) = reads.pop_front() else {
+            let Some((at, read, _slot)) = reads.pop_front() else {
                 return;
             };
             let it = &mut self.partitions[at];
+            let partition = Partition::new(&broker.client, &it.log, it.group);
             let result = match broker.unless_leaderless(&it.log, read).await {
-                _ if broker.client.log_id(&it.log) != Some(it.group) => Err(FetchError::UnknownLog),
+                _ if !partition.is_current() => Err(FetchError::UnknownLog),
                 Some(Ok(result)) => result,
                 _ => Err(FetchError::TimedOut),
             };
             match result {
-                Ok(read) if is_skipped => {
-                    it.set_offsets(Offsets::of(&read));
-                    self.on_full(at);
-                }
-                Ok(read) => self.add(at, &read),
-                // The log has had no transaction.
-                Err(FetchError::BeyondEnd { end_offset: end }) if is_skipped => {
+                Ok(Either::Right(page)) => self.add(at, &page),
+                Ok(Either::Left(ends)) => {
                     it.set_offsets(Offsets {
                         first: None,
-                        stable_end: end,
-                        end,
+                        stable_end: ends.stable_end,
+                        end: ends.end,
                     });
                     self.on_full(at);
                 }
@@ -372,14 +343,15 @@ impl Response<'_> {
         }
     }
 
-    fn add(&mut self, at: usize, read: &Parts) {
+    fn add(&mut self, at: usize, read: &Page) {
         let (room, it) = (self.room(), &mut self.partitions[at]);
         let (before, from, mut is_cut) = (it.records.len(), it.next, false);
         let mut limit = batch::Limit {
             size: it.size_max.min(before + room),
             needs_one: self.size == 0 && self.memory.available() > 0,
         };
-        for part in read.parts.iter().filter(|part| part.end() > from) {
+        let parts = read.parts().expect("the read has validated them");
+        for part in parts.iter().filter(|part| part.end() > from) {
             // After kept records, the main log may start inside a batch. Its offsets would go back.
             if before > 0 && matches!(part, Part::Batch { offset, .. } if *offset < it.next) {
                 is_cut = true;

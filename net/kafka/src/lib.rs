@@ -20,6 +20,7 @@
 //! | `memory` | the memory budget |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
+//! | `partition` | the bounds, reads, appends and transaction steps of a partition's log |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
 //! | `epochs` | how consumers learn of a restore |
 //! | `topic` | the rules for topics that the command line shares |
@@ -39,6 +40,7 @@ mod memory;
 mod metadata;
 mod names;
 mod offsets;
+mod partition;
 mod produce;
 mod replicas;
 mod route;

@@ -10,16 +10,15 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
-use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::GROUP_COUNT_MAX;
-use ringwood_net::client::{FetchError, ReadMode};
+use ringwood_net::client::FetchError;
 use ringwood_net::security::Right;
 use tokio::time::timeout;
 
 use crate::access::User;
-use crate::fetch::read;
 use crate::names::log_name;
+use crate::partition::Partition;
 use crate::settings;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
@@ -81,8 +80,7 @@ impl Broker {
 
     /// For `read_committed`, the log ends at its stable end.
     async fn find_stable(&self, log: &str, time: i64) -> Result<Found, FetchError> {
-        let group = self.client.log_id(log).ok_or(FetchError::UnknownLog)?;
-        let end = self.client.transactions(group).await?.stable_end;
+        let end = Partition::find(&self.client, log)?.ends().await?.stable_end;
         Ok(match time {
             LATEST => Some((end, None)),
             _ => self.find_offset(log, time).await?.filter(|it| it.0 < end),
@@ -90,30 +88,23 @@ impl Broker {
     }
 
     async fn find_offset(&self, log: &str, time: i64) -> Result<Found, FetchError> {
+        let partition = Partition::find(&self.client, log)?;
         let offset = match time {
-            0.. => return self.find_time(log, time).await,
-            HIGHEST_TIMESTAMP => return self.find_highest_time(log).await,
-            LATEST => Some(self.client.end_offset(log).await?),
-            EARLIEST | EARLIEST_LOCAL => Some(self.client.start_offset(log).await?),
+            0.. => return self.find_time(partition, time).await,
+            HIGHEST_TIMESTAMP => return self.find_highest_time(partition).await,
+            LATEST => Some(partition.end().await?),
+            EARLIEST | EARLIEST_LOCAL => Some(partition.start().await?),
             // No record is in tiered storage.
-            _ => self.client.end_offset(log).await.map(|_| None)?,
+            _ => partition.end().await.map(|_| None)?,
         };
         Ok(offset.map(|offset| (offset, None)))
     }
 
-    /// `end` is a recent end of the log, where a read finds few records or none.
-    async fn read_start(&self, log: &str, end: u64) -> Result<u64, FetchError> {
-        match read(&self.client, log, end, 1, Isolation::None).await {
-            Err(FetchError::Trimmed { first_offset }) => Ok(first_offset),
-            read => Ok(read?.first_offset),
-        }
-    }
-
     /// The first record with at least this timestamp.
-    async fn find_time(&self, log: &str, time: i64) -> Result<Found, FetchError> {
+    async fn find_time(&self, partition: Partition<'_>, time: i64) -> Result<Found, FetchError> {
         let _slot = self.memory.searches.acquire().await;
-        while let Some(offset) = self.client.offset_at_time(log, time).await? {
-            match self.timestamp_at(log, offset).await {
+        while let Some(offset) = partition.offset_at(time).await? {
+            match partition.timestamp_at(offset).await {
                 Err(FetchError::Trimmed { .. }) => {}
                 time => return Ok(Some((offset, time?))),
             }
@@ -121,33 +112,21 @@ impl Broker {
         Ok(None)
     }
 
-    async fn timestamp_at(&self, log: &str, offset: u64) -> Result<Option<i64>, FetchError> {
-        let mode = ReadMode::Linearizable;
-        let read = self
-            .client
-            .fetch_messages(log, offset, 1, Duration::ZERO, mode);
-        Ok(read
-            .await?
-            .messages
-            .first()
-            .and_then(|it| it.message.timestamp))
-    }
-
     /// The first record with the highest timestamp. Starting from the last record's, it doubles its
     /// step until no record is that much later, and then halves it.
-    async fn find_highest_time(&self, log: &str) -> Result<Found, FetchError> {
-        let end = self.client.end_offset(log).await?;
-        let start = self
-            .timestamp_at(log, end.saturating_sub(1))
+    async fn find_highest_time(&self, partition: Partition<'_>) -> Result<Found, FetchError> {
+        let end = partition.end().await?;
+        let start = partition
+            .timestamp_at(end.saturating_sub(1))
             .await
             .unwrap_or(None);
-        let mut best = self.find_time(log, start.unwrap_or(0).max(0)).await?;
+        let mut best = self.find_time(partition, start.unwrap_or(0).max(0)).await?;
         let (mut step, mut is_growing) = (1_i64, true);
         while step > 0
             && let Some((_, Some(time))) = best
         {
             let later = match time.checked_add(step) {
-                Some(time) => self.find_time(log, time).await?,
+                Some(time) => self.find_time(partition, time).await?,
                 None => None,
             };
             is_growing &= later.is_some();
@@ -161,14 +140,15 @@ impl Broker {
         Ok(best)
     }
 
-    /// The start offset for a Produce response, from a cache. `end` is as for `read_start`.
+    /// The start offset for a Produce response, from a cache. `end` is a recent end of the log.
     pub(crate) async fn start_offset(&self, log: &str, end: u64) -> Option<u64> {
-        let group = self.client.log_id(log)?;
+        let partition = Partition::find(&self.client, log).ok()?;
+        let group = partition.id;
         let cached = lock(&self.starts).get(&group).copied();
         if let Some((start, _)) = cached.filter(|(_, at)| at.elapsed() < START_CACHE_TIME) {
             return start;
         }
-        let start = timeout(START_TIMEOUT, self.read_start(log, end))
+        let start = timeout(START_TIMEOUT, partition.recent_start(end))
             .await
             .ok()
             .and_then(Result::ok);
@@ -186,15 +166,14 @@ impl Broker {
         topics: ByPartition<i64>,
     ) -> DeleteRecordsResponse {
         let trim = async |log: &str, offset: i64| {
+            let partition = Partition::find(&self.client, log).map_err(code_of)?;
             // Any other negative offset becomes one past the end, and is refused.
             let before = match offset {
-                LATEST => self.client.end_offset(log).await.map_err(code_of)?,
+                LATEST => partition.end().await.map_err(code_of)?,
                 _ => offset.cast_unsigned(),
             };
-            let start = self.client.trim(log, before).await.map_err(code_of);
-            self.client
-                .log_id(log)
-                .map(|group| lock(&self.starts).remove(&group));
+            let start = partition.trim(before).await.map_err(code_of);
+            lock(&self.starts).remove(&partition.id);
             start
         };
         let mut response = DeleteRecordsResponse::default();

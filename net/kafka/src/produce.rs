@@ -27,9 +27,10 @@ use tokio::time::timeout;
 use crate::access::User;
 use crate::memory::{Charge, Owner, Pool};
 use crate::names::log_name;
+use crate::partition::Partition;
 use crate::settings::Rules;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
-use crate::wire::{Code, Error, batch, status, text};
+use crate::wire::{Code, Error, batch, code_of, status, text};
 use crate::{APPEND_TIMEOUT, Broker};
 
 /// Kafka's sequences wrap here, and the log's do not.
@@ -218,10 +219,8 @@ impl Producer {
         records: Bytes,
         window: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<InFlight, Error> {
-        let group = broker
-            .client
-            .log_id(log)
-            .ok_or(Code::UnknownTopicOrPartition)?;
+        let partition = Partition::find(&broker.client, log).map_err(code_of)?;
+        let group = partition.id;
         let (size, batch) = (records.len(), batch::check(records, self.allows_zstd)?);
         let is_transactional = batch.attributes() & TRANSACTIONAL != 0;
         if is_transactional && !self.may_transact {
@@ -234,9 +233,7 @@ impl Producer {
         // Everything that can wait comes before the records are decompressed.
         let admit = timeout(APPEND_TIMEOUT, async {
             let position = match &stream {
-                Some((stream, producer)) => {
-                    Some(stream.admit(broker, log, *producer, window).await?)
-                }
+                Some((stream, producer)) => Some(stream.admit(partition, *producer, window).await?),
                 None => None,
             };
             pool.admit(&owner).await;
@@ -275,7 +272,7 @@ impl Producer {
                 append = append.transactional();
             }
         }
-        let pending = broker.client.enqueue_batch(log, append).await;
+        let pending = partition.append(append).await;
         // A task of its own frees the memory at the commit, also if the client reads no replies.
         let offset = spawn_local(async move {
             let _charge = charge;
@@ -319,12 +316,11 @@ impl Stream {
     /// Waits until the window has room, and adds its permit to `permits`.
     async fn admit(
         &self,
-        broker: &Broker,
-        log: &str,
+        partition: Partition<'_>,
         producer: kafka::Producer,
         permits: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<Position, Error> {
-        let sequence = self.full_sequence(broker, log, producer).await?;
+        let sequence = self.full_sequence(partition, producer).await?;
         let is_oldest =
             self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence);
         permits.extend(Arc::clone(&self.window).acquire_owned().await);
@@ -336,8 +332,7 @@ impl Stream {
 
     async fn full_sequence(
         &self,
-        broker: &Broker,
-        log: &str,
+        partition: Partition<'_>,
         producer: kafka::Producer,
     ) -> Result<u64, Error> {
         if let Some((near, at)) = self.near.get()
@@ -345,14 +340,8 @@ impl Stream {
         {
             return Ok(widen(producer.sequence, near));
         }
-        let next = match broker
-            .client
-            .next_sequence(log, producer.id, producer.epoch)
-            .await
-        {
-            Err(AppendError::UnknownProducer) => producer.sequence.into(),
-            result => result.map_err(error_of)?,
-        };
+        let next = partition.next_sequence(producer).await.map_err(error_of)?;
+        let next = next.unwrap_or(producer.sequence.into());
         self.near.set(Some((next, Instant::now())));
         Ok(widen(producer.sequence, next))
     }

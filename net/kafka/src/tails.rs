@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_net::client::{Client, Parts, ReadMode};
+use ringwood_net::client::{Client, Page};
 use tokio::sync::mpsc::UnboundedSender;
 
+use crate::partition::Partition;
+
 /// What a poll reads. A consumer reads any more itself.
-const POLL_SIZE: u32 = 64 << 10;
+const POLL_SIZE: usize = 64 << 10;
 const POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A partition's position in its request, and the new records. `None` if the poll has failed.
-pub(crate) type Arrival = (usize, Option<Rc<Parts>>);
+pub(crate) type Arrival = (usize, Option<Rc<Page>>);
 
 /// A log, and how it is read.
 pub(crate) type Source = (GroupId, Isolation);
@@ -30,11 +32,11 @@ pub(crate) struct Offsets {
 }
 
 impl Offsets {
-    pub(crate) fn of(read: &Parts) -> Self {
+    pub(crate) fn of(read: &Page) -> Self {
         Self {
-            first: Some(read.first_offset),
-            stable_end: read.stable_end,
-            end: read.end_offset,
+            first: Some(read.bounds.start),
+            stable_end: read.bounds.stable_end,
+            end: read.bounds.end,
         }
     }
 
@@ -113,19 +115,16 @@ impl Tails {
 
     /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
     async fn poll(self, log: String, source: Source, mut from: u64) {
-        let ((group, isolation), mode) = (source, ReadMode::Committed);
+        let (partition, isolation) = (Partition::new(&self.client, &log, source.0), source.1);
         loop {
-            let poll = self
-                .client
-                .fetch_parts(&log, from, POLL_SIZE, POLL_WAIT, mode, isolation);
-            let read = poll
-                .await
-                .ok()
-                .filter(|_| self.client.log_id(&log) == Some(group));
+            let read = partition.poll(from, POLL_SIZE, isolation, POLL_WAIT).await;
+            let read = read.ok().filter(|_| partition.is_current());
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
-            let is_idle = read.as_ref().is_some_and(|it| it.parts.is_empty());
+            let is_idle = read
+                .as_ref()
+                .is_some_and(|it| it.parts().is_ok_and(<[_]>::is_empty));
             let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
             let read = read.map(Rc::new);
             if !is_idle {

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::UserReply;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::UserView;
@@ -108,6 +109,27 @@ impl Client {
             .await
             .map(drop)
             .map_err(|_| CatalogError::Unreachable("timed out".into()))
+    }
+
+    /// The catalog, with every change that was acknowledged before this call. It needs `admin`.
+    #[doc(hidden)]
+    pub async fn catalog(&self) -> Result<Catalog, CatalogError> {
+        let revision = self.query(Request::Revision).await?;
+        self.await_revision(revision).await?;
+        let catalog: Catalog = self.query(Request::Local(Local::Snapshot)).await?;
+        if catalog.topology().revision < revision {
+            let cause = "the node that answered has an outdated catalog";
+            return Err(CatalogError::Unavailable(cause.into()));
+        }
+        self.await_revision(catalog.topology().revision).await?;
+        Ok(catalog)
+    }
+
+    /// The free space of a node, if it answers. This needs a node's rights.
+    pub(crate) async fn node_disk(&self, node: NodeId) -> Option<Disk> {
+        let cluster = self.shared().cluster();
+        let address = &cluster.nodes.iter().find(|it| it.id == node)?.address;
+        self.shared().calls.call_local(address, Local::Disk).await?
     }
 
     /// The id of a log, if this client knows of it. A log that is deleted and created again gets a new id.

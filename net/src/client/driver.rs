@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -265,6 +266,7 @@ impl Driver {
             any = true;
             let is_valid = fault.is_none();
             if let Some(fault) = fault {
+                self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
                 let closed = Input::Closed { connection, fault };
                 core.step(clock::now(), closed, effects);
             }
@@ -283,6 +285,7 @@ impl Driver {
         }
         for (connection, fault) in broken {
             self.links.remove(&connection);
+            self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
             self.step(Input::Closed { connection, fault });
         }
     }
@@ -320,6 +323,7 @@ impl Driver {
                     }
                 }
                 Effect::Close { connection } => {
+                    self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
                     self.links.remove(&connection);
                 }
                 Effect::Welcomed => self.on_welcomed(),

@@ -13,38 +13,32 @@ mod builder;
 mod calls;
 pub(crate) mod channel;
 mod cluster_status;
-mod committed;
-pub(crate) mod compacted;
 mod connection;
 mod dial;
 mod driver;
 mod error;
-mod fetch_set;
 pub mod lease;
 mod link;
 pub mod log;
 pub(crate) mod loopback;
 mod pending;
 mod queue;
+mod read;
 pub(crate) mod reply;
-mod search;
-mod stored;
-mod tail;
 #[cfg(test)]
 mod tests;
 mod transaction;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringwood_core::client::{self as protocol, FetchRequest, Isolation, Wish};
+use ringwood_core::client::{AbortCache, Wish};
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
-use ringwood_core::log::transactions::Stability;
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, kept_name, main_name};
 use tokio::sync::oneshot;
 
@@ -55,14 +49,15 @@ pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
 #[doc(hidden)]
 pub use cluster_status::{LogReports, ReplicaReports};
 #[doc(hidden)]
-pub use committed::CommittedMessages;
-#[doc(hidden)]
 pub use connection::{Connection, ConnectionError};
 #[doc(hidden)]
 pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
-pub use fetch_set::FetchSet;
 pub use pending::Pending;
+pub(crate) use read::Cause;
+#[doc(hidden)]
+pub use read::{Bounds, Cursor, Decode, Ends, Page, ReadRequest, Scan, Start};
+pub use read::{FetchSet, Fetched, Messages, Record, ResolveError, Tail};
 #[doc(inline)]
 pub use ringwood_core::client::{
     AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
@@ -78,36 +73,12 @@ pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, R
 #[doc(hidden)]
 pub use ringwood_core::log::transactions::{OpenTransaction, Ticket};
 #[doc(hidden)]
-pub use search::Parts;
-pub use search::{Messages, ResolveError};
-pub use tail::Tail;
-#[doc(hidden)]
-pub use transaction::{TransactionStep, Transactions};
+pub use transaction::TransactionStep;
 
 use queue::{Command, Shared};
 
 /// How long `status` waits for a node.
 const STATUS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
-
-/// A value from [`Client::fetch`] or [`Client::tail`]. A [`log::Record`] also has the key and the headers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// The record's offset. Offsets are consecutive from 0, except that compaction leaves gaps.
-    pub offset: u64,
-    /// The record's contents. This slice keeps the whole fetch response in memory.
-    pub bytes: Bytes,
-}
-
-/// The result of [`Client::fetch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fetched {
-    /// Records from the requested offset on. Empty if the wait expired at the end of the log.
-    pub records: Vec<Record>,
-    /// Offset after the last committed record, according to the responding node.
-    pub end_offset: u64,
-    /// Offset of the oldest record kept. In a compacted log, a lower bound: see [`Client::start_offset`].
-    pub first_offset: u64,
-}
 
 /// A handle to a cluster connection, cheap to clone. After the last clone is dropped, the
 /// background task finishes the queued appends and exits.
@@ -122,7 +93,8 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Handle {
-    markers: committed::MarkerCache,
+    aborts: Mutex<AbortCache>,
+    manifests: read::Manifests,
     shared: Arc<Shared>,
 }
 
@@ -142,7 +114,8 @@ impl Client {
     fn new(shared: Arc<Shared>) -> Self {
         Self {
             handle: Arc::new(Handle {
-                markers: <_>::default(),
+                aborts: <_>::default(),
+                manifests: <_>::default(),
                 shared,
             }),
             token: 0,
@@ -160,6 +133,10 @@ impl Client {
 
     fn group(&self, log: &str) -> Option<GroupId> {
         self.shared().log(log).map(|queue| queue.group)
+    }
+
+    fn known_id(&self, log: &str) -> Result<GroupId, FetchError> {
+        self.group(log).ok_or(FetchError::UnknownLog)
     }
 
     /// The cluster's nodes and logs, as last reported by a node.
@@ -201,93 +178,6 @@ impl Client {
     /// outcome, or drop it. Cancel safe: nothing is appended if this future is dropped.
     pub async fn enqueue(&self, log: &str, record: impl Into<Bytes>) -> Pending {
         self.enqueue_message(log, Message::new(record)).await
-    }
-
-    // ---- reading
-
-    /// Reads about `size_max` bytes of records starting at `from`, and at least one record if any
-    /// exists. At the end of the log, waits up to `wait` for more. The request starts before the
-    /// future is awaited, which allows prefetching.
-    ///
-    /// # Errors
-    /// See [`FetchError`]. Retries for `wait` plus the request timeout.
-    pub fn fetch(
-        &self,
-        log: &str,
-        from: u64,
-        size_max: u32,
-        wait: Duration,
-        mode: ReadMode,
-    ) -> impl Future<Output = Result<Fetched, FetchError>> + Send + use<> {
-        self.joined(log, from, size_max, move |client, group, from| {
-            let pending = client.start_fetch(group, from, size_max, wait, mode);
-            async move { pending?.answer().await }
-        })
-    }
-
-    /// Starts a fetch.
-    fn start_fetch(
-        &self,
-        group: Option<GroupId>,
-        from: u64,
-        size_max: u32,
-        wait: Duration,
-        mode: ReadMode,
-    ) -> Result<PendingFetch, FetchError> {
-        self.start_isolated(group, from, size_max, wait, mode, Isolation::None)
-    }
-
-    fn start_isolated(
-        &self,
-        group: Option<GroupId>,
-        from: u64,
-        size_max: u32,
-        wait: Duration,
-        mode: ReadMode,
-        isolation: Isolation,
-    ) -> Result<PendingFetch, FetchError> {
-        let group = group.ok_or(FetchError::UnknownLog)?;
-        let from = Offset(from);
-        let request = FetchRequest {
-            from,
-            size_max,
-            wait: nanos(wait),
-            mode,
-        };
-        let (answer, result) = oneshot::channel();
-        self.shared().command(Command::Fetch {
-            group,
-            request,
-            isolation,
-            answer,
-        });
-        Ok(PendingFetch {
-            group,
-            from,
-            isolation,
-            stability: None,
-            result,
-        })
-    }
-
-    /// Follows a log from an offset on, including the records of open and aborted Kafka transactions.
-    #[must_use]
-    pub fn tail(&self, log: &str, from: u64) -> Tail {
-        Tail::new(self.clone(), log.to_owned(), from)
-    }
-
-    /// The offset after the last record. Includes every append acknowledged before this call.
-    ///
-    /// # Errors
-    /// See [`FetchError`]. Retries until the request timeout.
-    pub async fn end_offset(&self, log: &str) -> Result<u64, FetchError> {
-        // Fetching past the end returns the end offset without reading a block.
-        let mode = ReadMode::Linearizable;
-        match self.fetch(log, u64::MAX, 0, Duration::ZERO, mode).await {
-            Ok(fetched) => Ok(fetched.end_offset),
-            Err(FetchError::BeyondEnd { end_offset }) => Ok(end_offset),
-            Err(error) => Err(error),
-        }
     }
 
     // ---- operating
@@ -381,10 +271,10 @@ impl Client {
     /// [`FetchError::BeyondEnd`] if `before` is past the committed end. Retries until the request
     /// timeout; after a timeout or connection error, the trim may still have been applied.
     pub async fn trim(&self, log: &str, before: u64) -> Result<u64, FetchError> {
-        if let Some(compacted) = self.compacted(log) {
+        let group = self.known_id(log)?;
+        if let Some(compacted) = self.compacted(log, group) {
             return Box::pin(compacted.trim_both(before)).await;
         }
-        let group = self.group(log).ok_or(FetchError::UnknownLog)?;
         let first = self.trim_group(group, before).await?;
         match self.compacted_below(log, group, first).await? {
             Some(compacted) => Box::pin(compacted.trim_both(before)).await,
@@ -432,47 +322,6 @@ impl Client {
         self.shared().command(Command::Close { ended: Some(ended) });
         // The sender is never used: it is dropped when the task ends.
         let _ = result.await;
-    }
-}
-
-/// A fetch in progress.
-#[derive(Debug)]
-struct PendingFetch {
-    group: GroupId,
-    from: Offset,
-    isolation: Isolation,
-    /// Known once the answer has arrived, if the log has had a transaction.
-    stability: Option<Stability>,
-    result: oneshot::Receiver<Result<protocol::Fetched, error::Failed>>,
-}
-
-impl PendingFetch {
-    /// Waits for the records. Cancel safe, but must not be called again after it completes.
-    async fn answer(&mut self) -> Result<Fetched, FetchError> {
-        let blocks = self.blocks().await?;
-        self.decode(&blocks)
-    }
-
-    /// As `answer`, but the blocks are not validated or decoded.
-    async fn blocks(&mut self) -> Result<protocol::Fetched, FetchError> {
-        let mut fetched = (&mut self.result).await.map_err(|_| FetchError::Closed)??;
-        self.stability = fetched.take_stability(self.isolation);
-        Ok(fetched)
-    }
-
-    fn decode(&self, fetched: &protocol::Fetched) -> Result<Fetched, FetchError> {
-        let records = fetched
-            .records(self.group, self.from)
-            .map_err(FetchError::BadBlocks)?;
-        let records = records.into_iter().map(|record| Record {
-            offset: record.offset.0,
-            bytes: record.bytes,
-        });
-        Ok(Fetched {
-            records: records.collect(),
-            end_offset: fetched.end_offset.0,
-            first_offset: fetched.first_offset.0,
-        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
@@ -225,6 +226,8 @@ pub(super) struct Shared {
     pub(super) keeper: Keeper,
     /// The catalog revision of `cluster`.
     pub(super) revision: watch::Sender<u64>,
+    /// The connections that have ended. Their nodes may have restarted.
+    pub(super) closed_count: AtomicU64,
     inbox: Mutex<Inbox>,
     logs: RwLock<HashMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
@@ -246,6 +249,7 @@ impl Shared {
             calls,
             keeper: Keeper::default(),
             revision: watch::Sender::default(),
+            closed_count: AtomicU64::new(0),
             inbox: Mutex::default(),
             logs: RwLock::default(),
             settings: Mutex::default(),

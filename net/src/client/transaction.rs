@@ -1,14 +1,12 @@
 //! The steps of a transaction in one log. Only nodes may take them. Logs are given by id, so that a step
 //! cannot reach a later log of the same name.
 
-use std::time::Duration;
-
-use ringwood_core::client::{Isolation, Options, Sequencing};
+use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::transactions::{OpenTransaction, Ticket};
 
-use super::{AppendError, Client, FetchError, PendingBatch, ReadMode};
+use super::{AppendError, Client, PendingBatch};
 
 /// What a coordinator does to a transaction in one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,17 +17,6 @@ pub enum TransactionStep {
     Commit,
     /// Writes an abort marker, if it is open.
     Abort,
-}
-
-/// The result of [`Client::transactions`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transactions {
-    /// The open transactions.
-    pub open: Vec<OpenTransaction>,
-    /// The lowest first offset among them, or else the log's end. Never below the log's start.
-    pub stable_end: u64,
-    /// Offset after the last record.
-    pub end_offset: u64,
 }
 
 #[doc(hidden)]
@@ -91,22 +78,5 @@ impl Client {
         let queue = queue.filter(|it| it.group == log);
         let first = shared.enqueue(queue, &mut [], options).await;
         PendingBatch { first, count: 0 }.await.map(drop)
-    }
-
-    /// A log's open transactions. Includes every step acknowledged before this call.
-    pub async fn transactions(&self, log: GroupId) -> Result<Transactions, FetchError> {
-        let (mode, isolation) = (ReadMode::Linearizable, Isolation::Uncommitted);
-        let mut asked =
-            self.start_isolated(Some(log), u64::MAX, 0, Duration::ZERO, mode, isolation)?;
-        let (stable_end, end_offset) = match asked.blocks().await {
-            Ok(blocks) => (asked.stable_end(&blocks), blocks.end_offset.0),
-            Err(FetchError::BeyondEnd { end_offset }) => (end_offset, end_offset),
-            Err(error) => return Err(error),
-        };
-        Ok(Transactions {
-            open: asked.stability.unwrap_or_default().open,
-            stable_end,
-            end_offset,
-        })
     }
 }

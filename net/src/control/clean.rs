@@ -17,8 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
-use crate::client::compacted::Cause;
-use crate::client::{Client, ClientBuilder, FetchError, loopback};
+use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
 use crate::notices::Notices;
@@ -151,8 +150,7 @@ impl Cleaners {
                 let Some(log) = log.filter(|it| it.kept.is_some()) else {
                     continue;
                 };
-                let logs = client.compacted(&log.name);
-                let Some(logs) = logs.filter(|it| it.is_of(Some(group))) else {
+                let Some(logs) = client.compacted(&log.name, group) else {
                     continue;
                 };
                 let policy = Policy::of(&log);

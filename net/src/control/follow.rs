@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::{Local, Request};
 use ringwood_core::catalog::{Applied, Catalog, FollowError, era_of};
+use ringwood_core::client::Isolation;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
 use tokio::time::{Instant, sleep, timeout};
@@ -50,9 +51,10 @@ impl Control {
             self.notify();
         }
         self.follower.borrow_mut().on_trimmed(0);
-        let mut tail = client.tail(CATALOG_NAME, self.follower.borrow().position());
+        let open = |from| client.cursor(CATALOG_NAME, from, Isolation::None);
+        let mut cursor = open(self.follower.borrow().position());
         loop {
-            let batch = tail.try_next_batch().await;
+            let batch = cursor.step().await;
             // After a recovery, the records belong to another history until a snapshot is installed.
             let is_same_era = era_of(client.revision()) == self.catalog().era();
             self.is_following.set(is_same_era && batch.is_ok());
@@ -71,7 +73,7 @@ impl Control {
                 }
                 Err(FetchError::Trimmed { first_offset }) => {
                     self.follower.borrow_mut().on_trimmed(first_offset);
-                    tail = client.tail(CATALOG_NAME, first_offset);
+                    cursor = open(first_offset);
                 }
                 Err(FetchError::BeyondEnd { .. } | FetchError::Rewound { .. }) => {
                     return Err(FollowError::Rewound);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 use ringwood_core::frame::sum::Sum;
-use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::id::GroupId;
 use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::log::block::Block;
 use ringwood_core::topology::Log;
-use ringwood_net::client::{Client, FetchError};
+use ringwood_net::client::{Client, FetchError, ReadRequest};
 use tokio::task::JoinHandle;
 
 use super::cut::{Cut, Cuts, FETCH_SIZE, Part, cut_all, cut_one};
@@ -274,10 +274,10 @@ impl Backup<'_> {
         (copy.start, copy.fence, copy.committed) = (part.start, part.fence, part.committed);
         let (group, mut from) = (part.group, copy.end);
         while from < part.end {
-            let fetched = self.client.fetch_stored(group, from, FETCH_SIZE).await;
-            let fetched = fetched.map_err(Stop::Fetch)?;
-            let blocks = fetched.checked(group, Offset(from));
-            let blocks = blocks.map_err(|it| Stop::Fetch(FetchError::BadBlocks(it)))?;
+            let request = ReadRequest::new(from, FETCH_SIZE);
+            let page = self.client.read_stored(group, request).await;
+            let page = page.map_err(Stop::Fetch)?;
+            let blocks = page.blocks().map_err(Stop::Fetch)?;
             if blocks.is_empty() {
                 return Err(Stop::Fetch(FetchError::Rewound { offset: from }));
             }
@@ -301,10 +301,9 @@ impl Backup<'_> {
         let last = copy.end - 1;
         // A start goes back only with a lost trim.
         if last < part.end && part.start >= copy.start {
-            let fetched = self.client.fetch_stored(part.group, last, 1).await?;
-            let blocks = fetched.checked(part.group, Offset(last));
-            let blocks = blocks.map_err(FetchError::BadBlocks)?;
-            if blocks.first().map(|it| it.header().sum) == Some(copy.last_sum) {
+            let request = ReadRequest::new(last, 1);
+            let page = self.client.read_stored(part.group, request).await?;
+            if page.blocks()?.first().map(|it| it.header().sum) == Some(copy.last_sum) {
                 return Ok(true);
             }
         }

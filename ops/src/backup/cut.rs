@@ -10,10 +10,12 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
-use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::id::GroupId;
 use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::topology::Log;
-use ringwood_net::client::{AppendError, Client, FetchError, NotCommittedReason};
+use ringwood_net::client::{
+    AppendError, Client, Ends, FetchError, NotCommittedReason, ReadRequest,
+};
 
 use super::exclude::{Excluded, read_failure};
 use super::transactions::{Coordinator, Window};
@@ -80,15 +82,15 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
     .await?;
     let mut coordinator = Coordinator::default();
     if let Some(groups) = groups {
-        let early_end = client.stored_end(groups).await;
-        let ends = ask(client, &logs, async |it, _| client.stored_end(it).await).await?;
-        for (group, (_, open)) in ends {
+        let early_end = client.ends(groups).await;
+        let ends = ask(client, &logs, async |it, _| client.ends(it).await).await?;
+        for (group, Ends { open, .. }) in ends {
             early.entry(group).or_default().open = open.unwrap_or_default();
         }
         let read = async {
             let start = early.get(&groups).ok_or(FetchError::UnknownLog)?.start;
             Ok(Coordinator {
-                early_end: early_end?.0,
+                early_end: early_end?.end,
                 decided: ringwood_kafka::decided(client, groups, start).await?,
             })
         };
@@ -146,12 +148,12 @@ async fn ask<T>(
 }
 
 async fn begin(client: &Client, group: GroupId, log: &Log) -> Result<Early, FetchError> {
-    let (mut main, mut early) = (client.stored_offsets(group).await?, Early::default());
+    let (mut main, mut early) = (client.stored_bounds(group).await?, Early::default());
     while let Some(kept) = log.kept {
-        let offsets = client.stored_offsets(kept).await?;
+        let offsets = client.stored_bounds(kept).await?;
         early.kept = Some((kept, offsets.start, offsets.end));
         // A trim of the main log is followed by one of the kept log, which only the new start explains.
-        let later = client.stored_offsets(group).await?;
+        let later = client.stored_bounds(group).await?;
         if std::mem::replace(&mut main, later).start == main.start {
             break;
         }
@@ -167,7 +169,7 @@ async fn finish(
     early: Early,
     coordinator: Option<&Coordinator>,
 ) -> Result<Cut, FetchError> {
-    let (end, open) = client.stored_end(group).await?;
+    let Ends { end, open, .. } = client.ends(group).await?;
     let (has_transactions, mut committed) = (open.is_some(), Vec::new());
     let mut window = Window {
         start: early.end,
@@ -212,9 +214,9 @@ async fn finish(
 async fn read_markers(client: &Client, log: GroupId, it: &mut Window) -> Result<(), FetchError> {
     let mut from = it.start;
     while from < it.end {
-        let fetched = client.fetch_stored(log, from, FETCH_SIZE).await?;
-        let blocks = fetched.checked(log, Offset(from));
-        let blocks = blocks.map_err(FetchError::BadBlocks)?;
+        let request = ReadRequest::new(from, FETCH_SIZE);
+        let page = client.read_stored(log, request).await?;
+        let blocks = page.blocks()?;
         let last = blocks.last().ok_or(FetchError::Rewound { offset: from })?;
         from = last.header().next_offset().0;
         for block in &blocks {

@@ -1,32 +1,14 @@
-//! Where a reader starts, and how it reads a log to its end or follows it.
-//!
-//! The end offset is read linearizably, so it includes every earlier acknowledged append. Records below
-//! it are committed, so fetching them needs no quorum round.
+//! The flags that select records, and a cursor whose errors are those of a command.
 
-use std::ops::Range;
-use std::time::Duration;
-
-use ringwood_net::client::{Client, FetchError, ReadMode, Record, Tail};
+use ringwood_core::client::Isolation;
+pub(super) use ringwood_net::client::Start;
+use ringwood_net::client::{self, Client, FetchError, StoredMessage};
 
 use crate::cli::exit::Failure;
 use crate::cli::time::parse_time;
 use crate::cli::units::parse_count;
 use crate::cli::{output, refusal};
 use crate::remote::connect;
-
-/// A place in a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Start {
-    Oldest,
-    End,
-    /// A reader fails if this offset is not in the log.
-    Offset(u64),
-    /// The nearest offset that is in the log.
-    Near(u64),
-    Time(i64),
-    /// This many visible records before the end.
-    Last(u64),
-}
 
 /// Parses `start`, `end`, an offset, or `-N`.
 pub(super) fn parse_start(text: &str) -> Result<Start, String> {
@@ -83,7 +65,7 @@ impl Quota {
     }
 
     /// The first of these records, as far as the quota lasts.
-    pub(super) fn take<'a>(&mut self, records: &'a [Record]) -> &'a [Record] {
+    pub(super) fn take<'a>(&mut self, records: &'a [StoredMessage]) -> &'a [StoredMessage] {
         let count = self.0.min(records.len() as u64);
         self.0 -= count;
         &records[..count as usize]
@@ -93,32 +75,18 @@ impl Quota {
 /// A reader's position in one log.
 pub(super) struct Cursor<'a> {
     client: &'a Client,
-    pub(super) log: String,
-    pub(super) tail: Tail,
-    uncommitted: bool,
+    position: client::Cursor,
     /// `End` in place of a time that no record has reached.
     pub(super) start: Start,
-    /// The offset at which `tail` began.
-    from: u64,
-    /// Where the visible records ended at the start. It is below `log_end` while a transaction is open.
-    end: u64,
-    log_end: u64,
-    may_retry: bool,
 }
 
 impl<'a> Cursor<'a> {
-    /// A cursor at offset 0, which knows of no records.
-    pub(super) fn new(client: &'a Client, log: &str, start: Start, uncommitted: bool) -> Self {
+    /// A cursor at the oldest record, which can only follow.
+    pub(super) fn new(client: &'a Client, log: &str, uncommitted: bool) -> Self {
         Self {
             client,
-            log: log.into(),
-            tail: tail(client, log, 0, uncommitted),
-            uncommitted,
-            start,
-            from: 0,
-            end: 0,
-            log_end: 0,
-            may_retry: false,
+            position: (client.cursor(log, 0, isolation(uncommitted))).skipping_trimmed(),
+            start: Start::Oldest,
         }
     }
 
@@ -128,182 +96,71 @@ impl<'a> Cursor<'a> {
         start: Start,
         uncommitted: bool,
     ) -> Result<Self, Failure> {
-        let fault = |error| connect::fetch_failure(log, 0, error);
-        // Before the ends are read, so that they include the record that is found.
-        let start = match start {
-            Start::Time(time) => {
-                let found = client.offset_at_time(log, time).await.map_err(fault)?;
-                found.map_or(Start::End, Start::Near)
-            }
-            start => start,
-        };
-        let (stable_end, log_end) = ends(client, log).await.map_err(fault)?;
-        let end = if uncommitted { log_end } else { stable_end };
-        let mut cursor = Self::new(client, log, start, uncommitted);
-        (cursor.end, cursor.log_end) = (end, log_end);
         let from = match start {
-            Start::Oldest => 0,
-            Start::End | Start::Time(_) => end,
-            Start::Offset(from) if from > log_end => {
-                return Err(connect::beyond_end(log, from, log_end));
-            }
-            Start::Offset(from) | Start::Near(from) => from.min(log_end),
-            Start::Last(count) => cursor.find_last(count).await?,
+            Start::Offset(from) => from,
+            _ => 0,
         };
-        cursor.select(from..end);
-        if from >= end {
-            // Every user may see the end offset, so only a fetch shows a missing grant.
-            let fetch = client.fetch(log, from, 0, Duration::ZERO, ReadMode::Committed);
-            if let Err(error @ FetchError::Denied) = fetch.await {
-                return Err(fault(error));
-            }
-        }
-        Ok(cursor)
+        let fault = |error| connect::fetch_failure(log, from, error);
+        let opened = client.open_cursor(log, start, isolation(uncommitted)).await;
+        let (mut position, start) = opened.map_err(fault)?;
+        position.check_grant().await.map_err(fault)?;
+        Ok(Self {
+            client,
+            position,
+            start,
+        })
     }
 
-    fn select(&mut self, range: Range<u64>) {
-        self.tail = tail(self.client, &self.log, range.start, self.uncommitted);
-        (self.from, self.end) = (range.start, range.end);
-    }
-
-    /// The offset from which `count` records are visible. Gaps, markers and aborted records show only to
-    /// a reader, so this reads ever larger ranges backwards from the end.
-    async fn find_last(&mut self, count: u64) -> Result<u64, Failure> {
-        let first = self.client.start_offset(&self.log).await;
-        let first = first.map_err(|error| self.failure(error))?;
-        let (mut high, mut missing, mut width) = (self.end, count, count);
-        while missing > 0 && high > first {
-            if high - first <= missing {
-                return Ok(first);
-            }
-            let low = high.saturating_sub(width).max(first);
-            let (found, _) = self.skip(low..high, u64::MAX).await?;
-            if found > missing {
-                return Ok(self.skip(low..high, found - missing).await?.1);
-            }
-            (high, missing, width) = (low, missing - found, width.saturating_mul(2));
-        }
-        Ok(high)
-    }
-
-    /// Passes over at most `limit` records of a range. Returns their count, and the offset after them.
-    async fn skip(&mut self, range: Range<u64>, limit: u64) -> Result<(u64, u64), Failure> {
-        let (mut quota, mut next) = (Quota(limit), range.start);
-        self.select(range);
-        while !quota.is_spent()
-            && let Some(records) = self.read().await?
-        {
-            next = quota.take(&records).last().map_or(next, |it| it.offset + 1);
-        }
-        Ok((limit - quota.0, next))
-    }
-
-    /// Whether it has read what the log held at the start.
-    fn is_at_end(&self) -> bool {
-        self.tail.offset() >= self.end
+    pub(super) fn log(&self) -> &str {
+        self.position.log()
     }
 
     /// The next records, which may be none, until the end that the log had at the start.
-    pub(super) async fn read(&mut self) -> Result<Option<Vec<Record>>, Failure> {
-        if self.is_at_end() {
-            return Ok(None);
+    pub(super) async fn read(&mut self) -> Result<Option<Vec<StoredMessage>>, Failure> {
+        let result = self.position.read().await;
+        if result == Err(FetchError::Unreachable) {
+            refusal::require_admitted(self.client).await?;
         }
-        let mut records = match self.tail.try_next_batch().await {
-            Ok(records) => records,
-            Err(error) if self.skips(error) => return Ok(Some(Vec::new())),
-            // The read-ahead times out while stdout is full or the process is suspended. Only a
-            // second failure says something about the cluster.
-            Err(error) if error.is_retryable() && std::mem::take(&mut self.may_retry) => {
-                return Ok(Some(Vec::new()));
-            }
-            Err(error) => {
-                if error == FetchError::Unreachable {
-                    refusal::require_admitted(self.client).await?;
-                }
-                return Err(self.failure(error));
-            }
-        };
-        self.may_retry = true;
-        if !matches!(self.start, Start::Last(_)) {
-            self.end = self.end.max(self.tail.cleaned_end());
-        }
-        if records.is_empty() && !self.is_at_end() {
-            let end = self.client.end_offset(&self.log).await;
-            if end.map_err(|error| self.failure(error))? < self.end {
-                return Err(self.failure(FetchError::Rewound { offset: self.end }));
-            }
-        }
-        records.truncate(records.partition_point(|it| it.offset < self.end));
         // Let the client send the read-ahead before printing blocks this thread.
         tokio::task::yield_now().await;
-        Ok(Some(records))
+        result.map_err(|error| self.failure(error))
     }
 
     /// Like `read`, but keeps later records, and leaves any failure to `follow`.
-    pub(super) async fn catch_up(&mut self) -> Option<Vec<Record>> {
-        if self.is_at_end() {
-            return None;
-        }
-        match self.tail.try_next_batch().await {
-            Ok(records) => Some(records),
-            Err(error) => self.skips(error).then(Vec::new),
+    pub(super) async fn catch_up(&mut self) -> Option<Vec<StoredMessage>> {
+        match self.position.is_at_end() {
+            true => None,
+            false => self.position.step().await.ok(),
         }
     }
 
     /// Waits for the next records, through any outage.
-    pub(super) async fn follow(&mut self) -> Result<Vec<Record>, Failure> {
-        loop {
-            match self.tail.next_batch().await {
-                Ok(records) => return Ok(records),
-                Err(error) if self.skips(error) => {}
-                Err(error) => {
-                    if error == FetchError::Denied {
-                        refusal::require_admitted(self.client).await?;
-                    }
-                    return Err(self.failure(error));
-                }
-            }
+    pub(super) async fn follow(&mut self) -> Result<Vec<StoredMessage>, Failure> {
+        let result = self.position.follow().await;
+        if result == Err(FetchError::Denied) {
+            refusal::require_admitted(self.client).await?;
         }
-    }
-
-    /// Skips trimmed records, but only before the first is read; later that would leave a gap.
-    fn skips(&mut self, error: FetchError) -> bool {
-        let FetchError::Trimmed { first_offset } = error else {
-            return false;
-        };
-        let may_skip =
-            self.tail.offset() == self.from && !matches!(self.start, Start::Offset(_) | Start::End);
-        if may_skip {
-            self.select(first_offset..self.end);
-        }
-        may_skip
+        result.map_err(|error| self.failure(error))
     }
 
     /// Says so if an open transaction has ended the reading early.
     pub(super) fn report_open_transaction(&self) {
-        if self.end.max(self.from) < self.log_end {
+        if let Some(offset) = self.position.open_transaction() {
             output::message(format_args!(
-                "{}: a transaction is open from offset {}; --uncommitted prints the records after it",
-                self.log, self.end
+                "{}: a transaction is open from offset {offset}; --uncommitted prints the records after it",
+                self.log()
             ));
         }
     }
 
     fn failure(&self, error: FetchError) -> Failure {
-        connect::fetch_failure(&self.log, self.from, error)
+        connect::fetch_failure(self.log(), self.position.start(), error)
     }
 }
 
-fn tail(client: &Client, log: &str, from: u64, uncommitted: bool) -> Tail {
+fn isolation(uncommitted: bool) -> Isolation {
     match uncommitted {
-        true => client.tail(log, from),
-        false => client.tail(log, from).committed_only(),
+        true => Isolation::None,
+        false => Isolation::Committed,
     }
-}
-
-/// The offset of the oldest open transaction or else the log's end, and the log's end.
-async fn ends(client: &Client, log: &str) -> Result<(u64, u64), FetchError> {
-    let group = client.log_id(log).ok_or(FetchError::UnknownLog)?;
-    let it = client.transactions(group).await?;
-    Ok((it.stable_end, it.end_offset))
 }

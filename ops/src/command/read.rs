@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             cursor.report_open_transaction();
             break;
         };
-        if printer.print(&args.log, &cursor.tail, quota.take(&records))? == Reader::Gone {
+        if printer.print(&args.log, quota.take(&records))? == Reader::Gone {
             break;
         }
     }

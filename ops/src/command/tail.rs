@@ -50,7 +50,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let mut quota = args.selection.quota();
     while !quota.is_spent() {
         let records = cursor.follow().await?;
-        if printer.print(&args.log, &cursor.tail, quota.take(&records))? == Reader::Gone {
+        if printer.print(&args.log, quota.take(&records))? == Reader::Gone {
             break;
         }
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal};
 
 use ringwood_kafka::topic::partition_of;
-use ringwood_net::client::{Message, Record, Tail};
+use ringwood_net::client::{Message, StoredMessage};
 
 use super::json;
 use crate::cli::exit::{Exit, Failure};
@@ -49,31 +49,26 @@ impl Printer {
         }
     }
 
-    /// Writes and flushes records of the tail's last batch. Blocks for as long as stdout is full.
+    /// Writes and flushes records. Blocks for as long as stdout is full.
     pub(crate) fn print(
         &mut self,
         log: &str,
-        tail: &Tail,
-        records: &[Record],
+        records: &[StoredMessage],
     ) -> Result<Reader, Failure> {
         let topic = self.template.as_ref().zip(partition_of(log));
-        let messages = if self.output == Output::Json || topic.is_some() {
-            tail.messages_of(records)
-        } else {
-            Vec::new()
-        };
         let copy = |out: &mut Vec<u8>, bytes: &[u8]| match self.escapes {
             true => out.extend(render_escaped(bytes).bytes()),
             false => out.extend_from_slice(bytes),
         };
-        for (at, record) in records.iter().enumerate() {
-            let line = match (messages.get(at), topic) {
-                (Some(stored), Some((template, partition))) if self.output == Output::Table => {
+        for stored in records {
+            let value = stored.message.value.as_deref().unwrap_or_default();
+            let line = match topic {
+                Some((template, partition)) if self.output == Output::Table => {
                     let mut line = Vec::new();
                     template.render(partition, stored, copy, &mut line);
                     Cow::Owned(line)
                 }
-                (Some(stored), _) => {
+                _ if self.output == Output::Json => {
                     let mut line = render_json(stored.offset, &stored.message, self.escapes);
                     if let Some((_, (topic, index))) = topic {
                         // A log's name needs no escapes.
@@ -82,8 +77,8 @@ impl Printer {
                     }
                     Cow::Owned(line.into_bytes())
                 }
-                _ if self.escapes => Cow::Owned(render_escaped(&record.bytes).into_bytes()),
-                _ => Cow::Borrowed(&record.bytes[..]),
+                _ if self.escapes => Cow::Owned(render_escaped(value).into_bytes()),
+                _ => Cow::Borrowed(value),
             };
             if self.out.write(&line)? == Reader::Gone {
                 return Ok(Reader::Gone);
@@ -132,15 +127,9 @@ mod tests {
 
     #[test]
     fn a_terminal_gets_no_control_characters() {
-        let shown = |bytes: &'static [u8], output| {
-            let record = Record {
-                offset: 3,
-                bytes: bytes.into(),
-            };
-            match output {
-                Output::Table => render_escaped(&record.bytes),
-                Output::Json => render_json(record.offset, &record.bytes.into(), true),
-            }
+        let shown = |bytes: &'static [u8], output| match output {
+            Output::Table => render_escaped(bytes),
+            Output::Json => render_json(3, &Message::new(bytes), true),
         };
         let text = "é\t\x1b[2J\r\n\x7f\u{9b}".as_bytes();
         assert_eq!(shown(text, Output::Table), "é\t\\x1b[2J\\r\\n\\x7f\\u{9b}");

@@ -223,7 +223,7 @@ fn await_run(fleet: &Fleet) {
             client.log_id("c").unwrap(),
             client.end_offset("c").await.unwrap(),
         );
-        while client.stored_offsets(log).await.unwrap().start < end - 1 {
+        while client.stored_bounds(log).await.unwrap().start < end - 1 {
             assert!(began.elapsed() < HANG_TIMEOUT, "the log is not cleaned");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -148,9 +148,23 @@ impl World {
         .await
     }
 
+    /// Uses the last view again while it is current, as a client does.
+    async fn read_below(&self, cached: &mut Option<View>, first: u64, from: u64) -> Outcome<Kept> {
+        let size = 1 + self.below(100) as u32;
+        if let Some(view) = cached.as_ref().filter(|it| it.main_start() == first)
+            && let Ok(kept) = view.read(self, from, size).await
+            && view.kept_end() == self.kept_end().await?
+        {
+            return Ok(kept);
+        }
+        let (kept, view) = read(self, first, from, size).await?;
+        *cached = Some(view);
+        Ok(kept)
+    }
+
     /// Reads to the stable end as a client does. Returns the records and that end, or `None` after a trim.
     async fn read_from(&self, mut next: u64) -> Option<(Vec<StoredMessage>, u64)> {
-        let mut records = Vec::new();
+        let (mut records, mut cached) = (Vec::new(), None);
         while next < self.stable_end.get() {
             let first = self.first.get();
             if next >= first {
@@ -160,7 +174,7 @@ impl World {
                 }
                 continue;
             }
-            match read(self, first, next, 1 + self.below(100) as u32).await {
+            match self.read_below(&mut cached, first, next).await {
                 Ok(Kept::Records(page, _)) => {
                     next = page.last().unwrap().offset + 1;
                     records.extend(page);

@@ -231,6 +231,12 @@ impl<'a> Batch<&'a [u8]> {
 }
 
 impl Batch {
+    /// The bytes from a position on, without copying them.
+    #[doc(hidden)]
+    pub fn slice(&self, start: usize) -> Bytes {
+        self.0.slice(start..)
+    }
+
     /// The records.
     pub fn try_messages(&self) -> Result<Vec<Message>, BatchError> {
         let plain = match self.plain()? {

@@ -4,10 +4,10 @@
 //! transactional id written again, a few at a time between other changes, after which the log is
 //! trimmed. An interrupted one does no harm.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Client, FetchError, ReadMode};
+use ringwood_core::client::Isolation;
+use ringwood_net::client::{Client, FetchError, Record, Start};
 
 use super::backlog::BATCH_SIZE;
 use super::record::{self, Replay};
@@ -45,30 +45,35 @@ pub(super) async fn load(
     client: &Client,
     restored_end: u64,
 ) -> Result<(Groups, Writer), FetchError> {
+    let mut from = 0;
+    loop {
+        // A trim follows a snapshot, which may end after the end that was read before.
+        match replay(client, from, restored_end).await {
+            Err(FetchError::Trimmed { first_offset }) => from = first_offset,
+            result => return result,
+        }
+    }
+}
+
+async fn replay(
+    client: &Client,
+    from: u64,
+    restored_end: u64,
+) -> Result<(Groups, Writer), FetchError> {
     let (mut replay, mut log_size) = (Replay::new(Instant::now()), 0);
-    let (mut next, mut end) = (0, None);
-    while end.is_none_or(|end| next < end) {
-        let mode = ReadMode::Linearizable;
-        match (client.fetch(LOG, next, FETCH_SIZE_MAX, Duration::ZERO, mode)).await {
-            Err(FetchError::Trimmed { first_offset }) => {
-                (replay, log_size) = (Replay::new(Instant::now()), 0);
-                (next, end) = (first_offset, None);
-            }
-            fetched => {
-                let fetched = fetched?;
-                for record in &fetched.records {
-                    replay.apply(&record.bytes);
-                    log_size += record.bytes.len();
-                    if record.offset + 1 == restored_end {
-                        replay.groups.drop_members(Instant::now());
-                    }
-                }
-                next += fetched.records.len() as u64;
-                end.get_or_insert(fetched.end_offset);
+    let opened = client.open_cursor(LOG, Start::Offset(from), Isolation::None);
+    let (mut cursor, _) = opened.await?;
+    cursor.check_grant().await?;
+    while let Some(records) = cursor.read::<Record>().await? {
+        for record in records {
+            replay.apply(&record.bytes);
+            log_size += record.bytes.len();
+            if record.offset + 1 == restored_end {
+                replay.groups.drop_members(Instant::now());
             }
         }
     }
-    Ok((replay.groups, Writer::new(log_size, next)))
+    Ok((replay.groups, Writer::new(log_size, cursor.offset())))
 }
 
 /// `None` unless all are committed.

@@ -3,32 +3,29 @@
 use std::collections::VecDeque;
 use std::ops::Bound;
 
+use ringwood_core::client::Isolation;
+
 use super::{Log, Record};
-use crate::client::{self, FetchError, StoredMessage};
+use crate::client::{self, Cursor, FetchError, Start, StoredMessage};
 
 /// Follows a log, across leader changes and outages. See [`Log::tail`].
 #[derive(Debug)]
 #[must_use = "nothing is read until `next` is called"]
 pub struct Tail {
     log: Log,
-    batches: client::Tail,
-    fetched: VecDeque<StoredMessage>,
+    records: client::Tail,
 }
 
 impl Tail {
     pub(super) fn new(log: Log, from: u64) -> Self {
-        Self {
-            batches: log.client.tail(&log.name, from).committed_only(),
-            fetched: VecDeque::new(),
-            log,
-        }
+        let records = log.client.tail(&log.name, from).committed_only();
+        Self { log, records }
     }
 
     /// The offset from which a new tail would continue this one.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        let next = self.fetched.front();
-        next.map_or(self.batches.offset(), |it| it.offset)
+        self.records.offset()
     }
 
     /// Waits for the next record, however long the cluster is unavailable. Cancel safe.
@@ -37,13 +34,10 @@ impl Tail {
     /// An unknown log, a missing grant, an offset that is trimmed or past the end, corruption, a log that has
     /// gone backwards, or a closed client. The position is unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Record, FetchError> {
-        loop {
-            if let Some(stored) = self.fetched.pop_front() {
-                return Ok(Record::from_stored(stored));
-            }
+        if !self.records.has_fetched() {
             self.log.discover().await;
-            self.fetched = self.batches.next_messages().await?.into();
         }
+        self.records.next_message().await.map(Record::from_stored)
     }
 }
 
@@ -51,13 +45,8 @@ impl Tail {
 #[derive(Debug)]
 #[must_use = "nothing is read until `next` is called"]
 pub struct Reader {
-    tail: Tail,
-    /// Where the reader stops. It grows if compaction has replaced a record in the range with a later one.
-    end: u64,
-    /// The end of the caller's range.
-    end_max: u64,
-    /// The range has no start, and no record was returned yet.
-    skips_trimmed: bool,
+    cursor: Cursor,
+    fetched: VecDeque<StoredMessage>,
 }
 
 impl Reader {
@@ -65,35 +54,28 @@ impl Reader {
         log: Log,
         (start, end): (Bound<u64>, Bound<u64>),
     ) -> Result<Self, FetchError> {
-        let from = match start {
-            Bound::Included(offset) => offset,
-            Bound::Excluded(offset) => offset.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end_max = match end {
-            Bound::Included(offset) => offset.saturating_add(1),
-            Bound::Excluded(offset) => offset,
-            Bound::Unbounded => u64::MAX,
+        let start = match start {
+            Bound::Included(offset) => Start::Offset(offset),
+            Bound::Excluded(offset) => Start::Offset(offset.saturating_add(1)),
+            Bound::Unbounded => Start::Oldest,
         };
         log.discover().await;
-        let group = log.client.group(&log.name).ok_or(FetchError::UnknownLog)?;
-        let ends = log.client.transactions(group).await?;
-        if from > ends.end_offset {
-            let end_offset = ends.end_offset;
-            return Err(FetchError::BeyondEnd { end_offset });
-        }
+        let opened = (log.client).open_cursor(&log.name, start, Isolation::Committed);
+        let (cursor, _) = opened.await?;
         Ok(Self {
-            tail: Tail::new(log, from),
-            end: ends.stable_end.min(end_max),
-            end_max,
-            skips_trimmed: start == Bound::Unbounded,
+            cursor: match end {
+                Bound::Included(offset) => cursor.ending_at(offset.saturating_add(1)),
+                Bound::Excluded(offset) => cursor.ending_at(offset),
+                Bound::Unbounded => cursor,
+            },
+            fetched: VecDeque::new(),
         })
     }
 
     /// The offset from which a [`Log::tail`] would continue this reader.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        self.tail.offset()
+        (self.fetched.front()).map_or(self.cursor.offset(), |it| it.offset)
     }
 
     /// The next record, or `None` at the end of the range. Cancel safe.
@@ -102,22 +84,12 @@ impl Reader {
     /// As for [`Tail::next`], and also if the log is unavailable for the request timeout. The position is
     /// unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Record>, FetchError> {
-        // A read-ahead can time out while the caller blocks the runtime, which says nothing about the cluster.
-        let mut may_retry = self.tail.batches.is_reading_ahead();
-        while self.offset() < self.end {
-            if let Some(stored) = self.tail.fetched.pop_front() {
-                self.skips_trimmed = false;
-                return Ok(Some(Record::from_stored(stored)));
-            }
-            match self.fetch().await {
-                Err(FetchError::Trimmed { first_offset }) if self.skips_trimmed => {
-                    self.tail = Tail::new(self.tail.log.clone(), first_offset);
-                }
-                Err(error) if error.is_retryable() && std::mem::take(&mut may_retry) => {}
-                result => result?,
-            }
+        while self.fetched.is_empty()
+            && let Some(records) = self.cursor.read().await?
+        {
+            self.fetched = records.into();
         }
-        Ok(None)
+        Ok(self.fetched.pop_front().map(Record::from_stored))
     }
 
     /// All remaining records, in memory.
@@ -130,18 +102,5 @@ impl Reader {
             records.push(record);
         }
         Ok(records)
-    }
-
-    async fn fetch(&mut self) -> Result<(), FetchError> {
-        let (tail, offset) = (&mut self.tail, self.end);
-        let from = tail.offset();
-        let records = tail.batches.try_next_batch().await?;
-        tail.fetched = tail.batches.messages_of(&records).into();
-        self.end = self.end.max(tail.batches.cleaned_end()).min(self.end_max);
-        // A log that was restored from a backup may never reach the end again.
-        if tail.batches.offset() == from && tail.log.end_offset().await? < offset {
-            return Err(FetchError::Rewound { offset });
-        }
-        Ok(())
     }
 }

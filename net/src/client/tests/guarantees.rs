@@ -1,5 +1,7 @@
 //! No holes, no false acknowledgements, no skipped records.
 
+use ringwood_core::client::Isolation;
+
 use super::*;
 
 #[tokio::test]
@@ -38,15 +40,19 @@ async fn a_tail_reports_a_restored_log_whether_it_is_shorter_or_longer() {
         let client = connect(&cluster, 0).await;
         let mut from_start = client.tail("log-0", 0);
         assert_eq!(from_start.next_batch().await.unwrap().len(), 3);
-        let mut from_end = client.tail("log-0", 3);
+        let mut from_end = client.cursor("log-0", 3, Isolation::None);
         for _ in 0..2 {
-            assert_eq!(from_end.try_next_batch().await, Ok(Vec::new()));
+            assert_eq!(from_end.step::<Record>().await, Ok(Vec::new()));
         }
         restore(&cluster, count, has_election).await;
         for _ in 0..2 {
             let rewound = Err(FetchError::Rewound { offset: 3 });
             assert_eq!(from_start.next().await, rewound, "{count} records");
-            assert_eq!(from_end.next().await, rewound, "{count} records");
+            assert_eq!(
+                from_end.follow::<Record>().await.err(),
+                rewound.err(),
+                "{count} records"
+            );
         }
     }
 }

@@ -291,16 +291,13 @@ fn duration(args: &Perf) -> Duration {
 /// Median round-trip time to the first log's leader, if it has one.
 async fn round_trip(client: &Client) -> Option<Nanos> {
     let cluster = client.cluster();
-    let log = &cluster.logs.first()?.name;
+    let log = cluster.logs.first()?.group;
     let mut round_trips = Latencies::default();
     for _ in 0..ROUND_TRIP_COUNT {
         let sent_at = clock::now();
-        // The leader rejects this offset immediately, without disk I/O.
-        let mode = ReadMode::Committed;
-        match client.fetch(log, u64::MAX, 0, Duration::ZERO, mode).await {
-            Err(FetchError::BeyondEnd { .. }) => round_trips.record(clock::now().since(sent_at)),
-            _ => return None,
-        }
+        // The leader answers immediately, without disk I/O.
+        client.recent_ends(log).await.ok()?;
+        round_trips.record(clock::now().since(sent_at));
     }
     round_trips.at(Share::P50)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use ringwood_net::client::Record;
+use ringwood_net::client::StoredMessage;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
@@ -93,9 +93,9 @@ struct Sink {
 
 impl Sink {
     /// Returns whether to stop.
-    fn print(&mut self, cursor: &Cursor<'_>, records: &[Record]) -> Result<bool, Failure> {
+    fn print(&mut self, cursor: &Cursor<'_>, records: &[StoredMessage]) -> Result<bool, Failure> {
         let records = self.quota.take(records);
-        let reader = self.printer.print(&cursor.log, &cursor.tail, records)?;
+        let reader = self.printer.print(cursor.log(), records)?;
         Ok(reader == Reader::Gone || self.quota.is_spent())
     }
 }
@@ -155,13 +155,13 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
             _ = growth.tick(), if args.partition.is_empty() => {
                 for log in partitions.grow(&client) {
-                    followers.push(follow(Cursor::new(&client, log, Start::Oldest, uncommitted)));
+                    followers.push(follow(Cursor::new(&client, log, uncommitted)));
                 }
             }
         }
     }
 }
 
-async fn follow(mut cursor: Cursor<'_>) -> (Result<Vec<Record>, Failure>, Cursor<'_>) {
+async fn follow(mut cursor: Cursor<'_>) -> (Result<Vec<StoredMessage>, Failure>, Cursor<'_>) {
     (cursor.follow().await, cursor)
 }

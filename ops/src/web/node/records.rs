@@ -1,6 +1,5 @@
 //! Pages of a log's committed records.
 
-mod scan;
 mod shown;
 
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use ringwood_core::topology::{CATALOG_NAME, main_name};
-use ringwood_net::client::{Client, FetchError, Message, ReadMode};
+use ringwood_net::client::{Client, FetchError, Scan, StoredMessage};
 use ringwood_net::security::{Principal, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,7 +18,6 @@ use tokio::time::timeout;
 use super::remote::IDLE_TIMEOUT;
 use super::{Context, Reply, not_found, unavailable};
 use crate::cli::output::Wide;
-use scan::Page;
 
 /// Requests that read at once. Others wait for their turn.
 pub(super) const READ_COUNT_MAX: usize = 4;
@@ -107,45 +105,28 @@ async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchErro
         None => None,
     };
     let first = client.start_offset(log).await?;
-    let ends = client.transactions(id).await?;
+    let ends = client.ends(id).await?;
     let end = ends.stable_end.max(first);
     let clamp = |offset: u64| offset.clamp(first, end);
     let size_max = selection
         .offset
         .map_or(VALUE_SIZE_MAX, |_| SINGLE_VALUE_SIZE_MAX);
-    let fetch = |from| async move {
-        let mode = ReadMode::Linearizable;
-        match client
-            .fetch_committed(log, from, FETCH_SIZE, Duration::ZERO, mode)
-            .await
-        {
-            Err(FetchError::Trimmed { first_offset }) => Ok((Vec::new(), first_offset)),
-            read => read.map(|read| {
-                let records = read.messages.into_iter().map(|it| (it.offset, it.message));
-                (records.collect(), read.next_offset)
-            }),
-        }
-    };
-    let show = |(offset, message): &(u64, Message)| shown::record(*offset, message, size_max);
-    let Page { records, offsets } = if let Some(offset) = selection.offset {
-        scan::forward(
-            clamp(offset)..clamp(offset.saturating_add(1)),
-            1,
-            fetch,
-            show,
-        )
-        .await?
+    let show = |it: &StoredMessage| shown::record(it.offset, &it.message, size_max);
+    let (log, count) = ((log.as_str(), id), RECORD_COUNT_MAX);
+    let Scan { records, offsets } = if let Some(offset) = selection.offset {
+        let offsets = clamp(offset)..clamp(offset.saturating_add(1));
+        (client.first_records(log, offsets, 1, FETCH_SIZE, show)).await?
     } else if let Some(from) = selection.from.or(found) {
-        scan::forward(clamp(from)..end, RECORD_COUNT_MAX, fetch, show).await?
+        (client.first_records(log, clamp(from)..end, count, FETCH_SIZE, show)).await?
     } else {
         let offsets = selection.follow.map_or(first, clamp)..selection.before.map_or(end, clamp);
-        scan::backward(offsets, RECORD_COUNT_MAX, fetch, show).await?
+        (client.last_records(log, offsets, count, FETCH_SIZE, show)).await?
     };
     Ok(json!({
         "log_id": id.0,
         "first_offset": Wide(first),
         "stable_end": Wide(end),
-        "end_offset": Wide(ends.end_offset),
+        "end_offset": Wide(ends.end),
         "start": Wide(offsets.start),
         "next": Wide(offsets.end),
         "records": records,

@@ -7,6 +7,8 @@ use std::sync::Mutex;
 
 use ringwood_core::topology::kept_name;
 
+use ringwood_core::client::Isolation;
+
 use super::lock;
 use super::native::Session;
 use super::reference::Reference;
@@ -29,7 +31,10 @@ pub(super) fn read_all(
         end >= known_end,
         "{log} ends at {end}, and had reached {known_end}"
     );
-    let (mut tail, mut offsets) = (session.client.tail(log, 0).committed_only(), Vec::new());
+    let (mut tail, mut offsets) = (
+        session.client.cursor(log, 0, Isolation::Committed),
+        Vec::new(),
+    );
     let mut idle_count = 0;
     while tail.offset() < end {
         let from = tail.offset();

@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use ringwood_core::client::Isolation;
 use ringwood_net::client::lease::Owner;
-use ringwood_net::client::{AppendError, Batch, Client, FetchError, Message, Tail};
+use ringwood_net::client::{
+    AppendError, Batch, Client, Cursor, FetchError, Message, StoredMessage,
+};
 use tokio::runtime::Runtime;
 
 use super::data::{Record, Shape, pick};
@@ -96,19 +99,19 @@ impl Session {
         &self,
         reference: &std::sync::Mutex<Reference>,
         log: &str,
-        tail: &mut Tail,
+        tail: &mut Cursor,
     ) -> Result<Vec<u64>, FetchError> {
         // A reply may have been read ahead, so the time says only that it is not new.
         let (from, began) = (tail.offset(), Instant::now() - TIMEOUT);
-        let records = match self.runtime.block_on(tail.try_next_batch()) {
+        let records = match self.runtime.block_on(tail.step::<StoredMessage>()) {
             Err(FetchError::Trimmed { first_offset }) => {
                 lock(reference).check_start(log, first_offset);
-                *tail = self.client.tail(log, first_offset).committed_only();
+                *tail = self.client.cursor(log, first_offset, Isolation::Committed);
                 return Ok(Vec::new());
             }
             records => records?,
         };
-        let read = tail.messages_of(&records).into_iter().map(|it| Read {
+        let read = records.into_iter().map(|it| Read {
             offset: it.offset,
             timestamp: it.message.timestamp.unwrap(),
             key: it.message.key,
@@ -134,16 +137,17 @@ pub(super) fn write(world: &World, mut rng: Rng) {
 pub(super) fn read(world: &World, mut rng: Rng) {
     let mut session = Session::new(world);
     let (mut log, mut tail, mut pause) = (LOGS[0], None, 0);
-    let mut step = |log: &str, tail: &mut Option<(Tail, Era)>| {
+    let mut step = |log: &str, tail: &mut Option<(Cursor, Era)>| {
         world.persist("a read", |era| {
             if tail.is_none() {
                 session.renew(world, era)?;
             }
-            let (it, opened) =
-                tail.get_or_insert_with(|| (session.client.tail(log, 0).committed_only(), era));
+            let (it, opened) = tail
+                .get_or_insert_with(|| (session.client.cursor(log, 0, Isolation::Committed), era));
             if *opened != era {
                 // It may still return what it has read ahead, but nothing of another log or cluster.
-                let mut reads = (0..3).map(|_| session.runtime.block_on(it.try_next_batch()));
+                let mut reads =
+                    (0..3).map(|_| session.runtime.block_on(it.step::<StoredMessage>()));
                 let is_same_log = opened.restores == era.restores;
                 assert!(
                     is_same_log || reads.any(|it| it.is_err()),

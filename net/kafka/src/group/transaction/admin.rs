@@ -23,8 +23,9 @@ use crate::Broker;
 use crate::access::User;
 use crate::group::table::Groups;
 use crate::names::{log_name, partition_of};
+use crate::partition::Partition;
 use crate::wire::transaction::{Filter, Partitions};
-use crate::wire::{Code, code, text};
+use crate::wire::{Code, code, code_of, text};
 
 /// The states that Kafka knows. The last two never occur here.
 const STATES: [&str; 8] = [
@@ -124,13 +125,13 @@ impl Broker {
         index: i32,
     ) -> Result<(GroupId, Vec<OpenTransaction>), Code> {
         let name = log_name(topic, index);
-        let log = (self.client.log_id(&name)).ok_or(Code::UnknownTopicOrPartition)?;
+        let partition = Partition::find(&self.client, &name).map_err(code_of)?;
+        let log = partition.id;
         if self.planner().is_at_level_1 {
             return Ok((log, Vec::new()));
         }
-        let read = self.client.transactions(log);
-        match self.unless_leaderless(&name, read).await {
-            Some(Ok(transactions)) => Ok((log, transactions.open)),
+        match self.unless_leaderless(&name, partition.ends()).await {
+            Some(Ok(ends)) => Ok((log, ends.open.unwrap_or_default())),
             Some(Err(FetchError::UnknownLog)) => Err(Code::UnknownTopicOrPartition),
             _ => Err(Code::NotLeaderOrFollower),
         }

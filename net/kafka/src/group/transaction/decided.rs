@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Client, FetchError};
+use ringwood_net::client::{self, Client, FetchError, ReadRequest};
 use serde::Deserialize;
 
 use super::state::{State, Transaction};
@@ -36,18 +36,18 @@ enum Record {
 
 /// Reads `log` from `start` up to the end that it has when the call begins.
 pub async fn decided(client: &Client, log: GroupId, start: u64) -> Result<Decided, FetchError> {
-    let (end, _) = client.stored_end(log).await?;
+    let end = client.ends(log).await?.end;
     let (mut next, mut by_id) = (start, BTreeMap::new());
     while next < end {
-        let fetched = client.fetch_stored(log, next, FETCH_SIZE_MAX).await?;
-        let records = fetched.records(log, Offset(next));
-        let records = records.map_err(FetchError::BadBlocks)?;
+        let request = ReadRequest::new(next, FETCH_SIZE_MAX);
+        let page = client.read_stored(log, request).await?;
+        let (records, _) = page.decode::<client::Record>()?;
         let last = records.last().ok_or(FetchError::Rewound { offset: next })?;
-        next = last.offset.0 + 1;
-        for record in records.iter().filter(|it| it.offset.0 < end) {
+        next = last.offset + 1;
+        for record in records.iter().filter(|it| it.offset < end) {
             match serde_json::from_slice(&record.bytes) {
                 Ok(Record::Transaction(id, Some(it))) if it.state == State::PrepareCommit => {
-                    let (offset, logs) = (record.offset.0, it.logs);
+                    let (offset, logs) = (record.offset, it.logs);
                     let decision = (it.producer.in_log().0, Decision { offset, logs });
                     by_id.entry(id).or_insert(decision);
                 }

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use ringwood_net::client::{AppendError, Ticket, TransactionStep};
+use ringwood_net::client::Ticket;
 use tokio::time::sleep;
 
 use super::table::Step;
 use crate::group::Coordinator;
-use crate::{Broker, RETRY_PAUSE};
+use crate::{Broker, RETRY_PAUSE, partition};
 
 impl Broker {
     /// Runs for as long as this listener coordinates under `token`.
@@ -32,15 +32,12 @@ impl Broker {
 
     /// Returns whether it is done.
     async fn send_step(&self, step: Step, token: u64) -> (Step, bool) {
-        let (id, epoch) = step.producer.in_log();
+        let producer = step.producer.in_log();
         let counter = step.ticket;
         let ticket = Ticket { token, counter };
-        let is_done = match (self.client.transact(step.log, step.kind, id, epoch, ticket)).await {
-            Ok(()) => true,
-            // The step of another transaction has overtaken it.
-            Err(AppendError::StaleTicket { token: newest }) if newest == token => false,
-            // Another epoch is open, so this one is not.
-            Err(AppendError::StaleEpoch { .. }) if step.kind != TransactionStep::Begin => true,
+        let taken = partition::transact(&self.client, step.log, step.kind, producer, ticket);
+        let is_done = match taken.await {
+            Ok(is_done) => is_done,
             Err(_) if self.topology().is_deleted(step.log) => true,
             Err(_) => {
                 sleep(RETRY_PAUSE).await;

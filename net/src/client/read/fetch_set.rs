@@ -4,19 +4,16 @@
 //! idle log therefore costs the same however often a busy one ends the wait.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::poll_fn;
-
-use std::pin::pin;
-use std::sync::Mutex;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use ringwood_core::id::GroupId;
 
-use super::{Client, FetchError, Messages, PendingFetch, ReadMode};
-use crate::threading::lock;
+use super::page::PendingPage;
+use super::{Messages, ReadRequest};
+use crate::client::{Client, FetchError, ReadMode};
 
 /// How long a poll stays open after its log has left the set.
 const WAIT: Duration = Duration::from_secs(1);
@@ -33,19 +30,7 @@ pub struct FetchSet {
 struct Position {
     group: Option<GroupId>,
     from: u64,
-    mode: ReadMode,
-    request: Option<PendingFetch>,
-    /// In place of `request`, after the main log of a compacted log has reported a trim.
-    joined: Option<Joined>,
-}
-
-/// The lock only makes it `Sync`.
-struct Joined(Mutex<BoxFuture<'static, Result<Messages, FetchError>>>);
-
-impl fmt::Debug for Joined {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Joined")
-    }
+    pending: Option<PendingPage>,
 }
 
 impl Client {
@@ -69,9 +54,7 @@ impl FetchSet {
                 Position {
                     group: self.client.group(log),
                     from,
-                    mode: ReadMode::Committed,
-                    request: None,
-                    joined: None,
+                    pending: None,
                 },
             );
         }
@@ -126,49 +109,21 @@ impl Position {
         size_max: u32,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Messages, FetchError>> {
+        let id = self.group.ok_or(FetchError::UnknownLog)?;
         loop {
-            if let Some(Joined(fetch)) = &self.joined {
-                let result = ready!(lock(fetch).as_mut().poll(cx));
-                self.joined = None;
-                return Poll::Ready(result.inspect(|read| self.advance(read)));
-            }
-            let request = match &mut self.request {
-                Some(request) => request,
-                None => self
-                    .request
-                    .insert(client.start_fetch(self.group, self.from, size_max, WAIT, self.mode)?),
+            let request = ReadRequest {
+                wait: WAIT,
+                mode: ReadMode::Committed,
+                ..ReadRequest::new(self.from, size_max)
             };
-            let blocks = ready!(pin!(request.blocks()).poll(cx));
-            let result = blocks.and_then(|blocks| request.messages(&blocks));
-            self.request = None;
-            match (
-                std::mem::replace(&mut self.mode, ReadMode::Committed),
-                result,
-            ) {
-                // A new leader may not know the committed end yet.
-                (ReadMode::Committed, Err(FetchError::BeyondEnd { .. })) => {
-                    self.mode = ReadMode::Linearizable
-                }
-                (_, Ok(read)) if read.messages.is_empty() => {}
-                (_, Err(FetchError::Trimmed { .. }))
-                    if client.compacted(log).is_some_and(|it| it.is_of(self.group)) =>
-                {
-                    let fetch = client.fetch_messages(log, self.from, size_max, WAIT, self.mode);
-                    self.joined = Some(Joined(Mutex::new(Box::pin(fetch))));
-                }
-                (_, Ok(mut read)) => {
-                    if client.has_kept_log(log) {
-                        read.first_offset = 0;
-                    }
-                    self.advance(&read);
-                    return Poll::Ready(Ok(read));
-                }
-                (_, error) => return Poll::Ready(error),
+            let ask = || PendingPage::new(client.read_confirmed(log, id, request));
+            let page = ready!(Pin::new(self.pending.get_or_insert_with(ask)).poll(cx));
+            self.pending = None;
+            let read = Messages::of(page?)?;
+            if let Some(last) = read.messages.last() {
+                self.from = last.offset + 1;
+                return Poll::Ready(Ok(read));
             }
         }
-    }
-
-    fn advance(&mut self, read: &Messages) {
-        self.from = read.messages.last().map_or(self.from, |it| it.offset + 1);
     }
 }

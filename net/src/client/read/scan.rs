@@ -1,31 +1,113 @@
 //! Finds the first or the last records in a range of offsets, with a bounded number of fetches.
 //!
-//! `fetch` returns some records from an offset on. Compaction and aborted transactions leave gaps of any
-//! size. `show` converts a record, so that no fetch stays in memory.
+//! Compaction and aborted transactions leave gaps of any size, which only a read shows. `show` converts a
+//! record, so that no page stays in memory.
 
 use std::ops::Range;
 
-use ringwood_net::client::FetchError;
+use ringwood_core::client::Isolation;
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::FETCH_SIZE_MAX;
 
-/// After this many, a page is returned as it is, and the next page continues the search.
+use super::{Decode, ReadRequest, Record};
+use crate::client::{Client, FetchError, StoredMessage};
+
+/// After this many, a scan returns what it has found, and the next one continues the search.
 const FETCH_COUNT_MAX: usize = 64;
 
 /// Records with their offsets, and the offset at which the next fetch continues.
 type Fetched<R> = Result<(Vec<(u64, R)>, u64), FetchError>;
 
+/// What a scan has found.
+#[doc(hidden)]
 #[derive(Debug)]
-pub(super) struct Page<T> {
+pub struct Scan<T> {
     /// All records in `offsets`, in order.
-    pub(super) records: Vec<T>,
-    pub(super) offsets: Range<u64>,
+    pub records: Vec<T>,
+    pub offsets: Range<u64>,
 }
 
-pub(super) async fn forward<R, T, F: Future<Output = Fetched<R>>>(
+#[doc(hidden)]
+impl Client {
+    /// Up to `count` committed records from the start of a range, in fetches of `size_max` bytes.
+    pub async fn first_records<T>(
+        &self,
+        (log, id): (&str, GroupId),
+        range: Range<u64>,
+        count: usize,
+        size_max: u32,
+        show: impl Fn(&StoredMessage) -> T,
+    ) -> Result<Scan<T>, FetchError> {
+        let fetch = |from| self.scan_page(log, id, Isolation::Committed, from, size_max);
+        forward(range, count, fetch, |it| show(&it.1)).await
+    }
+
+    /// The same from its end.
+    pub async fn last_records<T>(
+        &self,
+        (log, id): (&str, GroupId),
+        range: Range<u64>,
+        count: usize,
+        size_max: u32,
+        show: impl Fn(&StoredMessage) -> T,
+    ) -> Result<Scan<T>, FetchError> {
+        let fetch = |from| self.scan_page(log, id, Isolation::Committed, from, size_max);
+        backward(range, count, fetch, |it| show(&it.1)).await
+    }
+
+    /// The offset from which `count` records below `end` are visible.
+    pub(super) async fn find_last(
+        &self,
+        log: &str,
+        id: GroupId,
+        isolation: Isolation,
+        mut end: u64,
+        mut count: u64,
+    ) -> Result<u64, FetchError> {
+        let first = self.start_offset(log).await?;
+        let fetch = |from| self.scan_page::<Record>(log, id, isolation, from, FETCH_SIZE_MAX);
+        while count > 0 && end > first {
+            if end - first <= count {
+                return Ok(first);
+            }
+            let found = backward(first..end, count as usize, fetch, |_| ()).await?;
+            if found.offsets.is_empty() {
+                return Err(FetchError::Rewound { offset: end });
+            }
+            (end, count) = (found.offsets.start, count - found.records.len() as u64);
+        }
+        Ok(end)
+    }
+
+    /// Trimmed offsets count as a gap.
+    async fn scan_page<R: Decode>(
+        &self,
+        log: &str,
+        id: GroupId,
+        isolation: Isolation,
+        from: u64,
+        size_max: u32,
+    ) -> Fetched<R> {
+        let request = ReadRequest {
+            isolation,
+            ..ReadRequest::new(from, size_max)
+        };
+        let (records, next) = match self.read_page(log, id, request).await {
+            Err(FetchError::Trimmed { first_offset }) => (Vec::<R>::new(), first_offset),
+            page => page?.decode()?,
+        };
+        let records = records.into_iter().map(|it| (it.offset(), it));
+        Ok((records.collect(), next))
+    }
+}
+
+/// `fetch` returns some records from an offset on.
+async fn forward<R, T, F: Future<Output = Fetched<R>>>(
     range: Range<u64>,
     count: usize,
     fetch: impl Fn(u64) -> F,
     show: impl Fn(&(u64, R)) -> T,
-) -> Result<Page<T>, FetchError> {
+) -> Result<Scan<T>, FetchError> {
     let (mut records, mut next) = (Vec::new(), range.start);
     for _ in 0..FETCH_COUNT_MAX {
         if next >= range.end || records.len() == count {
@@ -37,7 +119,7 @@ pub(super) async fn forward<R, T, F: Future<Output = Fetched<R>>>(
         next = fetched.get(wanted).map_or(end.min(range.end), |it| it.0);
         records.extend(fetched.iter().take(wanted).map(&show));
     }
-    Ok(Page {
+    Ok(Scan {
         records,
         offsets: range.start..next,
     })
@@ -45,12 +127,12 @@ pub(super) async fn forward<R, T, F: Future<Output = Fetched<R>>>(
 
 /// Fetches only go forward, so this guesses where one must begin to reach the records found so far.
 /// The distance doubles while fetches reach them, and is bisected after one that does not.
-pub(super) async fn backward<R, T, F: Future<Output = Fetched<R>>>(
+async fn backward<R, T, F: Future<Output = Fetched<R>>>(
     range: Range<u64>,
     count: usize,
     fetch: impl Fn(u64) -> F,
     show: impl Fn(&(u64, R)) -> T,
-) -> Result<Page<T>, FetchError> {
+) -> Result<Scan<T>, FetchError> {
     let (mut records, mut start) = (Vec::new(), range.end);
     let (mut distance, mut fell_short_at) = (count as u64, None);
     for _ in 0..FETCH_COUNT_MAX {
@@ -79,7 +161,7 @@ pub(super) async fn backward<R, T, F: Future<Output = Fetched<R>>>(
         };
         records.splice(..0, fetched[surplus..].iter().map(&show));
     }
-    Ok(Page {
+    Ok(Scan {
         records,
         offsets: start..range.end,
     })
@@ -115,7 +197,7 @@ mod tests {
             for is_forward in [true, false] {
                 let (mut left, mut found) = (first..end, Vec::new());
                 while !left.is_empty() {
-                    let Page { records, offsets } = match is_forward {
+                    let Scan { records, offsets } = match is_forward {
                         true => forward(left.clone(), 25, fetch, |it| it.0).await,
                         false => backward(left.clone(), 25, fetch, |it| it.0).await,
                     }

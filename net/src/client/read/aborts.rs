@@ -1,0 +1,57 @@
+//! Finds what a reader of committed transactions must leave out of a page.
+
+use ringwood_core::client::{AbortSearch, Isolation};
+use ringwood_core::id::GroupId;
+
+use super::{Page, ReadRequest};
+use crate::client::{Client, FetchError, ReadMode};
+use crate::threading::lock;
+
+impl Client {
+    /// Like [`read_stored`](Self::read_stored), but with [`Isolation::Committed`] the page knows its aborted
+    /// transactions, and hides their records and all markers.
+    pub(super) fn read_isolated(
+        &self,
+        log: GroupId,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
+        let (client, read) = (self.clone(), self.read_stored(log, request));
+        async move {
+            let mut page = read.await?;
+            if request.isolation == Isolation::Committed
+                && let Some(stability) = page.stability.clone()
+            {
+                let outline = page.outline()?;
+                let mut search = AbortSearch::new(log, &outline, &stability);
+                Box::pin(client.find_aborts(log, &mut search)).await?;
+                page.aborted = search.finish();
+                page.hidden = outline.hidden(&page.aborted);
+            }
+            Ok(page)
+        }
+    }
+
+    async fn find_aborts(&self, log: GroupId, search: &mut AbortSearch) -> Result<(), FetchError> {
+        let cache = &self.handle.aborts;
+        'search: loop {
+            let Some((offset, size_max)) = search.wanted(&lock(cache)) else {
+                return Ok(());
+            };
+            // A new leader may not know yet that the blocks are committed.
+            for mode in [ReadMode::Committed, ReadMode::Linearizable] {
+                let request = ReadRequest {
+                    mode,
+                    ..ReadRequest::new(offset, size_max)
+                };
+                let outline = match self.read_stored(log, request).await {
+                    Err(FetchError::BeyondEnd { .. }) => continue,
+                    page => page?.outline()?,
+                };
+                if search.on_read(&outline, &mut lock(cache)) {
+                    continue 'search;
+                }
+            }
+            return Err(FetchError::Rewound { offset });
+        }
+    }
+}

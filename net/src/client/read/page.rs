@@ -1,0 +1,297 @@
+//! One request to one log, and its reply. No other module handles a reply's bytes.
+
+use std::fmt;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::{Mutex, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use ringwood_core::client::{
+    BadBlocks, BlockMark, FetchRequest, Fetched, Hidden, Isolation, Outline, Part,
+};
+use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::log::block::Block;
+use ringwood_core::log::transactions::{Marker, Stability};
+use tokio::sync::oneshot;
+
+use super::{Bounds, Record};
+use crate::client::queue::Command;
+use crate::client::{Client, FetchError, ReadMode, Receipt, Resolution, StoredMessage, nanos};
+use crate::threading::lock;
+
+/// What to read.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRequest {
+    pub from: u64,
+    /// The first block is read even if it is larger.
+    pub size_max: u32,
+    /// How long to wait for records at the end.
+    pub wait: Duration,
+    pub mode: ReadMode,
+    pub isolation: Isolation,
+}
+
+impl ReadRequest {
+    /// A linearizable read that does not wait, and that ignores transactions.
+    #[must_use]
+    pub fn new(from: u64, size_max: u32) -> Self {
+        Self {
+            from,
+            size_max,
+            wait: Duration::ZERO,
+            mode: ReadMode::Linearizable,
+            isolation: Isolation::None,
+        }
+    }
+}
+
+/// The records that one request has read. Each method that returns them validates the reply, so a reader
+/// calls only the one whose form it needs.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Page {
+    /// The log's offsets, according to the responding node.
+    pub bounds: Bounds,
+    /// With [`Isolation::Committed`]: the markers of the aborted transactions that overlap the records.
+    pub aborted: Vec<Marker>,
+    pub(super) log: GroupId,
+    /// The requested offset, or a later one if compaction has left no record between the two.
+    pub(super) from: u64,
+    /// `None` unless the log has had a transaction, and the request has an isolation level.
+    pub(super) stability: Option<Stability>,
+    pub(super) hidden: Hidden,
+    /// Set if the read went through the kept log. Records up to this offset may have replaced those that
+    /// compaction has removed.
+    pub(super) cleaned_end: Option<u64>,
+    /// `None` for records of the kept log.
+    reply: Option<Fetched>,
+    parts: OnceLock<Result<Vec<Part>, BadBlocks>>,
+}
+
+/// A form in which a page returns its records.
+#[doc(hidden)]
+pub trait Decode: Sized {
+    fn offset(&self) -> u64;
+
+    fn from_message(stored: StoredMessage) -> Self;
+
+    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks>;
+}
+
+impl Decode for StoredMessage {
+    fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    fn from_message(stored: StoredMessage) -> Self {
+        stored
+    }
+
+    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks> {
+        reply.messages(log, from)
+    }
+}
+
+impl Decode for Record {
+    fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    fn from_message(stored: StoredMessage) -> Self {
+        Self {
+            offset: stored.offset,
+            bytes: stored.message.value.unwrap_or_default(),
+        }
+    }
+
+    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks> {
+        let records = reply.records(log, from)?.into_iter().map(|it| Self {
+            offset: it.offset.0,
+            bytes: it.bytes,
+        });
+        Ok(records.collect())
+    }
+}
+
+impl Client {
+    /// Sends a request to one log at once. It ignores kept logs, and hides no aborted records.
+    #[doc(hidden)]
+    pub fn read_stored(
+        &self,
+        log: GroupId,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
+        #[cfg(test)]
+        super::tests::count(|it| it.requests += 1);
+        let (answer, result) = oneshot::channel();
+        self.shared().command(Command::Fetch {
+            group: log,
+            request: FetchRequest {
+                from: Offset(request.from),
+                size_max: request.size_max,
+                wait: nanos(request.wait),
+                mode: request.mode,
+            },
+            isolation: request.isolation,
+            answer,
+        });
+        async move {
+            let mut reply = result.await.map_err(|_| FetchError::Closed)??;
+            let stability = reply.take_stability(request.isolation);
+            let (start, end) = (reply.first_offset.0, reply.end_offset.0);
+            // A trim can pass the start of an open transaction.
+            let stable_end = (stability.as_ref()).map_or(end, |it| it.stable_end.max(start));
+            let bounds = Bounds {
+                start,
+                stable_end,
+                end,
+            };
+            Ok(Page {
+                stability,
+                reply: Some(reply),
+                ..Page::empty(log, request.from, bounds)
+            })
+        }
+    }
+}
+
+impl Page {
+    fn empty(log: GroupId, from: u64, bounds: Bounds) -> Self {
+        Self {
+            bounds,
+            aborted: Vec::new(),
+            log,
+            from,
+            stability: None,
+            hidden: Hidden::default(),
+            cleaned_end: None,
+            reply: None,
+            parts: OnceLock::new(),
+        }
+    }
+
+    /// Records that compaction has kept. The bounds must be newer than their manifest.
+    pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<StoredMessage>) -> Self {
+        let part = (!kept.is_empty()).then_some(Part::Messages(kept));
+        Self {
+            cleaned_end: Some(bounds.stable_end),
+            parts: Ok(Vec::from_iter(part)).into(),
+            ..Self::empty(log, from, bounds)
+        }
+    }
+
+    pub(super) fn is_kept(&self) -> bool {
+        self.reply.is_none()
+    }
+
+    /// The bytes of the reply, which any slice of it keeps in memory.
+    #[must_use]
+    pub fn reply_size(&self) -> usize {
+        self.reply.as_ref().map_or(0, |it| it.blocks.len())
+    }
+
+    /// Passes the reply to a method that validates it. Kept records have none.
+    fn validate<'a, T: Default>(
+        &'a self,
+        read: impl FnOnce(&'a Fetched, GroupId, Offset) -> Result<T, BadBlocks>,
+    ) -> Result<T, BadBlocks> {
+        let Some(reply) = &self.reply else {
+            return Ok(T::default());
+        };
+        #[cfg(test)]
+        super::tests::count(|it| it.validated_size += self.reply_size());
+        read(reply, self.log, Offset(self.from))
+    }
+
+    /// The blocks as they are stored, from the one that holds the first record.
+    pub fn blocks(&self) -> Result<Vec<Block<'_>>, FetchError> {
+        (self.validate(Fetched::checked)).map_err(FetchError::BadBlocks)
+    }
+
+    /// Native records, markers and stored Kafka batches, also aborted ones. Later calls cost nothing.
+    pub fn parts(&self) -> Result<&[Part], FetchError> {
+        let parts = self.parts.get_or_init(|| self.validate(Fetched::parts));
+        parts.as_deref().map_err(|it| FetchError::BadBlocks(*it))
+    }
+
+    /// Who wrote the records. The same pass finds the parts, so that they need no second validation.
+    pub(super) fn outline(&mut self) -> Result<Outline, FetchError> {
+        let found = self.validate(Fetched::outlined_parts);
+        let (outline, parts) = found.map_err(FetchError::BadBlocks)?;
+        self.parts = Ok(parts).into();
+        Ok(outline)
+    }
+
+    /// The visible records, and the offset at which the next read continues. That can advance although there
+    /// are none. Of compressed records, it returns about the first 16 MiB.
+    pub fn decode<T: Decode>(mut self) -> Result<(Vec<T>, u64), FetchError> {
+        self.take_records()
+    }
+
+    /// As [`decode`](Self::decode), but leaves the page for [`block_at`](Self::block_at).
+    pub(super) fn take_records<T: Decode>(&mut self) -> Result<(Vec<T>, u64), FetchError> {
+        let records = match self.parts.take() {
+            Some(parts) => parts.map(|parts| {
+                let messages = Part::decode_all(parts, self.from).into_iter();
+                messages.map(T::from_message).collect()
+            }),
+            None => self.validate(T::from_reply),
+        };
+        let mut records = records.map_err(FetchError::BadBlocks)?;
+        #[cfg(test)]
+        super::tests::count(|it| it.decoded += records.len());
+        let next = records.last().map_or(self.from, |it| it.offset() + 1);
+        if self.stability.is_some() {
+            records.retain(|it| !self.hidden.contains(it.offset()));
+        }
+        Ok((records, next))
+    }
+
+    /// The first block with a record at or after `offset`. It reads only headers.
+    pub(super) fn block_at(&self, offset: u64) -> Option<BlockMark> {
+        self.reply.as_ref()?.marks(Offset(offset)).next()
+    }
+
+    /// The offsets of the first block, and whether the log may have reached `time` by its end.
+    pub(super) fn reaches(&self, time: i64) -> Result<Option<(Range<u64>, bool)>, FetchError> {
+        let reached = self.validate(|reply, log, from| reply.reaches(log, from, time));
+        reached.map_err(FetchError::BadBlocks)
+    }
+
+    /// Continues a receipt's search for its records. Returns whether the search has ended.
+    pub(super) fn search(
+        &self,
+        receipt: &mut Receipt,
+        found: &mut Resolution,
+    ) -> Result<bool, FetchError> {
+        (self.validate(|reply, _, _| receipt.search(reply, found))).map_err(FetchError::BadBlocks)
+    }
+}
+
+/// A read that outlives a cancelled call. The lock only makes it `Sync`.
+pub(super) struct PendingPage(Mutex<BoxFuture<'static, Result<Page, FetchError>>>);
+
+impl PendingPage {
+    pub(super) fn new(
+        read: impl Future<Output = Result<Page, FetchError>> + Send + 'static,
+    ) -> Self {
+        Self(Mutex::new(Box::pin(read)))
+    }
+}
+
+impl Future for PendingPage {
+    type Output = Result<Page, FetchError>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        lock(&self.0).as_mut().poll(cx)
+    }
+}
+
+impl fmt::Debug for PendingPage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PendingPage")
+    }
+}
