@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
 use ringwood_net::security::{Principal, handshake_failure};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -24,7 +24,8 @@ use crate::memory::{Charge, ELEMENT_SIZE, Owner};
 use crate::produce::{Producer, Submitted};
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
-use crate::wire::{Frame, encode};
+use crate::wire::slices::Slices;
+use crate::wire::{self, encode};
 
 const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
@@ -282,13 +283,13 @@ impl Connection<'_> {
             let budget = &self.broker.memory;
             let mut charge = budget.replies.charge(&owner, 0);
             let (mut is_last, mut _window) = (false, Vec::new());
-            let frame = match work {
-                Work::ApiVersions => api_versions(&header)?,
+            let frame: Slices = match work {
+                Work::ApiVersions => api_versions(&header)?.into(),
                 Work::Sasl(reply) => {
                     is_last = reply.is_failure();
                     match reply {
-                        Reply::Handshake(response) => encode(&header, response)?,
-                        Reply::Authenticate(response) => encode(&header, response)?,
+                        Reply::Handshake(response) => encode(&header, response)?.into(),
+                        Reply::Authenticate(response) => encode(&header, response)?.into(),
                     }
                 }
                 Work::Produce(mut submitted) => {
@@ -300,7 +301,7 @@ impl Connection<'_> {
                         .iter()
                         .flat_map(|it| &it.partition_responses);
                     match wants_reply {
-                        true => encode(&header, response)?,
+                        true => encode(&header, response)?.into(),
                         false if partitions.all(|it| it.error_code == 0) => continue,
                         // Closing is the only way to tell a producer that wants no reply.
                         false => return None,
@@ -327,11 +328,8 @@ impl Connection<'_> {
                     }
                 }
             };
-            charge.set(frame.capacity());
-            let write = async {
-                writer.write_all(&frame).await?;
-                writer.flush().await
-            };
+            charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
+            let write = frame.write(&mut writer);
             self.transfer(&owner, frame.len(), write).await?;
             if is_last {
                 return None;
@@ -347,16 +345,20 @@ impl Connection<'_> {
         user: &User,
         fetcher: &mut Fetcher,
         charge: &mut Charge,
-    ) -> Option<Frame> {
+    ) -> Option<Slices> {
         let Query::Fetch(request) = query else {
-            return self.broker.route(header, self.peer, query, user).await;
+            return self
+                .broker
+                .route(header, self.peer, query, user)
+                .await
+                .map(Slices::from);
         };
         let mut records = self.broker.memory.records.charge(&user.owner, 0);
-        let response = fetcher
+        let (response, slices) = fetcher
             .fetch(self.broker, user, request, &mut records)
             .await;
         *charge = records;
-        encode(header, response)
+        wire::fetch::encode(header, &response, slices)
     }
 }
 

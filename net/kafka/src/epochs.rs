@@ -16,9 +16,6 @@ use crate::partition::Partition;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
 
-/// In a batch, the length ends and the leader epoch starts here. The checksum covers neither.
-const EPOCH_AT: usize = 12;
-
 pub(crate) fn current(restores: &[RestorePoint]) -> i32 {
     restores.last().map_or(0, |it| it.epoch)
 }
@@ -30,15 +27,6 @@ pub(crate) fn check(restores: &[RestorePoint], known: i32) -> Result<i32, Code> 
     is_current
         .then(|| current(restores))
         .ok_or(Code::FencedLeaderEpoch)
-}
-
-/// Sets the epoch of whole batches.
-pub(crate) fn stamp(mut batches: &mut [u8], epoch: i32) {
-    while let Some((head, rest)) = batches.split_first_chunk_mut::<EPOCH_AT>() {
-        let length = u32::from_be_bytes(*head.last_chunk().expect("it is longer"));
-        rest[..size_of::<i32>()].copy_from_slice(&epoch.to_be_bytes());
-        batches = &mut rest[length as usize..];
-    }
 }
 
 /// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if

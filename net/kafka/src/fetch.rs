@@ -2,6 +2,7 @@
 //! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -23,6 +24,7 @@ use crate::names::log_name;
 use crate::partition::Partition;
 use crate::tails::Offsets;
 use crate::wire::request::{Fetch, Position};
+use crate::wire::slices::Slices;
 use crate::wire::{Code, batch, code_of, text};
 use crate::{Broker, epochs};
 
@@ -48,13 +50,12 @@ pub(crate) struct Fetcher {
 struct Entry {
     log: String,
     group: GroupId,
-    leader_epoch: i32,
     /// The consumer has read records that a restore has removed: the epoch and offset to go back to.
     divergence: Option<(i32, u64)>,
     next: u64,
     size_max: usize,
     format: batch::Format,
-    records: Vec<u8>,
+    records: Slices,
     /// The first offset and producer of each aborted transaction among the records.
     aborted: BTreeSet<(u64, u64)>,
     offsets: Option<Offsets>,
@@ -69,6 +70,8 @@ struct Response<'a> {
     partitions: Vec<Entry>,
     memory: &'a mut Charge,
     size: usize,
+    /// The memory of the records, with the whole of each page that a slice refers to.
+    memory_size: usize,
     size_max: usize,
     /// A partition has an error or records that do not fit, so waiting would gain nothing.
     is_final: bool,
@@ -76,16 +79,17 @@ struct Response<'a> {
 }
 
 impl Fetcher {
-    /// Charges the response's records to `memory`.
+    /// Returns the response, and apart from it the records of each partition. It charges those to `memory`.
     pub(crate) async fn fetch(
         &mut self,
         broker: &Broker,
         user: &User,
         request: Fetch,
         memory: &mut Charge,
-    ) -> FetchResponse {
+    ) -> (FetchResponse, Vec<Slices>) {
         if request.is_incremental {
-            return FetchResponse::default().with_error_code(Code::FetchSessionIdNotFound.code());
+            let code = Code::FetchSessionIdNotFound.code();
+            return (FetchResponse::default().with_error_code(code), Vec::new());
         }
         let deadline = Instant::now() + request.wait.min(WAIT_MAX);
         broker.memory.records.admit(&user.owner).await;
@@ -98,6 +102,7 @@ impl Fetcher {
             partitions: Vec::new(),
             memory,
             size: 0,
+            memory_size: 0,
             size_max: request.size_max,
             is_final: false,
             left_out: None,
@@ -120,7 +125,7 @@ impl Fetcher {
             .await;
         self.resume_at = response.left_out;
 
-        let mut partitions = response.partitions.into_iter();
+        let (mut partitions, mut records) = (response.partitions.into_iter(), Vec::new());
         let topics = request
             .topics
             .iter()
@@ -131,10 +136,9 @@ impl Fetcher {
                     .ok()
                     .and_then(|name| user.check_topic(Right::Read, &name).err());
                 let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
-                    denied
-                        .map_or(it, Entry::failed)
-                        .into_data()
-                        .with_partition_index(*index)
+                    let mut it = denied.map_or(it, Entry::failed);
+                    records.push(std::mem::take(&mut it.records));
+                    it.into_data().with_partition_index(*index)
                 });
                 let (name, id) = topic.fields();
                 FetchableTopicResponse::default()
@@ -142,7 +146,12 @@ impl Fetcher {
                     .with_topic_id(id)
                     .with_partitions(partitions.collect())
             });
-        FetchResponse::default().with_responses(topics.collect())
+        let response = FetchResponse::default().with_responses(topics.collect());
+        let copied: usize = records.iter().map(|it| it.copied.len()).sum();
+        let shared: usize = records.iter().map(Slices::shared_size).sum();
+        (broker.fetched.copied).fetch_add(copied as u64, Ordering::Relaxed);
+        (broker.fetched.shared).fetch_add(shared as u64, Ordering::Relaxed);
+        (response, records)
     }
 }
 
@@ -168,8 +177,7 @@ impl Entry {
         self.offsets = Some(offsets);
     }
 
-    fn into_data(mut self) -> PartitionData {
-        epochs::stamp(&mut self.records, self.leader_epoch);
+    fn into_data(self) -> PartitionData {
         let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
         let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
             AbortedTransaction::default()
@@ -186,7 +194,6 @@ impl Entry {
             .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
             .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
             .with_aborted_transactions(Some(aborted.collect()))
-            .with_records(Some(self.records.into()))
     }
 }
 
@@ -207,6 +214,7 @@ impl Response<'_> {
                 has_append_times: rules.has_append_times,
                 is_uncompressed: rules.is_uncompressed,
                 reads_zstd,
+                ..format
             };
         }
         for &(index, position) in wanted {
@@ -223,12 +231,14 @@ impl Response<'_> {
                         .client
                         .log_id(&log)
                         .ok_or(Code::UnknownTopicOrPartition)?,
-                    leader_epoch: epochs::check(&restores, position.leader_epoch)?,
+                    format: batch::Format {
+                        leader_epoch: epochs::check(&restores, position.leader_epoch)?,
+                        ..format
+                    },
                     divergence,
                     log,
                     next: next?,
                     size_max: position.size_max,
-                    format,
                     ..Entry::default()
                 })
             });
@@ -284,8 +294,8 @@ impl Response<'_> {
 
     /// The bytes that the response may still take.
     fn room(&self) -> usize {
-        let size_max = self.size_max.min(self.memory.available() / MEMORY_DIVISOR);
-        size_max.saturating_sub(self.size)
+        let memory_max = self.memory.available() / MEMORY_DIVISOR;
+        (self.size_max.saturating_sub(self.size)).min(memory_max.saturating_sub(self.memory_size))
     }
 
     /// Adds what the partitions have now, in order: the first record is included whatever its size.
@@ -346,6 +356,7 @@ impl Response<'_> {
     fn add(&mut self, at: usize, read: &Page) {
         let (room, it) = (self.room(), &mut self.partitions[at]);
         let (before, from, mut is_cut) = (it.records.len(), it.next, false);
+        let (shared_before, memory_before) = (it.records.shared_size(), it.records.memory_size());
         let mut limit = batch::Limit {
             size: it.size_max.min(before + room),
             needs_one: self.size == 0 && self.memory.available() > 0,
@@ -370,7 +381,11 @@ impl Response<'_> {
         let offsets = Offsets::of(read);
         it.set_offsets(offsets);
         self.size += it.records.len() - before;
-        self.memory.set(self.size);
+        if it.records.shared_size() > shared_before {
+            it.records.retained_size += read.reply_size();
+        }
+        self.memory_size += it.records.memory_size() - memory_before;
+        self.memory.set(self.memory_size);
         if is_cut {
             self.on_full(at);
         } else if it.next >= offsets.readable_end(self.isolation) {

@@ -14,7 +14,7 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `wire` | bounded decoding of requests and record batches |
+//! | `wire` | bounded decoding of requests and record batches; Fetch responses as slices |
 //! | `threads`, `route` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `memory` | the memory budget |
@@ -118,7 +118,18 @@ struct Settings {
 #[derive(Debug)]
 pub struct Listener {
     advertised: String,
+    fetched: Arc<FetchedBytes>,
     _threads: threads::Threads,
+}
+
+/// Counts the bytes of records in Fetch responses.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct FetchedBytes {
+    /// Those that the listener has copied or encoded.
+    pub copied: AtomicU64,
+    /// Those that it has passed on as slices of what it had read.
+    pub shared: AtomicU64,
 }
 
 /// What all threads share.
@@ -137,6 +148,7 @@ struct Common {
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<offsets::Starts>,
+    fetched: Arc<FetchedBytes>,
 }
 
 /// What the connections of one thread share.
@@ -226,6 +238,12 @@ impl Listener {
     pub fn advertised(&self) -> &str {
         &self.advertised
     }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fetched_bytes(&self) -> Arc<FetchedBytes> {
+        Arc::clone(&self.fetched)
+    }
 }
 
 impl ListenerBuilder {
@@ -286,9 +304,11 @@ impl ListenerBuilder {
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
+            fetched: Arc::default(),
         };
         Ok(Listener {
             advertised,
+            fetched: Arc::clone(&common.fetched),
             _threads: threads::Threads::start(node.shard_count(), socket, common, &client)?,
         })
     }

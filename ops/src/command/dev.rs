@@ -112,9 +112,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut listeners = Vec::new();
     let mut servers = Vec::new();
     if let Nodes::Embedded(cluster) = &nodes {
-        for (node, address) in cluster.nodes().iter().flatten().zip(&pages) {
-            servers.push(http::bind(address.parse().expect("a loopback address"))?.start(node)?);
-        }
         for (node, address) in cluster.nodes().iter().flatten().zip(&brokers) {
             let builder = kafka::bind(address.parse().expect("a loopback address"))?;
             listeners.push(kafka::start(
@@ -124,6 +121,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
                     .initial_rebalance_delay(Duration::ZERO),
                 node,
             )?);
+        }
+        for (at, (node, address)) in cluster.nodes().iter().flatten().zip(&pages).enumerate() {
+            let bound = http::bind(address.parse().expect("a loopback address"))?;
+            servers.push(bound.start(node, listeners.get(at))?);
         }
     }
     let page = match &nodes {

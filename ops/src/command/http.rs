@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use ringwood_kafka::Listener;
 use ringwood_net::Node;
 
 use crate::cli::address;
@@ -81,7 +82,9 @@ pub(super) fn start_failure(error: std::io::Error) -> Failure {
 }
 
 impl Bound {
-    pub(super) fn start(self, node: &Node) -> Result<Server, Failure> {
-        web::node::start(self.socket, node, self.hosts, self.audience).map_err(start_failure)
+    pub(super) fn start(self, node: &Node, kafka: Option<&Listener>) -> Result<Server, Failure> {
+        let fetched = kafka.map(Listener::fetched_bytes);
+        web::node::start(self.socket, node, fetched, self.hosts, self.audience)
+            .map_err(start_failure)
     }
 }

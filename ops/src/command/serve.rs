@@ -304,7 +304,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let kafka = kafka
         .map(|builder| kafka::start(builder, &node))
         .transpose()?;
-    let http = http.map(|bound| bound.start(&node)).transpose()?;
+    let http = http
+        .map(|bound| bound.start(&node, kafka.as_ref()))
+        .transpose()?;
     // Children of `dev` would all print the same lines.
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));

@@ -10,10 +10,13 @@ use ringwood_core::log::block::batch::{
 use ringwood_core::log::transactions::Marker;
 use ringwood_net::client::{Message, StoredMessage};
 
+use super::slices::Slices;
 use super::{Code, Error};
 
 /// The varint before a record.
 const LENGTH_SIZE_MAX: usize = 4;
+/// In a batch, the length ends and the leader epoch starts here. The checksum covers neither.
+const EPOCH_AT: usize = 12;
 const PRODUCER_AT: usize = 43;
 const ZSTD: u16 = 4;
 
@@ -31,6 +34,7 @@ pub(crate) struct Format {
     pub(crate) has_append_times: bool,
     pub(crate) is_uncompressed: bool,
     pub(crate) reads_zstd: bool,
+    pub(crate) leader_epoch: i32,
 }
 
 impl From<BatchError> for Error {
@@ -90,39 +94,59 @@ pub(crate) fn check(bytes: Bytes, allows_zstd: bool) -> Result<Batch, Error> {
 }
 
 /// Appends the records from offset `from` that keep `out` within the limit, and returns the offset after
-/// them. A stored batch is appended whole or not at all.
+/// them. A stored batch is appended whole or not at all. Only its offset and epoch change, so the rest of it
+/// is shared, unless the consumer needs it decompressed.
 pub(crate) fn append(
     part: &Part,
     from: u64,
-    limit: Limit,
+    mut limit: Limit,
     format: Format,
-    out: &mut Vec<u8>,
+    out: &mut Slices,
 ) -> u64 {
-    let (offset, batch) = match part {
-        Part::Batch { offset, batch, .. } => (*offset, batch),
-        Part::Marker(it) => return it.0.offset + encode_marker(&it.0, limit, out),
+    limit.size = limit.size.saturating_sub(out.shared_size());
+    let start = out.copied.len();
+    let next = match part {
+        Part::Marker(it) => it.0.offset + encode_marker(&it.0, limit, &mut out.copied),
         Part::Messages(messages) => {
             let new = &messages[messages.partition_point(|it| it.offset < from)..];
-            let count = encode(new, limit, format.has_append_times, out);
-            return new[..count].last().map_or(from, |it| it.offset + 1);
+            let count = encode(new, limit, format.has_append_times, &mut out.copied);
+            new[..count].last().map_or(from, |it| it.offset + 1)
+        }
+        Part::Batch { offset, batch, .. } => {
+            let codec = batch.attributes() & CODEC_MASK;
+            let decompresses =
+                codec != 0 && format.is_uncompressed || codec == ZSTD && !format.reads_zstd;
+            let plain = decompresses.then(|| batch.plain().ok()).flatten();
+            let size = (plain.as_ref()).map_or(batch.bytes().len(), |it| HEADER_SIZE + it.len());
+            if start + size > limit.size && !limit.needs_one {
+                return from;
+            }
+            let copied = &mut out.copied;
+            let Some(plain) = plain else {
+                copied.put_u64(*offset);
+                copied.put_slice(&batch.bytes()[size_of::<u64>()..EPOCH_AT]);
+                copied.put_i32(format.leader_epoch);
+                out.push(batch.slice(MAGIC_AT));
+                return part.end();
+            };
+            copied.put_slice(&batch.bytes()[..HEADER_SIZE]);
+            copied.put_slice(&plain);
+            (&mut copied[start + ATTRIBUTES_AT..]).put_u16(batch.attributes() & !CODEC_MASK);
+            seal(*offset, &mut copied[start..]);
+            part.end()
         }
     };
-    let (start, codec) = (out.len(), batch.attributes() & CODEC_MASK);
-    let decompresses = codec != 0 && format.is_uncompressed || codec == ZSTD && !format.reads_zstd;
-    let plain = decompresses.then(|| batch.plain().ok()).flatten();
-    let (header, stored) = batch.bytes().split_at(HEADER_SIZE);
-    let records = plain.as_deref().unwrap_or(stored);
-    if start + HEADER_SIZE + records.len() > limit.size && !limit.needs_one {
-        return from;
+    set_epoch(&mut out.copied[start..], format.leader_epoch);
+    next
+}
+
+/// Sets the leader epoch of whole batches.
+fn set_epoch(mut batches: &mut [u8], epoch: i32) {
+    while let Some((head, rest)) = batches.split_first_chunk_mut::<EPOCH_AT>() {
+        let length = u32::from_be_bytes(*head.last_chunk().expect("it is longer"));
+        rest[..size_of::<i32>()].copy_from_slice(&epoch.to_be_bytes());
+        batches = &mut rest[length as usize..];
     }
-    out.put_u64(offset);
-    out.put_slice(&header[size_of::<u64>()..]);
-    out.put_slice(records);
-    if plain.is_some() {
-        (&mut out[start + ATTRIBUTES_AT..]).put_u16(batch.attributes() & !CODEC_MASK);
-        seal(offset, &mut out[start..]);
-    }
-    part.end()
 }
 
 /// Appends a control batch if it keeps `out` within the limit, and returns its number of records.

@@ -1,10 +1,12 @@
 //! Decodes what clients send. Every length and count is checked before memory is allocated for it.
 
 pub(crate) mod batch;
+pub(crate) mod fetch;
 pub(crate) mod group;
 pub(crate) mod legacy;
 pub(crate) mod reader;
 pub(crate) mod request;
+pub(crate) mod slices;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transaction;

@@ -6,6 +6,8 @@ mod writer;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
@@ -17,6 +19,7 @@ use ringwood_core::gossip::State;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
 use ringwood_core::topology::CATALOG;
+use ringwood_kafka::FetchedBytes;
 use ringwood_net::node::observe::NodeObservation;
 
 use super::consumers::Lags;
@@ -38,6 +41,7 @@ pub(super) struct Scrape {
     pub(super) started_at: SystemTime,
     pub(super) node: NodeObservation,
     pub(super) consumers: Option<Lags>,
+    pub(super) fetched: Option<Arc<FetchedBytes>>,
     pub(super) certificates: Option<Expiries>,
 }
 
@@ -52,6 +56,7 @@ impl Collector for Scrape {
         self.storage(out)?;
         self.gossip(out)?;
         self.certificates(out)?;
+        self.kafka(out)?;
         self.consumers(out)
     }
 }
@@ -219,6 +224,16 @@ impl Scrape {
         ])
     }
 
+    fn kafka(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let Some(fetched) = &self.fetched else {
+            return Ok(());
+        };
+        out.counters("kafka_fetched_bytes", "Records in Fetch responses, by whether the listener copied them.", "path", [
+            ("copied", fetched.copied.load(Ordering::Relaxed)),
+            ("shared", fetched.shared.load(Ordering::Relaxed)),
+        ])
+    }
+
     fn consumers(&self, out: &mut Writer<'_>) -> fmt::Result {
         let Some(lags) = &self.consumers else {
             return Ok(());
@@ -305,6 +320,7 @@ mod tests {
                 gossip: Default::default(),
                 disk: Some((1, 2)),
             },
+            fetched: Some(Arc::default()),
             consumers: Some((0..5_000).rev().map(|it| (format!("g{it}"), it)).collect()),
         };
         scrape.node.shards[3].state.log_sizes = Vec::from_iter((1..=10_000).map(|id| LogSize {

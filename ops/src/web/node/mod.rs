@@ -35,7 +35,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
-use ringwood_kafka::ConsumerGroup;
+use ringwood_kafka::{ConsumerGroup, FetchedBytes};
 use ringwood_net::Node;
 use ringwood_net::client::lease::LeaseInfo;
 use ringwood_net::client::{Client, ClientBuilder};
@@ -63,6 +63,8 @@ struct Context {
     client: ClientBuilder,
     security: Security,
     started_at: SystemTime,
+    /// `None` without a Kafka listener.
+    fetched: Option<Arc<FetchedBytes>>,
     /// `None` once the node has stopped.
     observation: Cached<Option<NodeObservation>>,
     lags: Remote<consumers::Lags>,
@@ -79,6 +81,7 @@ struct Context {
 pub(crate) fn start(
     socket: TcpListener,
     node: &Node,
+    fetched: Option<Arc<FetchedBytes>>,
     mut hosts: Vec<String>,
     audience: Audience,
 ) -> io::Result<Server> {
@@ -95,6 +98,7 @@ pub(crate) fn start(
         client: node.client_builder(),
         security: node.security(),
         started_at: SystemTime::now(),
+        fetched,
         observation: Cached::default(),
         lags: Remote::default(),
         cluster: Remote::default(),
@@ -218,6 +222,7 @@ async fn metrics(
         started_at: context.started_at,
         node: context.observation().await?,
         consumers,
+        fetched: context.fetched.clone(),
         certificates: context.security.expiries(),
     };
     Ok((

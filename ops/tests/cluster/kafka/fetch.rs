@@ -7,6 +7,34 @@ use kafka_protocol::records::Record;
 
 use super::Brokers;
 use super::raw::{fetch, produce, record, records, text};
+use crate::nodes::unused_address;
+use crate::web::scrape;
+
+#[test]
+fn large_stored_batches_are_not_copied() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    let values = [100_000, 10, 300_000, 5000].map(|size| vec![size as u8; size]);
+    for value in &values {
+        assert_eq!(raw.produce("t", 0, record(value.clone())).error_code, 0);
+    }
+    let (mut read, mut size) = (Vec::new(), 0);
+    while read.len() < values.len() {
+        let response = raw.call(12, &fetch("t", &[read.len() as i64], 1 << 20));
+        let partition = &response.responses[0].partitions[0];
+        size += partition.records.as_ref().unwrap().len();
+        read.extend(records(partition).into_iter().map(|it| it.value.unwrap()));
+    }
+    assert!(read == values);
+    let metrics = scrape(&http);
+    let [copied, shared] = ["copied", "shared"]
+        .map(|path| metrics[&format!("kafka_fetched_bytes_total{{path=\"{path}\"}}")] as usize);
+    // The small batch, and the first 16 bytes of the others.
+    assert!(copied < 200, "{copied} bytes were copied");
+    assert_eq!(copied + shared, size);
+}
 
 #[test]
 fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {

@@ -1,0 +1,179 @@
+//! Encodes a Fetch response around its records, which the protocol crate would copy.
+
+use bytes::BufMut;
+use kafka_protocol::messages::FetchResponse;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::protocol::Encodable;
+
+use super::frame;
+use super::request::Header;
+use super::slices::Slices;
+
+/// From this version on, lengths are varints and structures end with tagged fields.
+const FLEXIBLE: i16 = 12;
+const DIVERGING_EPOCH_TAG: u8 = 0;
+
+/// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging epoch.
+pub(crate) fn encode(
+    header: &Header,
+    response: &FetchResponse,
+    records: Vec<Slices>,
+) -> Option<Slices> {
+    let (version, mut records) = (header.version, records.into_iter());
+    let mut out = Slices::from(frame(header, 0, |_| Some(()))?);
+    out.copied.put_i32(response.throttle_time_ms);
+    if version >= 7 {
+        out.copied.put_i16(response.error_code);
+        out.copied.put_i32(response.session_id);
+    }
+    put_length(&mut out.copied, version, response.responses.len());
+    for topic in &response.responses {
+        let (fields, name) = (&mut out.copied, topic.topic.as_bytes());
+        match version {
+            ..FLEXIBLE => fields.put_i16(name.len().try_into().ok()?),
+            FLEXIBLE => put_length(fields, version, name.len()),
+            _ => {}
+        }
+        fields.put_slice(match version {
+            ..=FLEXIBLE => name,
+            _ => topic.topic_id.as_bytes(),
+        });
+        put_length(fields, version, topic.partitions.len());
+        for partition in &topic.partitions {
+            put_partition(&mut out, version, partition, records.next()?)?;
+        }
+        put_no_tags(&mut out.copied, version);
+    }
+    put_no_tags(&mut out.copied, version);
+    let size = i32::try_from(out.len() - size_of::<i32>()).ok()?;
+    (&mut out.copied[..]).put_i32(size);
+    out.copied.shrink_to_fit();
+    Some(out)
+}
+
+fn put_partition(
+    out: &mut Slices,
+    version: i16,
+    it: &PartitionData,
+    records: Slices,
+) -> Option<()> {
+    let fields = &mut out.copied;
+    fields.put_i32(it.partition_index);
+    fields.put_i16(it.error_code);
+    fields.put_i64(it.high_watermark);
+    fields.put_i64(it.last_stable_offset);
+    if version >= 5 {
+        fields.put_i64(it.log_start_offset);
+    }
+    let aborted = it.aborted_transactions.as_deref().unwrap_or_default();
+    put_length(fields, version, aborted.len());
+    for transaction in aborted {
+        transaction.encode(fields, version).ok()?;
+    }
+    if version >= 11 {
+        fields.put_i32(it.preferred_read_replica.0);
+    }
+    put_length(fields, version, records.len());
+    out.append(records);
+    let (fields, diverging) = (&mut out.copied, &it.diverging_epoch);
+    if version < FLEXIBLE || *diverging == <_>::default() {
+        put_no_tags(fields, version);
+        return Some(());
+    }
+    let size = diverging.compute_size(version).ok()?;
+    fields.extend([1, DIVERGING_EPOCH_TAG, size as u8]);
+    diverging.encode(fields, version).ok()
+}
+
+/// The length of an array or of bytes.
+fn put_length(out: &mut Vec<u8>, version: i16, length: usize) {
+    if version < FLEXIBLE {
+        return out.put_u32(length as u32);
+    }
+    let mut rest = length + 1;
+    while rest >= 0x80 {
+        out.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest as u8);
+}
+
+fn put_no_tags(out: &mut Vec<u8>, version: i16) {
+    if version >= FLEXIBLE {
+        out.push(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use kafka_protocol::messages::ApiKey;
+    use kafka_protocol::messages::fetch_response::{AbortedTransaction, FetchableTopicResponse};
+
+    use super::*;
+    use crate::wire::{request, text};
+
+    fn concat(slices: &Slices) -> Vec<u8> {
+        Vec::from_iter(slices.io_slices().iter().map(|it| &**it)).concat()
+    }
+
+    #[test]
+    fn every_version_matches_the_protocol_crate_and_large_slices_are_not_copied() {
+        let (_, min, max) = request::versions()
+            .find(|it| it.0 == ApiKey::Fetch)
+            .unwrap();
+        for (version, seed) in (min..=max).flat_map(|it| (0..40).map(move |seed| (it, seed))) {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut all, mut large) = (Vec::new(), Vec::new());
+            let mut response = FetchResponse::default().with_error_code(random.i16(..));
+            for _ in 0..random.u8(..3) {
+                let mut topic = FetchableTopicResponse::default()
+                    .with_topic(text(&"t".repeat(random.usize(..250))))
+                    .with_topic_id(uuid::Uuid::from_u128(random.u128(..)));
+                for _ in 0..random.u8(..4) {
+                    let (mut records, mut expected) = (Slices::default(), Vec::new());
+                    for _ in 0..random.u8(..5) {
+                        let bytes = Bytes::from(vec![random.u8(..); random.usize(..6000)]);
+                        expected.extend_from_slice(&bytes);
+                        if random.bool() {
+                            records.copied.extend_from_slice(&bytes);
+                        } else {
+                            large.extend((bytes.len() >= 2048).then(|| bytes.clone()));
+                            records.push(bytes);
+                        }
+                    }
+                    let aborted = AbortedTransaction::default().with_first_offset(random.i64(..));
+                    let mut it = PartitionData::default()
+                        .with_partition_index(random.i32(..))
+                        .with_error_code(random.i16(..))
+                        .with_high_watermark(random.i64(..))
+                        .with_last_stable_offset(random.i64(..))
+                        .with_log_start_offset(random.i64(..))
+                        .with_aborted_transactions(Some(vec![aborted; random.usize(..3)]))
+                        .with_records(Some(expected.into()));
+                    if random.bool() {
+                        it.diverging_epoch.epoch = random.i32(..);
+                    }
+                    topic.partitions.push(it);
+                    all.push(records);
+                }
+                response.responses.push(topic);
+            }
+            let header = Header {
+                key: ApiKey::Fetch,
+                version,
+                correlation: random.i32(..),
+                client: String::new(),
+            };
+            let frame = encode(&header, &response, all).unwrap();
+            let expected = crate::wire::encode(&header, response).unwrap();
+            assert!(concat(&frame) == expected, "version {version}, seed {seed}");
+            let written = frame.io_slices();
+            let is_written = |it: &Bytes| written.iter().any(|out| out.as_ptr() == it.as_ptr());
+            assert!(
+                large.iter().all(is_written),
+                "version {version}, seed {seed}"
+            );
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A response, or a part of one, that refers to large slices of other buffers in place of copying them.
+
+use std::io::{self, IoSlice};
+
+use bytes::Bytes;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+/// A shorter slice costs less to copy than to pass to the kernel.
+const SHARED_SIZE_MIN: usize = 2 << 10;
+/// The kernel's limit for one vectored write.
+const WRITE_COUNT_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct Slices {
+    /// The bytes between the shared slices. Encoders append to it.
+    pub(crate) copied: Vec<u8>,
+    /// Each with the position in `copied` at which it belongs.
+    shared: Vec<(usize, Bytes)>,
+    shared_size: usize,
+    /// The size of the buffers that the shared slices keep in memory.
+    pub(crate) retained_size: usize,
+}
+
+impl From<Vec<u8>> for Slices {
+    fn from(copied: Vec<u8>) -> Self {
+        Self {
+            copied,
+            ..Self::default()
+        }
+    }
+}
+
+impl Slices {
+    pub(crate) fn len(&self) -> usize {
+        self.copied.len() + self.shared_size
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(crate) fn shared_size(&self) -> usize {
+        self.shared_size
+    }
+
+    /// The memory that it holds, without spare capacity.
+    pub(crate) fn memory_size(&self) -> usize {
+        self.copied.len() + self.retained_size + size_of_val(&self.shared[..])
+    }
+
+    /// The caller adds the slice's buffer to `retained_size`.
+    pub(crate) fn push(&mut self, bytes: Bytes) {
+        if bytes.len() < SHARED_SIZE_MIN {
+            self.copied.extend_from_slice(&bytes);
+        } else {
+            self.shared_size += bytes.len();
+            self.shared.push((self.copied.len(), bytes));
+        }
+    }
+
+    pub(crate) fn append(&mut self, mut other: Self) {
+        other.copied.shrink_to_fit();
+        let (copied, mut start) = (Bytes::from(other.copied), 0);
+        let shared_size = self.shared_size + other.shared_size;
+        for (end, shared) in other.shared {
+            self.push(copied.slice(start..end));
+            self.push(shared);
+            start = end;
+        }
+        self.push(copied.slice(start..));
+        let is_retained = self.shared_size > shared_size;
+        self.retained_size += other.retained_size + if is_retained { copied.len() } else { 0 };
+    }
+
+    /// All its bytes, in order.
+    pub(crate) fn io_slices(&self) -> Vec<IoSlice<'_>> {
+        let (mut all, mut start) = (Vec::with_capacity(2 * self.shared.len() + 1), 0);
+        for (end, shared) in &self.shared {
+            all.extend([&self.copied[start..*end], shared].map(IoSlice::new));
+            start = *end;
+        }
+        all.push(IoSlice::new(&self.copied[start..]));
+        all.retain(|it| !it.is_empty());
+        all
+    }
+
+    pub(crate) async fn write(&self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let mut all = self.io_slices();
+        let mut rest = &mut all[..];
+        while !rest.is_empty() {
+            let first = &rest[..rest.len().min(WRITE_COUNT_MAX)];
+            match writer.write_vectored(first).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                size => IoSlice::advance_slices(&mut rest, size),
+            }
+        }
+        writer.flush().await
+    }
+}
