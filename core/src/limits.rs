@@ -160,7 +160,8 @@ pub const FETCH_WAITING_MAX: usize = 4096;
 /// Concurrent disk reads per shard. Beyond this, clients are told to retry.
 pub const LOAD_COUNT_MAX: usize = 256;
 
-/// Segment readers per shard that get read-ahead, a few megabytes each. Others are served on demand.
+/// Sequential readers that take turns with one disk read while the journal is busy. More readers get more
+/// reads at a time.
 pub const AHEAD_STREAM_COUNT_MAX: usize = 4;
 
 /// Bytes of one chunk for a peer that catches up: large enough to be sequential for the disk, small

@@ -1,6 +1,7 @@
 //! Which parts of which segments are in packs, and reading them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::format::{self, DATA_AT, Entry, Segment};
 use crate::id::GroupId;
@@ -133,6 +134,25 @@ impl PackIndex {
         })
     }
 
+    /// The first bytes of a segment, at or after a position, that are in a pack.
+    #[must_use]
+    pub fn locate(&self, segment: Segment, position: u64) -> Option<PackedRange> {
+        let pieces = self.pieces(segment);
+        // A write supersedes what it overlaps of the one before.
+        let count = pieces.partition_point(|piece| piece.position <= position);
+        let holds = |at: &usize| pieces[*at].end() > position;
+        let at = count.checked_sub(1).filter(holds).unwrap_or(count);
+        let piece = pieces.get(at)?;
+        let start = piece.position.max(position);
+        let next = pieces.get(at + 1).map_or(u64::MAX, |next| next.position);
+        let (offset, stored_size) = (u64::from(piece.offset), u64::from(piece.stored_size));
+        Some(PackedRange {
+            range: start..piece.end().min(next),
+            pack: piece.pack,
+            stored: offset + stored_size.min(start - piece.position)..offset + stored_size,
+        })
+    }
+
     /// The newest pack. A start must sync it, which a killed process may not have done.
     #[must_use]
     pub fn newest(&self) -> Option<u64> {
@@ -169,6 +189,17 @@ impl PackIndex {
         ages.sort_unstable();
         ages.into_iter().take(count).map(|(_, it)| it).collect()
     }
+}
+
+/// A range of a segment that is in one pack.
+#[derive(Clone, Debug)]
+pub struct PackedRange {
+    /// The positions in the segment.
+    pub range: Range<u64>,
+    /// The pack's number.
+    pub pack: u64,
+    /// The positions in the pack. If they are fewer, the other bytes are zeros.
+    pub stored: Range<u64>,
 }
 
 /// The part of one segment that is in packs.

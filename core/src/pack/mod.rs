@@ -14,5 +14,5 @@ mod queue;
 
 pub use batch::{Batch, Merge, NewPack, PackWrite, Step};
 pub use format::Segment;
-pub use index::{PackIndex, Packed};
+pub use index::{PackIndex, Packed, PackedRange};
 pub use queue::Queue;

@@ -4,7 +4,7 @@ use super::common::Slot;
 use super::effects::Effects;
 use super::input::Input;
 use super::peers::{Party, gate_of};
-use super::reader::Origin;
+use super::reader::{Origin, ReadBuffer};
 use super::replicas::decode_message;
 use super::requests::RequestKind;
 use super::transfer::Incoming;
@@ -87,7 +87,7 @@ impl Shard {
                     self.storage().on_segment_refused(write, shortage);
                 }
             }
-            Input::Loaded { load, bytes } => self.reader().on_loaded(load, bytes),
+            Input::Loaded { load, bytes } => self.reader().on_loaded(load, &ReadBuffer::of(bytes)),
             Input::Date(date) => self.cx.date = date,
             Input::Stop => {
                 self.shutdown = self.shutdown.max(Shutdown::Draining);

@@ -81,6 +81,7 @@ impl Shard {
                 self.repair().on_corrupt_segment(slot, number, byte)
             }
             StorageEvent::Reset => {
+                self.reader.uncache(slot);
                 self.repair.on_reset(slot);
                 self.requests.on_reset(slot);
             }
@@ -91,7 +92,6 @@ impl Shard {
         match event {
             ReadEvent::Corrupt(corruption) => self.repair().on_corruption(slot, corruption),
             ReadEvent::Blocks(purpose, result) => match purpose {
-                Purpose::Fetch(request) => self.requests().on_fetch_read(slot, &request, result),
                 Purpose::Peer(peer) => self.transfer().on_chunk_read(slot, peer, result),
                 Purpose::Query(request) => self.transfer().on_query_read(&request, result),
                 Purpose::Batch => borrow!(self, Storage).on_batch_read(slot, result, &self.repair),
@@ -101,6 +101,9 @@ impl Shard {
                 Purpose::Scrub => self.repair().on_scrub_read(slot, &result),
                 Purpose::Compare(report) => self.repair().on_compare_read(slot, report, &result),
             },
+            ReadEvent::Fetched(request, blocks) => {
+                self.requests().on_fetched(slot, &request, blocks)
+            }
             ReadEvent::Bytes(purpose, bytes) => match purpose {
                 RawPurpose::Head(head) => self.transfer().on_head_loaded(slot, head, &bytes),
                 RawPurpose::Rebuild => self.repair().on_rebuild_loaded(bytes),

@@ -104,7 +104,7 @@ impl Shard {
         let replica_count = self.rafts().map(|raft| raft.voters().len()).sum();
         self.replicas.assert_invariants();
         self.peers.assert_invariants();
-        self.reader.assert_invariants(&self.cx.shape, replica_count);
+        self.reader.assert_invariants(&self.replicas, replica_count);
         self.storage.assert_invariants();
         self.requests.assert_invariants();
         self.transfer.assert_invariants();

@@ -165,7 +165,7 @@ impl Shard {
         self.transfer().remove_group(slot);
         self.requests.remove_group(slot);
         self.storage.remove_group(slot, next);
-        self.reader.remove_group(slot);
+        self.reader.uncache(slot);
         self.replicas.remove_group(slot);
     }
 

@@ -7,7 +7,7 @@
 //! | --- | --- | --- |
 //! | `replicas` | journal and Raft state | |
 //! | `peers` | handshakes, identities, liveness | replicas |
-//! | `reader` | block reads | replicas |
+//! | `reader` | block reads and the read cache | replicas |
 //! | `storage` | segments, checkpoints, reclaiming space | replicas, reader |
 //! | `requests` | client appends, fetches and trims | replicas, reader, storage |
 //! | `transfer` | bulk blocks and snapshots | replicas, peers, reader, storage |
@@ -55,6 +55,8 @@ pub use config::{Config, WIRE_VERSION, directory_tag};
 pub use effects::{Effect, Effects, LoadId, Outgoing, Read, SegmentWriteId, Source};
 pub use input::{Input, Shortage};
 pub use open::OpenError;
+#[doc(hidden)]
+pub use reader::ReadBuffer;
 #[doc(hidden)]
 pub use requests::DeferredReply;
 pub use shape::Shape;
@@ -191,6 +193,24 @@ impl Shard {
         for slot in self.replicas.groups.slots() {
             self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(span));
         }
+    }
+
+    /// Limits the read cache, which starts at [`Shape::read_cache_size_min`].
+    #[doc(hidden)]
+    pub fn set_read_cache_size(&mut self, size: usize) {
+        self.reader.set_cache_limit(size);
+    }
+
+    /// Like [`Input::Loaded`], for a result in several slices or in larger buffers.
+    #[doc(hidden)]
+    pub fn on_loaded(
+        &mut self,
+        now: Nanos,
+        load: LoadId,
+        read: &ReadBuffer,
+        effects: &mut Effects,
+    ) {
+        self.enter(now, effects, |shard| shard.reader().on_loaded(load, read));
     }
 
     /// Links a journal file to segments instead of copying it, if one log or a few have `share` percent of

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::common::{Counters, Election, ElectionCause, Histogram};
+pub use super::common::{Counters, Election, ElectionCause, Histogram, ReadCacheUsage};
 use super::input::Shortage;
 use super::status::replica_state;
 use super::{Effects, Shard};
@@ -23,6 +23,8 @@ pub struct Observation {
     pub topology: Arc<Topology>,
     /// Traffic since the start.
     pub counters: Counters,
+    /// The read cache's memory.
+    pub read_cache: ReadCacheUsage,
     /// Sampled appends as leader, from receipt to acknowledgement.
     pub append_latency: Histogram,
     /// The stages of the sampled appends.
@@ -122,6 +124,7 @@ impl Shard {
         Observation {
             topology: Arc::clone(&self.cx.topology),
             counters: self.cx.counters,
+            read_cache: self.reader.cache_usage(),
             append_latency: self.cx.stages.total(),
             stages: self.cx.stages.histograms(),
             election_counts: self.cx.elections.counts,

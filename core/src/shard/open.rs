@@ -213,7 +213,7 @@ impl Shard {
             cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
             peers: PeersState::new(now, handshake, identities),
-            reader: ReaderState::default(),
+            reader: ReaderState::new(shape.read_cache_size_min()),
             storage: StorageState::new(&shape, marker),
             requests: RequestsState::default(),
             transfer: TransferState::new(now, generation),

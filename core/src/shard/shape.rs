@@ -172,7 +172,20 @@ impl Shape {
         (self.arena_count / 3).max(2)
     }
 
-    /// The size of a client's segment read while the journal is busy.
+    /// How far a sequential reader's blocks are read ahead: about two fetch replies.
+    pub(super) fn read_ahead_size(&self) -> usize {
+        2 * self.segment_read_size
+    }
+
+    /// The smallest read cache that leaves room to read ahead for a few readers: 16 MiB on a node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_cache_size_min(&self) -> usize {
+        16 << self.segment_read_size.ilog2()
+    }
+
+    /// The size of a copy out of the write cache, and of a client's read in an unindexed part of a segment
+    /// while the journal is busy.
     pub(super) fn piece_size(&self) -> usize {
         (self.segment_read_size / 4).next_multiple_of(SECTOR_SIZE)
     }

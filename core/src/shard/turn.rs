@@ -57,8 +57,9 @@ impl Shard {
         self.advance_background();
         self.flush_groups();
         self.seal_and_send();
+        self.reader().end_turn();
+        self.route_events();
         self.requests.end_turn();
-        self.reader().advance_read_ahead();
         self.cx.stages.on_turn_end(now);
         self.cx.deadline = self.next_deadline();
     }
@@ -183,7 +184,7 @@ impl Shard {
     fn next_deadline(&mut self) -> Nanos {
         let groups = self.settle_groups().min(self.peers.liveness.deadline());
         let others = earliest([
-            self.reader().read_ahead_deadline(),
+            self.reader().deadline(),
             self.storage.deadline(),
             self.transfer.deadline(),
             self.repair.deadline(),

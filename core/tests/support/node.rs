@@ -10,6 +10,7 @@ use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::placement::Placement;
+use ringwood_core::shard::observe::Observation;
 use ringwood_core::shard::{
     Config, Effect, Effects, Input, LogName, OpenError, Outgoing, SegmentWriteId, Shape, Shard,
     Source, Voter, directory_tag,
@@ -177,6 +178,15 @@ impl Node {
         self.pending.clear();
         self.inbox.clear();
         self.client.is_connected = false;
+    }
+
+    /// Applies until the next start.
+    pub(crate) fn set_read_cache_size(&mut self, size: usize) {
+        self.call(|shard, _, _| shard.set_read_cache_size(size));
+    }
+
+    pub(crate) fn observe(&mut self) -> Observation {
+        self.call(Shard::observe)
     }
 
     pub(crate) fn is_running(&self) -> bool {

@@ -13,7 +13,6 @@ use ringwood_core::topology::Topology;
 
 use crate::disk::linker::{Done, LinkRequest, Linker};
 use crate::disk::packs::queue::PackQueue;
-use crate::disk::segment_reader::SegmentReader;
 use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
@@ -43,7 +42,6 @@ pub(crate) struct Files {
     pub(crate) linker: Linker,
     sweeper: Sweeper,
     pub(crate) packer: PackQueue,
-    pub(crate) reader: SegmentReader,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
     remover: Worker<Removal, Removed>,
     /// Queued deletions: for each group, the first segment to keep.
@@ -171,7 +169,6 @@ impl Files {
         let rebuilder = start_rebuilder(Arc::clone(&directory), Arc::clone(&packs), waker.clone());
         let linker = Linker::start(&directory, &waker);
         let sweeper = Sweeper::start(Arc::clone(&directory), waker.clone());
-        let reader = SegmentReader::start(Arc::clone(&packs), waker.clone());
         let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
         let remover = start_remover(Arc::clone(&directory), waker);
         Ok(Self {
@@ -182,7 +179,6 @@ impl Files {
             linker: linker.map_err(OpenError::Thread)?,
             sweeper: sweeper.map_err(OpenError::Thread)?,
             packer: packer.map_err(OpenError::Thread)?,
-            reader: reader.map_err(OpenError::Thread)?,
             rebuilder: rebuilder.map_err(OpenError::Thread)?,
             remover: remover.map_err(OpenError::Thread)?,
             to_remove: BTreeMap::new(),

@@ -14,7 +14,8 @@ use rustix::io::Errno;
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
 use super::{
-    Directory, DiskError, FILL_SIZE, journal_name, log_name, sync_directory, sync_file, write_all,
+    Directory, DiskError, FILL_SIZE, journal_name, log_name, make_blocking, read_plain,
+    sync_directory, sync_file, write_all,
 };
 use crate::ring::{AlignedBuffer, File, IoError};
 
@@ -33,7 +34,7 @@ impl Directory {
     pub(super) fn attach_link(&self, name: &str, segment: File) -> Result<File, DiskError> {
         let name = format!("{name}{LINK_SUFFIX}");
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags();
-        let opened = self.open_at(&name, flags);
+        let opened = self.open_at(&name, flags).and_then(make_blocking);
         match opened.map_err(DiskError::io("opening", &self.path.join(name))) {
             Ok(fd) => Ok(segment.with_link(fd.into())),
             Err(error) if error.is_inconclusive() => Err(error),
@@ -138,20 +139,12 @@ impl Directory {
     }
 }
 
-/// A blocking read of one file.
-pub(super) type ReadPart = fn(&File, u64, usize) -> Result<Bytes, IoError>;
-
-/// Reads a file with `read`. If it is a linked segment, its blocks come from its journal file.
-pub(super) fn read_through_link(
-    file: &File,
-    position: u64,
-    size: usize,
-    read: ReadPart,
-) -> Result<Bytes, IoError> {
+/// A blocking read. If the file is a linked segment, its blocks come from its journal file.
+pub(super) fn read_through_link(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
     // Startup reads the header of every segment, and needs no map for that.
     let is_header = position + size as u64 <= SECTOR_SIZE as u64;
     let Some(link) = file.link().filter(|_| !is_header) else {
-        return read(file, position, size);
+        return read_plain(file, position, size);
     };
     if link.map.get().is_none() {
         let mut failure = Ok(());
@@ -165,16 +158,16 @@ pub(super) fn read_through_link(
         link.map.get_or_init(|| map);
     }
     let Some(Some(map)) = link.map.get() else {
-        return read(file, position, size);
+        return read_plain(file, position, size);
     };
     let mut buffer = AlignedBuffer::zeroed(size);
     let mut size = size;
     if !map.covers(position, size) {
-        let own = read(file, position, size)?;
+        let own = read_plain(file, position, size)?;
         size = own.len();
         buffer.as_mut_slice()[..size].copy_from_slice(&own);
     }
     let bytes = &mut buffer.as_mut_slice()[..size];
-    map.fill(position, bytes, |at, size| read(&link.file, at, size))?;
+    map.fill(position, bytes, |at, size| read_plain(&link.file, at, size))?;
     Ok(buffer.into_bytes(size))
 }

@@ -19,6 +19,7 @@
 mod batch;
 mod calibration;
 mod error;
+pub(super) mod file_read;
 mod file_system;
 pub(super) mod files;
 mod link;
@@ -27,9 +28,8 @@ mod lock;
 pub(crate) mod owner;
 pub(super) mod packs;
 pub(super) mod read_retry;
-pub(super) mod segment_reader;
 mod segments;
-pub(super) mod split_read;
+mod split_read;
 mod sweep;
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -479,7 +479,7 @@ impl Directory {
 /// # Panics
 /// If `size` is 0, or the file is direct and `position` is not sector-aligned.
 pub fn read(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
-    link::read_through_link(file, position, size, read_plain)
+    link::read_through_link(file, position, size)
 }
 
 fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
@@ -526,6 +526,14 @@ pub fn journal_name(slot: u32) -> String {
 fn open_directory(path: &Path) -> Result<OwnedFd, DiskError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     rustix::fs::openat(CWD, path, flags, Mode::empty()).map_err(DiskError::io("opening", path))
+}
+
+/// Clears `O_NONBLOCK`, which keeps an open from waiting on a FIFO. With it, io_uring fails a read that
+/// must wait on some file systems.
+fn make_blocking(fd: OwnedFd) -> rustix::io::Result<OwnedFd> {
+    let flags = rustix::fs::fcntl_getfl(&fd)?;
+    rustix::fs::fcntl_setfl(&fd, flags - OFlags::NONBLOCK)?;
+    Ok(fd)
 }
 
 fn sync_directory(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {

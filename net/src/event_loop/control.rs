@@ -9,6 +9,7 @@ use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
+use ringwood_core::shard::Shape;
 use ringwood_core::shard::observe::{Election, Observation};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
@@ -194,6 +195,9 @@ impl EventLoop {
         self.router.set_placement(Placement::of(topology));
         self.connections
             .set_shard_count(topology.shard_count.into());
+        let share = self.read_cache / usize::from(topology.shard_count);
+        self.shard
+            .set_read_cache_size(share.max(Shape::STANDARD.read_cache_size_min()));
         self.notices.set_nodes(topology.nodes.clone());
         for socket in self
             .peers

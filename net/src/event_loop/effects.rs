@@ -8,7 +8,6 @@ use ringwood_core::shard::Effect;
 use super::reads::Read;
 use super::{EventLoop, Job, Write};
 use crate::disk::files::{RebuildRequest, RebuildStep};
-use crate::disk::split_read::SplitRead;
 use crate::failure::NodeFailure;
 use crate::transport::stream;
 
@@ -129,12 +128,12 @@ impl EventLoop {
                 size,
             } => {
                 let read = Read {
+                    load,
                     source,
                     position,
                     size,
-                    parts: SplitRead::new(size),
                 };
-                self.read(now, load, read);
+                self.read(now, read);
             }
         }
         Ok(())

@@ -156,6 +156,8 @@ pub(crate) struct EventLoop {
     /// In-flight segment writes, with their group and segment number.
     pub(crate) segment_writes: Vec<(SegmentWriteId, GroupId, u32)>,
     pub(crate) reads: Reads,
+    /// The size of the whole node's read cache.
+    pub(crate) read_cache: usize,
     expander: Option<expansions::Expander>,
     listener: Option<Socket>,
     pub(crate) router: Router,
@@ -200,6 +202,7 @@ impl EventLoop {
             writes_in_flight: 0,
             segment_writes: Vec::new(),
             reads: Reads::default(),
+            read_cache: 0,
             expander: None,
             listener: network.listener,
             router: network.router,
@@ -254,7 +257,6 @@ impl EventLoop {
             self.report_stored(now)?;
             self.report_links(now)?;
             self.report_packed(now)?;
-            self.report_segment_reads(now);
             self.report_rebuilds(now)?;
             self.files.on_removed(now)?;
             self.retry_reads(now);

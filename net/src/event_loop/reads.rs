@@ -1,36 +1,35 @@
 //! Performs the shard's file reads.
 //!
 //! Running out of descriptors or memory does not imply corruption, so such a read is retried and
-//! only looks slow to the shard. A read that hits bad sectors returns the readable ones.
+//! only looks slow to the shard. A read that hits bad sectors returns the readable ones, and the
+//! shard sees the others as corruption.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{Input, LoadId, Source};
+use ringwood_core::shard::{LoadId, ReadBuffer, Source};
 
 use super::{EventLoop, Job};
-use crate::disk::segment_reader::SegmentRead;
-use crate::disk::split_read::SplitRead;
-use crate::ring::{IoError, Outcome};
+use crate::disk::file_read::{FileRead, PART_COUNT_MAX};
+use crate::ring::{IoError, Outcome, Ring};
 
 /// Delay before a deferred read is retried. The shard bounds the number of reads.
 const RETRY_DELAY: Nanos = Nanos::from_millis(20);
 
 /// A read requested by the shard.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Read {
+    pub(crate) load: LoadId,
     pub(crate) source: Source,
     pub(crate) position: u64,
     pub(crate) size: usize,
-    pub(crate) parts: SplitRead,
 }
 
 /// Unfinished reads.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    in_flight: BTreeMap<LoadId, Read>,
-    deferred: Vec<(LoadId, Read)>,
+    in_flight: BTreeMap<LoadId, (Read, FileRead)>,
+    deferred: Vec<Read>,
     /// When to retry the deferred reads.
     retry_at: Option<Nanos>,
 }
@@ -40,73 +39,66 @@ impl Reads {
         self.retry_at
     }
 
-    fn deferred(&mut self, now: Nanos, load: LoadId, read: Read) {
-        self.deferred.push((load, read));
+    fn defer(&mut self, now: Nanos, read: Read) {
+        self.deferred.push(read);
         self.retry_at.get_or_insert(now.after(RETRY_DELAY));
     }
 }
 
+/// Submits a part's request, if it has one. The token holds both the load and the part.
+fn submit(ring: &mut Ring, load: LoadId, progress: &FileRead, part: usize) {
+    if let Some((file, position, size)) = progress.request(part) {
+        let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
+        ring.read(Job::Load(id).token(), file, position, size);
+    }
+}
+
 impl EventLoop {
-    /// Submits the next part of a read.
-    pub(crate) fn read(&mut self, now: Nanos, load: LoadId, read: Read) {
+    pub(crate) fn read(&mut self, now: Nanos, read: Read) {
+        let segment = match read.source {
+            Source::Segment { group, number } => Some((group, number)),
+            Source::Journal { .. } | Source::Pins | Source::Persist => None,
+        };
         match self.files.source(read.source) {
-            Ok(file)
-                if let Source::Segment { group, number } = read.source
-                    && (file.link().is_some() || self.files.packs().holds((group, number))) =>
-            {
-                let whole = SegmentRead {
-                    load,
-                    segment: (group, number),
-                    file,
-                    position: read.position,
-                    size: read.size,
-                };
-                match self.files.reader.submit(whole) {
-                    true => _ = self.reads.in_flight.insert(load, read),
-                    false => self.reads.deferred(now, load, read),
-                }
-            }
             Ok(file) => {
-                let token = Job::Load(load).token();
-                let (begin, size) = read.parts.next();
-                self.ring.read(token, &file, read.position + begin, size);
-                self.reads.in_flight.insert(load, read);
+                let progress = FileRead::new(file, segment, read.position, read.size);
+                self.advance_read(now, read, progress);
             }
-            Err(error) if error.shortage().is_some() => self.reads.deferred(now, load, read),
-            Err(_) => self.complete_read(now, load, Bytes::new()),
+            Err(error) if error.shortage().is_some() => self.reads.defer(now, read),
+            Err(_) => self.complete_read(now, read, &ReadBuffer::default()),
+        }
+    }
+
+    /// Completes a read, or submits its next round of parts.
+    fn advance_read(&mut self, now: Nanos, read: Read, mut progress: FileRead) {
+        match progress.advance(self.files.packs()) {
+            Ok(Some(result)) => self.complete_read(now, read, &result),
+            Ok(None) => {
+                for part in 0..PART_COUNT_MAX {
+                    submit(&mut self.ring, read.load, &progress, part);
+                }
+                self.reads.in_flight.insert(read.load, (read, progress));
+            }
+            Err(_) => self.reads.defer(now, read),
         }
     }
 
     /// Handles the completion of one part.
-    pub(crate) fn on_read(&mut self, now: Nanos, load: LoadId, result: Result<Outcome, IoError>) {
-        let read = self.reads.in_flight.remove(&load);
-        let mut read = read.expect("the operation is in flight");
-        let whole = match result {
-            Ok(Outcome::Read(bytes)) => read.parts.on_read(bytes),
-            Ok(_) => panic!("unexpected outcome for a read"),
-            Err(error) if error.shortage().is_some() => {
-                self.reads.deferred(now, load, read);
-                return;
-            }
-            // The shard sees unreadable bytes as corruption. The node keeps running.
-            Err(_) => read.parts.on_failed(),
-        };
-        match whole {
-            Some(bytes) => self.complete_read(now, load, bytes),
-            None => self.read(now, load, read),
-        }
-    }
-
-    /// Handles the finished reads of linked and packed segments, which a worker performs whole.
-    pub(crate) fn report_segment_reads(&mut self, now: Nanos) {
-        while let Some((load, result)) = self.files.reader.take() {
-            let read = self.reads.in_flight.remove(&load);
-            match result {
-                Ok(bytes) => self.complete_read(now, load, bytes),
-                Err(_) => self
-                    .reads
-                    .deferred(now, load, read.expect("it is in flight")),
-            }
+    pub(crate) fn on_read(&mut self, now: Nanos, id: LoadId, result: Result<Outcome, IoError>) {
+        let count = PART_COUNT_MAX as u64;
+        let (load, part) = (LoadId(id.0 / count), (id.0 % count) as usize);
+        let in_flight = self.reads.in_flight.remove(&load);
+        let (read, mut progress) = in_flight.expect("the operation is in flight");
+        let bytes = result.map(|outcome| match outcome {
+            Outcome::Read(bytes) => bytes,
+            _ => panic!("unexpected outcome for a read"),
+        });
+        progress.on_read(part, bytes);
+        if progress.is_reading() {
+            submit(&mut self.ring, load, &progress, part);
+            self.reads.in_flight.insert(load, (read, progress));
+        } else {
+            self.advance_read(now, read, progress);
         }
     }
 
@@ -114,14 +106,14 @@ impl EventLoop {
     pub(crate) fn retry_reads(&mut self, now: Nanos) {
         if self.reads.retry_at.is_some_and(|at| at <= now) {
             self.reads.retry_at = None;
-            for (load, read) in std::mem::take(&mut self.reads.deferred) {
-                self.read(now, load, read);
+            for read in std::mem::take(&mut self.reads.deferred) {
+                self.read(now, read);
             }
         }
     }
 
-    fn complete_read(&mut self, now: Nanos, load: LoadId, bytes: Bytes) {
-        let input = Input::Loaded { load, bytes };
-        self.shard.step(now, input, &mut self.effects);
+    fn complete_read(&mut self, now: Nanos, read: Read, result: &ReadBuffer) {
+        self.shard
+            .on_loaded(now, read.load, result, &mut self.effects);
     }
 }

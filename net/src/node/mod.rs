@@ -30,7 +30,7 @@ use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
 use rustix::process::Resource;
 
-use self::memory::MemoryLock;
+use self::memory::{MemoryLock, ReadCache};
 use self::names::Names;
 use crate::config::{ConfigError, Founding, Identity, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
@@ -76,6 +76,7 @@ pub struct NodeBuilder {
     cpus: Option<Vec<usize>>,
     balances_leaders: bool,
     client_memory: usize,
+    read_cache: ReadCache,
     rack: String,
     gossip_key_file: Option<PathBuf>,
     tls: Option<Tls>,
@@ -147,6 +148,7 @@ impl Node {
             cpus: None,
             balances_leaders: true,
             client_memory: CLIENT_MEMORY_DEFAULT,
+            read_cache: ReadCache::DEFAULT,
             rack: String::new(),
             gossip_key_file: None,
             tls: None,
@@ -389,14 +391,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Limits the memory for incomplete requests and unsent replies of all clients together. The
-    /// default is 256 MiB, the minimum 16 MiB.
-    #[must_use]
-    pub fn client_memory(mut self, bytes: usize) -> Self {
-        self.client_memory = bytes;
-        self
-    }
-
     /// Sets the rack or zone, over which replicas are spread: up to 64 ASCII characters, without spaces.
     #[must_use]
     pub fn rack(mut self, rack: impl Into<String>) -> Self {
@@ -549,6 +543,7 @@ impl NodeBuilder {
             board: board.clone(),
             security: security.clone(),
             budget: Budget::new(self.client_memory, shard_count),
+            read_cache: self.read_cache.size(shard_count, self.client_memory),
             notices: notices.clone(),
         };
         let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;

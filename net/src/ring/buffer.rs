@@ -22,8 +22,6 @@ use ringwood_core::limits::SECTOR_SIZE;
 pub const BUFFER_COUNT_MAX: u16 = 1 << 15;
 
 /// Zeroed memory for direct I/O. Its address and size are multiples of `SECTOR_SIZE`.
-///
-/// Each disk read allocates one, so it uses the heap: a mapping would add two system calls.
 pub struct AlignedBuffer {
     memory: NonNull<u8>,
     /// A multiple of `SECTOR_SIZE`, not zero.
@@ -83,10 +81,6 @@ impl AlignedBuffer {
         assert!(size <= self.size, "more bytes than the buffer has");
         Bytes::from_owner(self).slice(..size)
     }
-
-    pub(super) fn pointer(&self) -> NonNull<u8> {
-        self.memory
-    }
 }
 
 impl AsRef<[u8]> for AlignedBuffer {
@@ -105,6 +99,54 @@ impl Drop for AlignedBuffer {
 impl fmt::Debug for AlignedBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AlignedBuffer({} bytes)", self.size)
+    }
+}
+
+/// The memory that the result of a read of `size` bytes keeps allocated.
+pub(crate) fn read_memory_size(size: usize) -> usize {
+    size.next_multiple_of(SECTOR_SIZE) + SECTOR_SIZE
+}
+
+/// Whole, aligned sectors for one read. They are not zeroed.
+///
+/// It aligns an ordinary allocation, which the allocator reuses. For each large aligned one, glibc maps
+/// new pages.
+pub(super) struct ReadMemory {
+    /// Holds the bytes before the first sector. The sectors are its spare capacity.
+    vector: Vec<u8>,
+    start: *mut u8,
+    size: usize,
+}
+
+impl ReadMemory {
+    pub(super) fn new(size: usize) -> Self {
+        let mut vector: Vec<u8> = Vec::with_capacity(read_memory_size(size));
+        vector.resize(vector.as_ptr().addr().wrapping_neg() % SECTOR_SIZE, 0);
+        Self {
+            start: vector.as_mut_ptr().wrapping_add(vector.len()),
+            vector,
+            size: size.next_multiple_of(SECTOR_SIZE),
+        }
+    }
+
+    pub(super) fn start(&self) -> *mut u8 {
+        self.start
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Converts the first `size` bytes into `Bytes` without copying.
+    ///
+    /// # Safety
+    /// They must have been written.
+    pub(super) unsafe fn into_bytes(mut self, size: usize) -> Bytes {
+        assert!(size <= self.size, "more bytes than the buffer has");
+        let skip = self.vector.len();
+        // SAFETY: the capacity covers `skip + self.size` bytes, and the caller vouches for the new ones.
+        unsafe { self.vector.set_len(skip + size) };
+        Bytes::from(self.vector).slice(skip..)
     }
 }
 

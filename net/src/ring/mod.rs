@@ -46,6 +46,7 @@ use crate::clock;
 
 pub use backend::IoBackend;
 pub(crate) use bell::Bell;
+pub(crate) use buffer::read_memory_size;
 pub use buffer::{AlignedBuffer, BUFFER_COUNT_MAX, Lease};
 pub use errno::{Family, IoError};
 pub use flight::OperationId;

@@ -13,7 +13,7 @@ use ringwood_core::limits::SECTOR_SIZE;
 use socket2::SockAddr;
 
 use super::bell::Bell;
-use super::buffer::{AlignedBuffer, Lease, Pool};
+use super::buffer::{Lease, Pool, ReadMemory};
 use super::errno::{Family, IoError};
 use super::handle::{File, Socket};
 use super::polled::{FileUpdate, ZeroCopy};
@@ -163,7 +163,7 @@ pub(super) struct Read {
     pub(super) file: File,
     pub(super) position: u64,
     /// `None` once handed over.
-    pub(super) buffer: Option<AlignedBuffer>,
+    pub(super) buffer: Option<ReadMemory>,
     pub(super) size: usize,
     pub(super) done: usize,
 }
@@ -437,7 +437,7 @@ impl Read {
         assert!(self.done < self.size && self.size <= buffer.size());
         // The whole buffer, not `size`: a direct read takes whole sectors.
         let size = u32::try_from(buffer.size() - self.done).expect("bounded by READ_SIZE_MAX");
-        let start = buffer.pointer().as_ptr().wrapping_add(self.done);
+        let start = buffer.start().wrapping_add(self.done);
         (start, size, self.position + self.done as u64)
     }
 
@@ -464,7 +464,9 @@ impl Read {
                 .take()
                 .expect("the buffer stays until the read is done");
             let size = self.done.min(self.size);
-            return Step::Done(Ok(Outcome::Read(buffer.into_bytes(size))));
+            // SAFETY: the completions have reported `done` bytes written from the buffer's start.
+            let bytes = unsafe { buffer.into_bytes(size) };
+            return Step::Done(Ok(Outcome::Read(bytes)));
         }
         if cancelled {
             Step::Done(Err(IoError::Cancelled))

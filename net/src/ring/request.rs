@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::buffer::{AlignedBuffer, Pool};
+use super::buffer::{Pool, ReadMemory};
 use super::flight::OperationId;
 use super::handle::{File, Socket};
 use super::op::{Cancelled, Operation, Read, ReceiveMode, Write, WriteMode};
@@ -152,7 +152,7 @@ impl Ring {
             !file.is_direct() || vectored::is_aligned(position),
             "a direct read is aligned"
         );
-        let buffer = Some(AlignedBuffer::zeroed(size));
+        let buffer = Some(ReadMemory::new(size));
         let file = file.clone();
         self.launch(
             token,

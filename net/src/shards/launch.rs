@@ -59,6 +59,8 @@ pub(crate) struct Plan {
     pub(crate) board: Arc<Board>,
     pub(crate) security: Security,
     pub(crate) budget: Budget,
+    /// Bytes, for all shards together.
+    pub(crate) read_cache: usize,
     pub(crate) notices: Notices,
 }
 
@@ -197,6 +199,7 @@ impl Plan {
             security: self.security.clone(),
         };
         let mut event_loop = EventLoop::new(ring, shard, network, files, notices);
+        event_loop.read_cache = self.read_cache;
         event_loop.follow_topology(now, &topology);
         Ok(event_loop)
     }

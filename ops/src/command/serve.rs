@@ -25,6 +25,9 @@ use crate::cli::units::{parse_age, parse_duration, parse_size};
 use crate::cli::{address, logging, output, settings};
 use crate::remote::survey;
 
+/// The most memory that the Kafka listener needs.
+const KAFKA_MEMORY: usize = 384 << 20;
+
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -127,6 +130,10 @@ pub(crate) struct Args {
     /// Memory for the incomplete requests and unsent replies of all clients; at least 16MiB [default: 256MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     client_memory: Option<u64>,
+
+    /// Memory for recently read records, taken only when used; each shard gets at least 16MiB [default: a quarter of the container's or machine's memory, or less if the node needs it]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    read_cache: Option<u64>,
 
     /// Disable `io_uring` features, for benchmarks
     #[arg(long, value_name = "LEVER,..", hide = true, value_delimiter = ',')]
@@ -268,6 +275,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if let Some(size) = args.client_memory {
         builder = builder.client_memory(usize::try_from(size).unwrap_or(usize::MAX));
     }
+    builder = match args.read_cache {
+        Some(size) => builder.read_cache(usize::try_from(size).unwrap_or(usize::MAX)),
+        None => builder.read_cache_by_memory(kafka.as_ref().map_or(0, |_| KAFKA_MEMORY)),
+    };
     builder = args.tls.apply(builder, args.gossip_key_file.as_deref())?;
     if let Some(path) = args.gossip_key_file {
         builder = builder.gossip_key_file(path);

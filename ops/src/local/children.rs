@@ -345,6 +345,8 @@ impl Plan {
         command.arg("serve").arg(Path::new(&self.home));
         command.args(["--node", &self.name, "--voters", &self.voters]);
         command.args(["--die-with", &getpid().as_raw_nonzero().to_string()]);
+        // The nodes share one machine with other work.
+        command.args(["--read-cache", "64MiB"]);
         if let Some(dialled) = &self.dialled {
             command.args(["--dial", dialled]);
         }

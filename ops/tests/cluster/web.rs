@@ -4,6 +4,7 @@ mod console;
 mod endpoints;
 mod pages;
 mod prometheus;
+mod read_cache;
 mod secure;
 
 use std::collections::BTreeMap;

@@ -439,7 +439,7 @@ impl<'a> Block<'a> {
     }
 
     /// Another view of bytes that have passed [`Block::check`] with this header.
-    pub(super) fn checked(header: BlockHeader, bytes: &'a [u8]) -> Self {
+    pub(crate) fn checked(header: BlockHeader, bytes: &'a [u8]) -> Self {
         assert_eq!(bytes.len(), header.size as usize);
         Self { header, bytes }
     }

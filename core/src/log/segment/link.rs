@@ -13,6 +13,8 @@
 //!        | magic | sum | version | zero | position | extent count | extents, 8 bytes each | zeros
 //! ```
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 
 use super::{
@@ -74,8 +76,9 @@ impl LinkMap {
     }
 
     /// Where the first block is in the segment.
-    #[cfg(feature = "sim")]
-    pub(crate) fn position(&self) -> u64 {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position(&self) -> u64 {
         self.position
     }
 
@@ -87,7 +90,7 @@ impl LinkMap {
 
     /// The ranges of the journal file that hold the blocks, ascending.
     #[doc(hidden)]
-    pub fn sources(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
+    pub fn sources(&self) -> impl Iterator<Item = Range<u64>> {
         self.extents.iter().map(|it| it.source..it.source + it.size)
     }
 
@@ -152,6 +155,43 @@ impl LinkMap {
         position >= self.position && position + size as u64 <= self.position + self.size()
     }
 
+    /// The ranges of the journal file that hold the start of a range of the segment, as far as one read should
+    /// take them. Its buffer is kept, so it spans only gaps that are small beside the blocks. Empty if the
+    /// range does not start in the journal file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn adjacent_sources(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let Some(from) = range.start.checked_sub(self.position) else {
+            return Vec::new();
+        };
+        let mut sources: Vec<Range<u64>> = Vec::new();
+        for extent in self.clipped(from, range.end - self.position) {
+            let gap = sources.last().map_or(0, |last| extent.source - last.end);
+            // A read of its own would cost two sectors too.
+            if gap > (extent.size / 4).clamp(2 * SECTOR_SIZE as u64, GAP_SIZE_MAX) {
+                break;
+            }
+            sources.push(extent.source..extent.source + extent.size);
+        }
+        sources
+    }
+
+    /// The parts of the extents between two offsets.
+    fn clipped(&self, from: u64, to: u64) -> impl Iterator<Item = Extent> {
+        let first = self
+            .extents
+            .partition_point(|it| it.offset + it.size <= from);
+        self.extents[first..].iter().map_while(move |extent| {
+            let offset = extent.offset.max(from);
+            let end = to.min(extent.offset + extent.size);
+            (offset < end).then(|| Extent {
+                offset,
+                source: extent.source + (offset - extent.offset),
+                size: end - offset,
+            })
+        })
+    }
+
     /// Fills in the linked part of `bytes`, which were read from the segment at `position`. `read` gets
     /// sector-aligned ranges of the journal file. Whatever it does not return becomes zeros.
     ///
@@ -165,19 +205,7 @@ impl LinkMap {
     ) -> Result<(), E> {
         let from = position.saturating_sub(self.position);
         let to = (position + bytes.len() as u64).saturating_sub(self.position);
-        let first = self
-            .extents
-            .partition_point(|it| it.offset + it.size <= from);
-        let clip = |extent: &Extent| {
-            let offset = extent.offset.max(from);
-            let end = to.min(extent.offset + extent.size);
-            (offset < end).then(|| Extent {
-                offset,
-                source: extent.source + (offset - extent.offset),
-                size: end - offset,
-            })
-        };
-        let wanted: Vec<Extent> = self.extents[first..].iter().map_while(clip).collect();
+        let wanted: Vec<Extent> = self.clipped(from, to).collect();
         for near in wanted.chunk_by(|a, b| b.source - (a.source + a.size) <= GAP_SIZE_MAX) {
             let last = near[near.len() - 1];
             let start = near[0].source - near[0].source % SECTOR_SIZE as u64;

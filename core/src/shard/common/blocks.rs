@@ -160,6 +160,20 @@ pub(crate) fn valid_blocks(buffers: &[Bytes]) -> impl Iterator<Item = Block<'_>>
     all.map(|block| block.expect("the blocks were validated"))
 }
 
+/// Like [`valid_blocks`], without computing their checksums again.
+pub(crate) fn trusted_blocks(buffers: &[Bytes]) -> impl Iterator<Item = Block<'_>> {
+    buffers.iter().flat_map(|buffer| {
+        let mut rest = &buffer[..];
+        std::iter::from_fn(move || {
+            let header = (!rest.is_empty()).then(|| BlockHeader::read(rest))?;
+            let header = header.expect("the blocks were validated");
+            let bytes;
+            (bytes, rest) = rest.split_at(header.size as usize);
+            Some(Block::checked(header, bytes))
+        })
+    })
+}
+
 /// Each peer's failure, as clauses to append to an alarm.
 pub(crate) fn describe_failures(
     topology: &Topology,

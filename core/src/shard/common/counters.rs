@@ -17,10 +17,29 @@ pub struct Counters {
     pub appends_unknown: u64,
     /// Bytes of blocks returned to readers.
     pub read_bytes: u64,
+    /// Those that were already in the read cache.
+    pub read_hit_bytes: u64,
+    /// Those that came from the write cache, or waited for the disk.
+    pub read_miss_bytes: u64,
+    /// Bytes read from the disk for readers, including read-ahead.
+    pub read_disk_bytes: u64,
+    /// Bytes copied in memory for readers.
+    pub read_copied_bytes: u64,
     /// Durable journal writes.
     pub journal_writes: u64,
     /// Their size.
     pub journal_bytes: u64,
+}
+
+/// The memory of the read cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadCacheUsage {
+    /// In use.
+    pub bytes: u64,
+    /// The most that it may use.
+    pub limit_bytes: u64,
+    /// Freed to make room, since the start.
+    pub evicted_bytes: u64,
 }
 
 /// A cumulative histogram of durations, with fixed buckets.

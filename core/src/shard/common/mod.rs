@@ -13,10 +13,10 @@ mod stages;
 pub(super) use backoff::Backoff;
 pub(super) use blocks::{
     BlockRange, BlockRef, FetchFailure, are_linked, check_blocks, describe_failures,
-    have_all_failed, valid_blocks,
+    have_all_failed, trusted_blocks, valid_blocks,
 };
 pub(super) use context::{Context, earliest};
-pub use counters::{Counters, Histogram};
+pub use counters::{Counters, Histogram, ReadCacheUsage};
 pub use elections::{Election, ElectionCause};
 pub(super) use encoder::Encoder;
 pub(super) use samples::Samples;

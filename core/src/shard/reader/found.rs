@@ -1,4 +1,4 @@
-//! The blocks that a read returns, and how they are taken from the tail cache or a journal read.
+//! The blocks that a read returns, and how they are taken from the write cache or a journal read.
 
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ pub(crate) struct Found {
 }
 
 /// Marks slices of the journal's arenas. Appends need those, so they must not be kept for long.
-pub(super) const MEMORY_OF_ARENAS: usize = usize::MAX;
+const MEMORY_OF_ARENAS: usize = usize::MAX;
 
 impl Found {
     pub(crate) fn size(&self) -> usize {
@@ -61,21 +61,20 @@ impl Found {
         size
     }
 
-    /// An empty result that starts at a point.
-    pub(super) fn behind(before: &Point) -> Self {
+    /// An empty result that starts at a point of a read.
+    pub(super) fn behind(before: &Point, read: &ReadBuffer) -> Self {
         Self {
             prev_index: before.prev_index,
             prev_term: before.prev_term,
             first: before.prev_index.next(),
             last: before.prev_index,
             slices: InlineVec::new(),
-            memory_size: 0,
+            memory_size: read.memory_size,
         }
     }
 
     /// Adds the block in `range` of a buffer.
-    pub(super) fn push(&mut self, index: Index, read: &ReadBuffer, range: Range<usize>) {
-        let bytes = &read.bytes;
+    pub(super) fn push(&mut self, index: Index, bytes: &Bytes, range: Range<usize>) {
         assert_eq!(index, self.last.next());
         self.last = index;
         let begin = bytes.as_ptr().addr();
@@ -86,12 +85,7 @@ impl Found {
             Some(last) if last.as_ptr().addr() + last.len() == begin + range.start => {
                 *last = bytes.slice(last.as_ptr().addr() - begin..range.end);
             }
-            last => {
-                if last.is_none() {
-                    self.memory_size += read.memory_size;
-                }
-                self.slices.push(bytes.slice(range));
-            }
+            _ => self.slices.push(bytes.slice(range)),
         }
     }
 }
@@ -167,11 +161,12 @@ pub(crate) fn cached(
 /// not.
 pub(super) fn from_journal(
     group: &Group,
-    bytes: &Bytes,
+    read: &ReadBuffer,
     first: Index,
     last: Index,
     skip: usize,
 ) -> Option<Found> {
+    let bytes = read.contiguous();
     let prev_index = Index(first.0 - 1);
     // Unknown just after a gap, where it is not needed.
     let prev_term = group.tail().term_at(prev_index).unwrap_or_default();
@@ -197,22 +192,40 @@ pub(super) fn from_journal(
         first,
         last: Index(next.0 - 1),
         slices: InlineVec::from_iter([bytes.slice(skip..at)]),
-        memory_size: bytes.len(),
+        memory_size: read.memory_size,
     })
 }
 
-#[derive(Debug)]
-pub(super) struct ReadBuffer {
-    pub(super) bytes: Bytes,
-    /// The memory that `bytes` keeps allocated.
-    pub(super) memory_size: usize,
+/// The result of a disk read. That of a linked or packed segment is made of slices of several reads.
+#[derive(Debug, Default)]
+pub struct ReadBuffer {
+    /// The file's bytes, in order. A block that spans two slices costs a copy.
+    pub slices: InlineVec<Bytes>,
+    /// The bytes that were read to get them.
+    pub disk_size: usize,
+    /// The memory that the slices keep allocated.
+    pub memory_size: usize,
 }
 
 impl ReadBuffer {
-    pub(super) fn of(bytes: &Bytes) -> Self {
+    pub(crate) fn of(bytes: Bytes) -> Self {
         Self {
-            bytes: bytes.clone(),
+            disk_size: bytes.len(),
             memory_size: bytes.len(),
+            slices: InlineVec::from_iter([bytes]),
         }
     }
+
+    /// Copies only if there are several slices.
+    pub(super) fn contiguous(&self) -> Bytes {
+        match &self.slices[..] {
+            [only] => only.clone(),
+            slices => join(slices),
+        }
+    }
+}
+
+/// Copies slices into one allocation of their exact size.
+pub(super) fn join(slices: &[Bytes]) -> Bytes {
+    slices.concat().into()
 }

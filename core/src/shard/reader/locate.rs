@@ -1,4 +1,4 @@
-//! Locates blocks: in the tail cache, else in the journal, else in segments.
+//! Locates blocks: in the write cache, else in the journal, else in segments.
 //!
 //! A `Job` is a state machine that requests one read at a time and validates what comes back.
 
@@ -27,8 +27,14 @@ pub(super) struct ReadRequest {
     pub(super) source: Source,
     pub(super) position: u64,
     pub(super) size: usize,
-    /// The least that lets the job make progress.
+    /// The least that is worth reading.
     pub(super) size_min: usize,
+}
+
+impl ReadRequest {
+    pub(super) fn shrink_to(&mut self, size: usize) {
+        self.size = self.size.min(size.max(self.size_min));
+    }
 }
 
 #[derive(Debug)]
@@ -103,12 +109,12 @@ pub(crate) struct Job {
     /// Bytes per segment read, unless a block is larger.
     read_size: usize,
     reading: Option<Reading>,
-    /// The partial result and its end, while it is less than half of `size_max`.
-    found: Option<(Found, Point)>,
     learned: Option<Learned>,
     tries: u8,
-    /// Bypasses the cache.
+    /// Bypasses the write cache.
     is_cold: bool,
+    /// Keeps all blocks of its last segment read, for the read cache.
+    is_fill: bool,
 }
 
 impl Job {
@@ -120,10 +126,10 @@ impl Job {
             size_max,
             read_size: shape.segment_read_size,
             reading: None,
-            found: None,
             learned: None,
             tries: 0,
             is_cold: false,
+            is_fill: false,
         }
     }
 
@@ -133,23 +139,14 @@ impl Job {
         job
     }
 
+    pub(super) fn fill(shape: &Shape, from: Offset, last_max: Index) -> Self {
+        let mut job = Self::new(shape, Want::Offset(from), last_max, shape.segment_read_size);
+        job.is_fill = true;
+        job
+    }
+
     pub(super) fn take_learned(&mut self) -> Option<Learned> {
         self.learned.take()
-    }
-
-    /// Ends the job with its partial result, if it has one.
-    pub(super) fn take_found(&mut self) -> Option<Found> {
-        let (found, end) = self.found.take()?;
-        self.learned = Some(Learned::Place(end));
-        Some(found)
-    }
-
-    /// The point and layout of the current segment read, unless it is a retry.
-    pub(super) fn segment_place(&self) -> Option<(Point, u32)> {
-        match self.reading {
-            Some(Reading::Segment { from, layout, .. }) if self.tries == 0 => Some((from, layout)),
-            _ => None,
-        }
     }
 
     pub(super) fn start(&mut self, group: &Group, journal: &Journal) -> Step {
@@ -180,10 +177,7 @@ impl Job {
     pub(super) fn loaded(&mut self, group: &Group, journal: &Journal, read: &ReadBuffer) -> Step {
         let reading = self.reading.take().expect("the job has requested a read");
         if reading.is_outdated(group) {
-            return match self.take_found() {
-                Some(found) => Step::Found(found),
-                None => self.start(group, journal),
-            };
+            return self.start(group, journal);
         }
         let step = match reading {
             Reading::Journal {
@@ -192,14 +186,14 @@ impl Job {
                 skip,
                 corruption,
             } => {
-                let found = from_journal(group, &read.bytes, first, last, skip);
+                let found = from_journal(group, read, first, last, skip);
                 found.map(Step::Found).ok_or(corruption)
             }
             Reading::Segment { from, size_min, .. } => {
                 self.parse_segment(group, read, from, size_min)
             }
             Reading::Footer { number, .. } => {
-                let points = footer_points(group, number, &read.bytes).unwrap_or_default();
+                let points = footer_points(group, number, &read.contiguous()).unwrap_or_default();
                 self.learned = Some(Learned::Index { number, points });
                 Ok(Step::Indexed)
             }
@@ -265,11 +259,12 @@ impl Job {
         let Some(point) = point else {
             return Step::Absent;
         };
-        if is_exact || !map.lacks_index(point.number) {
-            return self.read_segment(group, point);
-        }
         let number = point.number;
         let file = map.file(number).expect("a point is in a file");
+        let needs_ends = self.is_fill && file.size > point.position + self.fill_size_max();
+        if is_exact && !needs_ends || !map.lacks_index(number) {
+            return self.read_segment(group, point);
+        }
         let layout = file.layout;
         self.reading = Some(Reading::Footer { number, layout });
         Step::Read(ReadRequest {
@@ -325,15 +320,32 @@ impl Job {
             group: group.id(),
             number: from.number,
         };
+        let exact = self.exact_size(group, &from, begin);
+        let exact = exact.filter(|size| (size_min..=rest).contains(size));
         Step::Read(ReadRequest {
             source,
             position: begin,
-            size: self.read_size.max(size_min).min(rest),
-            size_min,
+            size: exact.unwrap_or(self.read_size.max(size_min).min(rest)),
+            size_min: exact.unwrap_or(size_min),
         })
     }
 
-    /// Collects the valid blocks of a read, and reads on if they are less than half of the limit.
+    /// The distance between two index entries is at most this, even with the largest block.
+    fn fill_size_max(&self) -> u64 {
+        self.read_size as u64 * 3 / 2
+    }
+
+    /// The size with which a fill's read ends at the next index entry. It then ends with a whole block, so
+    /// no part of a block is read twice or cached in vain.
+    fn exact_size(&self, group: &Group, from: &Point, begin: u64) -> Option<usize> {
+        let end = group.segments().boundary_after(from)?;
+        let size = end
+            .next_multiple_of(SECTOR_SIZE as u64)
+            .checked_sub(begin)?;
+        (self.is_fill && size <= self.fill_size_max()).then_some(size as usize)
+    }
+
+    /// Collects the valid blocks of a read, and reads on if the wanted one is not among them.
     fn parse_segment(
         &mut self,
         group: &Group,
@@ -341,24 +353,38 @@ impl Job {
         from: Point,
         size_min: usize,
     ) -> Result<Step, Corruption> {
-        let bytes = &read.bytes;
+        let begin = from.position & !(SECTOR_SIZE as u64 - 1);
         // `before` stays at the end of the last block: what follows may only look like padding.
         let (mut before, mut place) = (from, from);
-        let mut found = self.found.take().map(|(found, _)| found);
+        let (mut found, mut found_size, mut has_wanted) = (None, 0, false);
+        let mut slices = read.slices.iter();
+        // The current slice, and its position in the segment.
+        let (mut bytes, mut start) = (slices.next().cloned().unwrap_or_default(), begin);
         let end = loop {
-            let (block, at) = match next_block(group, bytes, from, &mut place) {
+            let (block, at) = match next_block(group, &bytes, start, &mut place) {
                 Ok(block) => block,
+                Err(End::Read) if let Some(next) = slices.next() => {
+                    start += bytes.len() as u64;
+                    if place.position < start {
+                        let joined = ReadBuffer::of(read.contiguous());
+                        return self.parse_segment(group, &joined, from, size_min);
+                    }
+                    bytes = next.clone();
+                    continue;
+                }
                 Err(end) => break end,
             };
             let header = block.header();
             let size = header.size as usize;
-            let found_size = found.as_ref().map_or(0, Found::size);
-            if header.index > self.last_max || found_size > 0 && found_size + size > self.size_max {
+            let is_full = !self.is_fill && found_size > 0 && found_size + size > self.size_max;
+            if header.index > self.last_max || is_full {
                 break End::Enough;
             }
-            if found.is_some() || self.is_wanted(header) {
-                let found = found.get_or_insert_with(|| Found::behind(&place));
-                found.push(header.index, read, at..at + size);
+            has_wanted |= self.is_wanted(header);
+            if has_wanted || self.is_fill {
+                let found = found.get_or_insert_with(|| Found::behind(&place, read));
+                found.push(header.index, &bytes, at..at + size);
+                found_size += size;
             }
             place = Point {
                 number: from.number,
@@ -370,12 +396,18 @@ impl Job {
             };
             before = place;
         };
+        // Blocks before a corrupt one are returned. The next read reports the corruption.
+        if let Some(found) = found.filter(|_| has_wanted) {
+            self.learned = Some(Learned::Place(before));
+            return Ok(Step::Found(found));
+        }
         let next = match end {
             End::Read if place.position > from.position => self.read_segment(group, place),
             // The first block is larger than the read.
-            End::Read if bytes.len() >= size_min => {
-                let at = (place.position % SECTOR_SIZE as u64) as usize;
-                let size = (at + size_of_partial(&bytes[at..])).next_multiple_of(SECTOR_SIZE);
+            End::Read if start + bytes.len() as u64 >= begin + size_min as u64 => {
+                let partial = size_of_partial(&bytes[(place.position - start) as usize..]);
+                let at = (place.position - begin) as usize;
+                let size = (at + partial).next_multiple_of(SECTOR_SIZE);
                 // No valid block exceeds the read size.
                 match size <= self.read_size {
                     true => self.read_segment_at(group, place, size),
@@ -386,21 +418,9 @@ impl Job {
             // A truncated file is corrupt too.
             End::Read | End::Invalid => Step::Corrupt(corruption_at(group, place)),
         };
-        let file_size = group.segments().file(from.number).map(|file| file.size);
-        let is_through = Some(place.position) == file_size;
-        let is_small = |found: &Found| found.size() < self.size_max / 2 && !is_through;
-        match (found, next) {
-            (Some(found), next @ Step::Read(_)) if is_small(&found) => {
-                self.found = Some((found, before));
-                Ok(next)
-            }
-            // Blocks before a corrupt one are returned. The next read reports the corruption.
-            (Some(found), _) => {
-                self.learned = Some(Learned::Place(before));
-                Ok(Step::Found(found))
-            }
-            (None, Step::Corrupt(corruption)) => Err(corruption),
-            (None, next) => Ok(next),
+        match next {
+            Step::Corrupt(corruption) => Err(corruption),
+            next => Ok(next),
         }
     }
 
@@ -451,25 +471,25 @@ enum End {
 }
 
 /// Moves `before` past any padding, and returns the block there with its offset in `bytes`. `bytes`
-/// starts at the sector that holds `from`.
+/// starts at position `start` of the segment.
 fn next_block<'a>(
     group: &Group,
     bytes: &'a [u8],
-    from: Point,
+    start: u64,
     before: &mut Point,
 ) -> Result<(Block<'a>, usize), End> {
-    let begin = from.position & !(SECTOR_SIZE as u64 - 1);
     loop {
-        let at = usize::try_from(before.position - begin).expect("within a read");
+        let at = usize::try_from(before.position - start).expect("within a read");
         let rest = bytes.get(at..).filter(|rest| !rest.is_empty());
         let rest = rest.ok_or(End::Read)?;
         // Each write is padded with zeros to a sector boundary.
         if rest.iter().take(ITEM_HEADER_SIZE).all(|byte| *byte == 0) {
-            let end = (at + 1).next_multiple_of(SECTOR_SIZE);
-            if rest.iter().take(end - at).any(|byte| *byte != 0) {
+            let end = (before.position + 1).next_multiple_of(SECTOR_SIZE as u64);
+            let mut padding = rest.iter().take((end - before.position) as usize);
+            if padding.any(|byte| *byte != 0) {
                 return Err(End::Invalid);
             }
-            before.position = begin + end as u64;
+            before.position = end;
             continue;
         }
         let block = Block::check(rest).map_err(|error| match error {
@@ -478,7 +498,7 @@ fn next_block<'a>(
         })?;
         // A valid checksum is not enough: a record may contain a block.
         let header = block.header();
-        let extent = group.segment_extent(from.number);
+        let extent = group.segment_extent(before.number);
         let is_within = extent.is_none_or(|extent| is_within(header, &extent));
         if header.group != group.id() || !is_next(header, before) || !is_within {
             return Err(End::Invalid);

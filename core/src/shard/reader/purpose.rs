@@ -7,7 +7,6 @@ use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Offset, RequestId};
 /// Why blocks are read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
-    Fetch(FetchRequest),
     /// For a follower that is catching up.
     Peer(NodeId),
     /// For the next segment write.

@@ -290,9 +290,28 @@ impl SegmentMap {
         self.cursors.push_back(point);
     }
 
-    pub(crate) fn is_cursor(&self, at: &Point) -> bool {
-        let place = |point: &Point| (point.number, point.position);
-        self.cursors.iter().any(|cursor| place(cursor) == place(at))
+    /// Whether a recent read ended just before this record.
+    pub(crate) fn has_cursor_at(&self, offset: Offset) -> bool {
+        self.cursors.iter().any(|it| it.next_offset == offset)
+    }
+
+    /// The position of the first index entry beyond the block at a point, or else the segment's size.
+    pub(crate) fn boundary_after(&self, from: &Point) -> Option<u64> {
+        let (number, next) = (from.number, from.prev_index.next());
+        let file = self.file(number)?;
+        let position = match self.indexes.iter().find(|index| index.number == number) {
+            Some(SegmentIndex { points, .. }) => {
+                let at = points.partition_point(|point| point.prev_index < next);
+                points.get(at).map(|point| point.position)
+            }
+            None if self.lacks_index(number) => None,
+            None => {
+                let points = self.growing.points();
+                let at = points.partition_point(|point| point.index <= next);
+                points.get(at).map(|point| point.position)
+            }
+        };
+        Some(position.unwrap_or(file.size))
     }
 
     pub(crate) fn add_reentry(&mut self, point: Point) {

@@ -1,6 +1,6 @@
 //! Serves fetches. Blocks are returned unchanged, unless the client is too old to read them.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
@@ -16,9 +16,8 @@ use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ
 use crate::log::block::expand::Expansion;
 use crate::log::transactions::Stability;
 use crate::shard::Effect;
-use crate::shard::common::valid_blocks;
-use crate::shard::common::{Encoder, Slot};
-use crate::shard::reader::{FetchRequest, Found, Job, Purpose, ReadResult, Want};
+use crate::shard::common::{Encoder, Slot, trusted_blocks};
+use crate::shard::reader::FetchRequest;
 use crate::shard::replicas::Group;
 
 /// A fetch reply that lacks only its blocks.
@@ -177,17 +176,8 @@ impl Requests<'_> {
             let stable =
                 (end < group.end_offset()).then(|| group.tail().index_of_offset(Offset(end.0 - 1)));
             let last = stable.flatten().unwrap_or(group.raft().commit());
-            let job = Job::new(
-                &self.cx.shape,
-                Want::Offset(request.from),
-                last,
-                request.size_max as usize,
-            );
-            if let Some(result) = self
-                .reader()
-                .read_blocks(slot, Purpose::Fetch(request), job)
-            {
-                self.on_fetch_read(slot, &request, result);
+            if let Some(blocks) = self.reader().fetch(slot, request, last) {
+                self.reply_blocks(slot, &request, blocks);
             }
         } else if request.deadline <= self.cx.now {
             self.reply_fetch(slot, &request, FetchOutcome::Ok);
@@ -227,11 +217,16 @@ impl Requests<'_> {
         }
     }
 
-    pub(crate) fn on_fetch_read(&mut self, slot: Slot, request: &FetchRequest, result: ReadResult) {
-        match result {
-            ReadResult::Found(found) => self.reply_blocks(slot, request, found),
+    pub(crate) fn on_fetched(
+        &mut self,
+        slot: Slot,
+        request: &FetchRequest,
+        blocks: Option<InlineVec<Bytes>>,
+    ) {
+        match blocks {
+            Some(blocks) => self.reply_blocks(slot, request, blocks),
             // The blocks were committed, so they are either trimmed or corrupt.
-            ReadResult::Absent | ReadResult::Corrupt(_) => {
+            None => {
                 let is_trimmed = request.from < self.replicas.groups[slot].trims().start();
                 let outcome = if is_trimmed {
                     FetchOutcome::Trimmed
@@ -243,26 +238,18 @@ impl Requests<'_> {
         }
     }
 
-    fn reply_blocks(&mut self, slot: Slot, request: &FetchRequest, found: Found) {
+    fn reply_blocks(&mut self, slot: Slot, request: &FetchRequest, mut payload: InlineVec<Bytes>) {
         let reply = DeferredReply {
             connection: request.connection,
             ok: self.fetch_reply(slot, request, FetchOutcome::Ok),
             busy: self.fetch_reply(slot, request, FetchOutcome::Busy),
         };
-        let size = found.size();
+        let size = payload.iter().map(Bytes::len).sum();
         self.requests.fetched_size += size;
         self.cx.counters.read_bytes += size as u64;
-        // Copies blocks that would keep much more memory allocated, and all slices of arenas: a few
-        // stalled readers could otherwise hold the memory that appends need.
-        let mut payload = if found.memory_size <= size + size / 2 {
-            found.slices
-        } else {
-            let mut copy = BytesMut::with_capacity(size);
-            found.slices.iter().for_each(|slice| copy.put_slice(slice));
-            InlineVec::from_iter([copy.freeze()])
-        };
         if self.replicas.groups[slot].producers().state().time > 0 {
-            if !request.reads_batches && valid_blocks(&payload).any(|block| block.needs_expansion())
+            if !request.reads_batches
+                && trusted_blocks(&payload).any(|block| block.needs_expansion())
             {
                 let expansion = Expansion {
                     blocks: payload.into_vec(),
@@ -274,7 +261,8 @@ impl Requests<'_> {
             }
             if !request.reads_attributes {
                 let mut plain = BytesMut::with_capacity(size);
-                valid_blocks(&payload).for_each(|block| block.write_plain(&mut plain));
+                trusted_blocks(&payload).for_each(|block| block.write_plain(&mut plain));
+                self.cx.counters.read_copied_bytes += plain.len() as u64;
                 payload = InlineVec::from_iter([plain.freeze()]);
             }
         }

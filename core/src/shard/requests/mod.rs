@@ -54,6 +54,8 @@ struct Waiters {
     control: Index,
     /// The end offset at the last eviction of idle producers.
     swept_end: Offset,
+    /// The log's start when its trimmed blocks were last dropped from the read cache.
+    cache_start: Offset,
 }
 
 #[derive(Debug, Default)]
@@ -155,6 +157,10 @@ impl Requests<'_> {
     pub(super) fn on_committed(&mut self, slot: Slot, index: Index, term: Term) {
         self.acknowledge(slot, index, term);
         self.settle_trims(slot, index);
+        let start = self.replicas.groups[slot].trims().start();
+        if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start {
+            self.reader.uncache_before(slot, start);
+        }
         self.wake_waiting(slot);
     }
 

@@ -453,6 +453,11 @@ impl Swarm {
         [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
     }
 
+    /// The size of a shard's read cache. Only the last two leave room for read-ahead.
+    pub(crate) fn read_cache_size(&self) -> usize {
+        [0, 8 << 10, 64 << 10, 256 << 10, 2 << 20][(self.seed / 3 % 5) as usize]
+    }
+
     /// Whether small segment writes go into packs. A real shard needs far more logs for that.
     pub(crate) fn has_packs(&self) -> bool {
         self.seed % 13 >= 10

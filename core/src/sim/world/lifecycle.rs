@@ -104,6 +104,7 @@ impl World<'_> {
         };
         shard.enable_read_leases(self.burst_swarm.read_lease());
         shard.link_journal_files(self.burst_swarm.link_share());
+        shard.set_read_cache_size(self.burst_swarm.read_cache_size());
         if let Some(max) = self.timeout_max {
             shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
         }

@@ -23,6 +23,7 @@ mod overlap;
 mod producer_eviction;
 mod quiescence;
 mod read_ahead;
+mod read_cache;
 mod rebuild;
 mod rebuild_start;
 mod restart_votes;

@@ -203,19 +203,3 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
         "the trimmed segment was read"
     );
 }
-
-#[test]
-fn unused_read_ahead_expires() {
-    let (mut bench, _) = cold();
-    let from = start_reader(&mut bench);
-    bench.turns(1_100);
-    bench.hold_read_after = Some(0);
-    assert_eq!(
-        read(&mut bench, from),
-        from,
-        "the fetch should wait for the disk"
-    );
-    bench.release_read();
-    let late = bench.take_fetched();
-    assert!(check(&late, from) > from);
-}

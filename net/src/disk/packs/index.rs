@@ -3,20 +3,22 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::pack::format::DATA_AT;
 use ringwood_core::pack::{self, Segment};
+use rustix::fs::{Mode, OFlags};
 
 use super::{PACKS_DIRECTORY, pack_name};
+use crate::disk::make_blocking;
 use crate::ring::{Family, IoError};
 
 /// The packs of one shard.
 #[derive(Debug, Default)]
 pub struct PackIndex {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     pub(super) pieces: pack::PackIndex,
 }
 
@@ -85,6 +87,24 @@ impl Packed {
     }
 }
 
+/// `None` if the pack is lost.
+pub(super) fn open_pack(directory: &Path, number: u64) -> io::Result<Option<File>> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let opened = rustix::fs::open(directory.join(pack_name(number)), flags, Mode::empty());
+    match opened.and_then(make_blocking) {
+        Ok(fd) => Ok(Some(fd.into())),
+        Err(errno) => ignore_loss(errno.into()).map(|()| None),
+    }
+}
+
+/// Passes on only the errors after which the data may be intact.
+fn ignore_loss(error: io::Error) -> io::Result<()> {
+    match io_error(&error) {
+        cause if cause == IoError::Denied || cause.shortage().is_some() => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Reads into zeroed memory. Missing and unreadable bytes stay zero.
 pub(super) fn read_pack(
     directory: &Path,
@@ -92,16 +112,8 @@ pub(super) fn read_pack(
     at: u64,
     target: &mut [u8],
 ) -> io::Result<()> {
-    // A blocking open of a FIFO would wait for a writer.
-    let mut options = File::options();
-    options.read(true).custom_flags(libc::O_NONBLOCK);
-    let ignore_loss = |error: io::Error| match io_error(&error) {
-        cause if cause == IoError::Denied || cause.shortage().is_some() => Err(error),
-        _ => Ok(()),
-    };
-    let file = match options.open(directory.join(pack_name(number))) {
-        Ok(file) => file,
-        Err(error) => return ignore_loss(error),
+    let Some(file) = open_pack(directory, number)? else {
+        return Ok(());
     };
     if file.read_exact_at(target, at).is_ok() {
         return Ok(());

@@ -6,7 +6,9 @@ pub(crate) mod queue;
 mod tests;
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
@@ -20,7 +22,7 @@ use super::segments::relative_path;
 use super::{Directory, DiskError, SegmentWrite, log_name, sync_directory, sync_file, write_all};
 use crate::ring::{AlignedBuffer, File, IoError};
 pub use index::{PackIndex, Packed};
-use index::{io_error, read_pack};
+use index::{io_error, open_pack, read_pack};
 
 /// The directory of a shard's packs.
 pub const PACKS_DIRECTORY: &str = "packs";
@@ -33,15 +35,27 @@ fn pack_name(number: u64) -> String {
     format!("pack-{number:012}")
 }
 
+/// Whether the bytes at a position of a segment are in a pack.
+#[derive(Debug)]
+pub(super) enum InPacks {
+    /// The next `size` bytes are, followed by zeros if fewer are stored. `file` is `None` if it is lost.
+    Here {
+        file: Option<File>,
+        stored: Range<u64>,
+        size: u64,
+    },
+    /// Only from this later position on.
+    From(u64),
+    Nowhere,
+}
+
 /// One shard's packs, shared by its threads.
 #[derive(Debug)]
 pub struct Packs {
-    /// Never held during I/O, because the event loop uses it.
+    /// Workers never hold it during I/O, because the event loop uses it.
     index: Mutex<PackIndex>,
     /// Held by the thread that runs a batch.
     writer: Mutex<()>,
-    /// Keeps packs from being deleted under a reader.
-    deletion: RwLock<()>,
 }
 
 impl Packs {
@@ -61,13 +75,25 @@ impl Packs {
         Ok(Self {
             index: Mutex::new(index),
             writer: Mutex::new(()),
-            deletion: RwLock::new(()),
         })
     }
 
-    /// Whether reads and writes of a segment must go through the packs.
-    pub(crate) fn holds(&self, segment: Segment) -> bool {
-        lock(&self.index).pieces.holds(segment)
+    /// Opens the pack that holds a position of a segment. A pack is deleted only after it has left the index,
+    /// so one that is opened under the lock can be read whatever happens later.
+    pub(super) fn open_at(&self, segment: Segment, position: u64) -> Result<InPacks, IoError> {
+        let index = lock(&self.index);
+        Ok(match index.pieces.locate(segment, position) {
+            None => InPacks::Nowhere,
+            Some(found) if found.range.start > position => InPacks::From(found.range.start),
+            Some(found) => {
+                let file = open_pack(&index.path, found.pack).map_err(|error| io_error(&error))?;
+                InPacks::Here {
+                    file: file.map(|file| OwnedFd::from(file).into()),
+                    stored: found.stored,
+                    size: found.range.end - position,
+                }
+            }
+        })
     }
 
     /// Forgets a group's segments below a number. Returns whether that may free a pack.
@@ -75,15 +101,14 @@ impl Packs {
         lock(&self.index).pieces.forget(group, below)
     }
 
-    /// Reads a segment's file with `read`, and lays its packed writes over the result.
+    /// Reads a segment's file with `read`, and lays its packed writes over the result. It is for recovery,
+    /// and must not run during a batch.
     pub(super) fn read(
         &self,
         segment: Segment,
         (position, size): (u64, usize),
         read: impl FnOnce() -> Result<Bytes, IoError>,
     ) -> Result<Bytes, IoError> {
-        let _kept = self.deletion.read();
-        // Taken first: a merge may drop the pieces after the file was read.
         let packed = lock(&self.index).packed(segment);
         let Some(packed) = packed else {
             return read();
@@ -160,12 +185,6 @@ impl Packs {
 
     fn delete(&self, directory: &Directory, number: u64) -> Result<(), DiskError> {
         let packs = directory.child(PACKS_DIRECTORY)?;
-        // Waits for the readers that started while the pack was needed.
-        drop(
-            self.deletion
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
         packs.unlink(&pack_name(number))?;
         sync_directory(&packs.fd, &packs.path)?;
         lock(&self.index).pieces.remove(number);

@@ -9,6 +9,8 @@ use ringwood_core::topology::CATALOG;
 
 use super::*;
 use crate::disk::Access;
+use crate::disk::file_read::FileRead;
+use crate::disk::file_read::tests::finish;
 
 const SECTOR: usize = 4096;
 
@@ -57,7 +59,7 @@ impl Model {
         self.expected[&(log(group), 0)].len()
     }
 
-    fn append(&mut self, groups: std::ops::Range<u32>, byte: u8) {
+    fn append(&mut self, groups: Range<u32>, byte: u8) {
         let writes = groups.map(|group| (group, self.end(group), vec![byte; SECTOR]));
         self.store(writes.collect::<Vec<_>>().into_iter());
     }
@@ -69,7 +71,10 @@ impl Model {
     fn read(&self, segment: Segment, at: usize, size: usize) -> Bytes {
         let file = self.directory.open_segment(segment.0, segment.1).unwrap();
         let own = || crate::disk::read(&file, at as u64, size);
-        self.packs.read(segment, (at as u64, size), own).unwrap()
+        let bytes = self.packs.read(segment, (at as u64, size), own).unwrap();
+        let read = FileRead::new(file.clone(), Some(segment), at as u64, size);
+        assert!(finish(read, &self.packs).slices.concat() == bytes);
+        bytes
     }
 
     fn check(&self, from_end: usize) {
@@ -167,6 +172,34 @@ fn packs_are_deleted_with_their_last_segment() {
 }
 
 #[test]
+fn a_read_survives_the_merge_and_deletion_of_its_packs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 1);
+    (2..8).for_each(|round| model.append(0..1, round));
+    let segment = (log(0), 0);
+    let file = model.directory.open_segment(log(0), 0).unwrap();
+    let mut read = FileRead::new(file, Some(segment), 0, model.end(0));
+    assert!(read.advance(&model.packs).unwrap().is_none());
+    let packs = model.pack_paths();
+    model.packs.unpack(&model.directory, segment).unwrap();
+    assert!(packs.iter().all(|pack| !pack.exists()));
+    assert!(finish(read, &model.packs).slices.concat() == model.expected[&segment]);
+}
+
+#[test]
+fn a_missing_or_short_pack_reads_as_zeros() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut model = Model::new(dir.path(), 1);
+    (2..6).for_each(|round| model.append(0..1, round));
+    let packs = model.pack_paths();
+    std::fs::remove_file(&packs[0]).unwrap();
+    let short = std::fs::File::options().write(true).open(&packs[1]);
+    short.unwrap().set_len(DATA_AT as u64).unwrap();
+    model.expected.first_entry().unwrap().get_mut()[SECTOR..3 * SECTOR].fill(0);
+    model.check(usize::MAX);
+}
+
+#[test]
 fn the_catalog_is_never_packed() {
     let dir = tempfile::tempdir().unwrap();
     let model = Model::new(dir.path(), 0);
@@ -179,7 +212,7 @@ fn the_catalog_is_never_packed() {
         };
         model.packs.store(&model.directory, &[write]).unwrap();
     }
-    assert!(!model.packs.holds((CATALOG, 0)));
+    assert!(!lock(&model.packs.index).pieces.holds((CATALOG, 0)));
 }
 
 #[test]

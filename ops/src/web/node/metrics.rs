@@ -114,6 +114,13 @@ impl Scrape {
             ("unknown", self.sum(|it| it.counters.appends_unknown)),
         ])?;
         out.counter("read_bytes", "Bytes returned to readers.", self.sum(|it| it.counters.read_bytes))?;
+        out.counter("read_disk_bytes", "Bytes read from the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_bytes))?;
+        out.counter("read_copied_bytes", "Bytes that shards copied in memory for readers.", self.sum(|it| it.counters.read_copied_bytes))?;
+        out.counter("read_cache_hit_bytes", "Bytes returned to readers that were in the read cache.", self.sum(|it| it.counters.read_hit_bytes))?;
+        out.counter("read_cache_miss_bytes", "Bytes returned to readers from the write cache, or after a wait for the disk.", self.sum(|it| it.counters.read_miss_bytes))?;
+        out.counter("read_cache_evicted_bytes", "Memory that the read cache has freed to make room.", self.sum(|it| it.read_cache.evicted_bytes))?;
+        out.gauge("read_cache_bytes", "Memory that the read cache uses.", self.sum(|it| it.read_cache.bytes))?;
+        out.gauge("read_cache_limit_bytes", "Memory that the read cache may use.", self.sum(|it| it.read_cache.limit_bytes))?;
         let total = self.histogram(|it| Some(&it.append_latency));
         out.histogram("append_duration_seconds", "Sampled appends as leader, from receipt to acknowledgement.", &total)?;
         let stages = Stage::ALL.iter().map(|stage| {
@@ -273,6 +280,7 @@ mod tests {
                 next_group: GroupId(10_001),
             }),
             counters: Default::default(),
+            read_cache: Default::default(),
             append_latency: Histogram::default(),
             stages: Vec::new(),
             election_counts: Default::default(),

@@ -1,0 +1,224 @@
+//! Serves fetches through the read cache, and fills it from the write cache or the disk.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::cache::Tier;
+use super::found::cached;
+use super::load::{Pending, ReadResult};
+use super::locate::{Job, ReadRequest, Step};
+use super::piece::{Piece, Reply};
+use super::purpose::FetchRequest;
+use super::{ReadEvent, Reader};
+use crate::InlineVec;
+use crate::id::{Index, Offset};
+use crate::limits::SECTOR_SIZE;
+use crate::shard::Source;
+use crate::shard::common::Slot;
+
+/// A fetch, and the last block that it may get.
+type Fetch = (FetchRequest, Index);
+
+/// A disk read for the cache, and the fetches that share it.
+#[derive(Debug, Default)]
+pub(super) struct Fill {
+    waiting: Vec<Fetch>,
+    /// It continues an earlier read, so it waits for its turn in the read-ahead queue.
+    pub(super) is_sequential: bool,
+    /// Bytes to read ahead from its offset on.
+    pub(super) ahead_size: usize,
+    /// While it reads: the file, and the positions at which another read would repeat this one.
+    reading: Option<(Source, Range<u64>)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Fills {
+    /// By log and first wanted offset.
+    pub(super) all: BTreeMap<(Slot, Offset), Fill>,
+    pub(super) waiting_count: usize,
+}
+
+impl Fills {
+    pub(super) fn has_any(&self, slot: Slot) -> bool {
+        let mut later = self.all.range((slot, Offset(0))..);
+        later.next().is_some_and(|(key, _)| key.0 == slot)
+    }
+
+    /// The fill that is already reading these bytes.
+    fn reader_of(&mut self, slot: Slot, wanted: &ReadRequest) -> Option<&mut Fill> {
+        let covers = |(source, range): &(Source, Range<u64>)| {
+            *source == wanted.source && range.contains(&wanted.position)
+        };
+        let keys = (slot, Offset(0))..=(slot, Offset(u64::MAX));
+        let mut fills = self.all.range_mut(keys).map(|(_, fill)| fill);
+        fills.find(|fill| fill.reading.as_ref().is_some_and(covers))
+    }
+}
+
+impl Reader<'_> {
+    /// Returns a fetch's blocks up to `last_max` if memory has them. Otherwise [`ReadEvent::Fetched`] follows.
+    #[must_use]
+    pub(crate) fn fetch(
+        &mut self,
+        slot: Slot,
+        request: FetchRequest,
+        last_max: Index,
+    ) -> Option<InlineVec<Bytes>> {
+        let blocks = self.collect(slot, &(request, last_max), false);
+        if blocks.is_none() {
+            self.wait_for_disk(slot, (request, last_max));
+        }
+        self.reader.cache.evict();
+        blocks
+    }
+
+    /// Takes a reply's blocks from the read cache. Those that only the write cache has are added to it.
+    fn collect(&mut self, slot: Slot, fetch: &Fetch, has_waited: bool) -> Option<InlineVec<Bytes>> {
+        let (request, last_max) = *fetch;
+        let mut reply = Reply::new(request.from, last_max, request.size_max as usize);
+        let mut missed_size = 0;
+        loop {
+            let next_cached = self.reader.cache.extend(slot, &mut reply);
+            let Some(piece) = self.copy_recent(slot, fetch, &reply, next_cached) else {
+                break;
+            };
+            if !reply.take(&piece) {
+                break;
+            }
+            missed_size += piece.size;
+            self.reader.cache.insert(slot, piece, Tier::Recent, false);
+        }
+        reply.last()?;
+        if reply.has_met_read_ahead {
+            self.read_ahead(slot, reply.end(), self.cx.shape.read_ahead_size());
+        }
+        let counters = &mut self.cx.counters;
+        let missed_size = [missed_size, reply.size()][usize::from(has_waited)];
+        counters.read_miss_bytes += missed_size as u64;
+        counters.read_hit_bytes += (reply.size() - missed_size) as u64;
+        Some(reply.into_slices(&mut counters.read_copied_bytes))
+    }
+
+    /// Copies the blocks that continue a reply out of the write cache, up to the next cached piece. Slices
+    /// of it never reach a client: a few stalled readers could hold the memory that appends need.
+    fn copy_recent(
+        &mut self,
+        slot: Slot,
+        (request, last_max): &Fetch,
+        reply: &Reply,
+        next_cached: Option<Index>,
+    ) -> Option<Piece> {
+        let group = &self.replicas.groups[slot];
+        let first = match reply.last() {
+            Some(last) => last.next(),
+            None => group.tail().index_of_offset(reply.end())?,
+        };
+        if !reply.fits(first, group.tail().entry(first)?.size as usize) {
+            return None;
+        }
+        let last = next_cached.map_or(*last_max, |next| Index(next.0 - 1).min(*last_max));
+        let room = (request.size_max as usize).saturating_sub(reply.size());
+        // Small pieces waste little in a reply that starts or ends inside one.
+        let size_max = room.min(self.cx.shape.piece_size());
+        let found = cached(group, &self.replicas.journal, first, last, size_max)?;
+        Some(Piece::new(found, &mut self.cx.counters.read_copied_bytes))
+    }
+
+    fn wait_for_disk(&mut self, slot: Slot, fetch: Fetch) {
+        let from = fetch.0.from;
+        let is_new = !self.reader.fills.all.contains_key(&(slot, from));
+        let fill = self.reader.fills.all.entry((slot, from)).or_default();
+        fill.waiting.push(fetch);
+        self.reader.fills.waiting_count += 1;
+        let group = &self.replicas.groups[slot];
+        match is_new {
+            true if group.segments().has_cursor_at(from) && self.needs_segment(slot, from) => {
+                self.queue_fill(slot, from)
+            }
+            true => self.start_fill(slot, from),
+            false => {}
+        }
+    }
+
+    /// Starts a fill's read, unless another fill has read or is reading the same bytes.
+    pub(super) fn start_fill(&mut self, slot: Slot, from: Offset) {
+        let group = &self.replicas.groups[slot];
+        if from < group.trims().start() || self.reader.cache.find(slot, from).is_some() {
+            return self.finish_fill(slot, from, ReadResult::Absent);
+        }
+        let mut job = Job::fill(&self.cx.shape, from, group.raft().commit());
+        let step = job.start(group, &self.replicas.journal);
+        if let Step::Read(wanted) = &step
+            && self.reader.fills.reader_of(slot, wanted).is_some()
+        {
+            let fill = self.remove_fill(slot, from);
+            let other = self.reader.fills.reader_of(slot, wanted);
+            return other.expect("checked above").waiting.extend(fill.waiting);
+        }
+        self.resume_fill(slot, from, job, step);
+    }
+
+    pub(super) fn resume_fill(&mut self, slot: Slot, from: Offset, mut job: Job, step: Step) {
+        let mut wanted = match self.drive(slot, &mut job, step) {
+            Ok(result) => return self.finish_fill(slot, from, result),
+            Err(wanted) => wanted,
+        };
+        if !self.replicas.is_journal_idle(self.cx.now) {
+            wanted.shrink_to(self.cx.shape.piece_size());
+        }
+        // The next read starts in this one's last sector.
+        let span = wanted.size.saturating_sub(SECTOR_SIZE).max(1) as u64;
+        let fill = self.reader.fills.all.get_mut(&(slot, from));
+        fill.expect("a fill outlives its job").reading =
+            Some((wanted.source, wanted.position..wanted.position + span));
+        self.push_load(slot, Pending::Fill(from, job), &wanted);
+    }
+
+    fn remove_fill(&mut self, slot: Slot, from: Offset) -> Fill {
+        let fill = self.reader.fills.all.remove(&(slot, from));
+        let fill = fill.expect("a fill ends once");
+        if fill.is_sequential {
+            self.reader.ahead.on_finished(self.cx.now);
+        }
+        fill
+    }
+
+    /// Caches what a fill has read, and answers its fetches.
+    fn finish_fill(&mut self, slot: Slot, from: Offset, result: ReadResult) {
+        let fill = self.remove_fill(slot, from);
+        let group = &self.replicas.groups[slot];
+        let start = group.trims().start();
+        if let ReadResult::Found(found) = result
+            && found.last >= group.first_kept()
+        {
+            let tier = match found.first <= group.segmented() {
+                true => Tier::Segment,
+                false => Tier::Recent,
+            };
+            let piece = Piece::new(found, &mut self.cx.counters.read_copied_bytes);
+            let (end, ahead_size) = (piece.end, fill.ahead_size.saturating_sub(piece.size));
+            if end > start {
+                let is_unread = fill.is_sequential;
+                self.reader.cache.insert(slot, piece, tier, is_unread);
+                self.read_ahead(slot, end, ahead_size);
+            }
+        }
+        self.reader.fills.waiting_count -= fill.waiting.len();
+        let mut others = Vec::new();
+        for fetch in fill.waiting {
+            let request = fetch.0;
+            let is_kept = request.from >= start;
+            match is_kept.then(|| self.collect(slot, &fetch, true)).flatten() {
+                // It had joined a read that ended before its offset.
+                None if is_kept && request.from != from => others.push(fetch),
+                blocks => self.report(slot, ReadEvent::Fetched(request, blocks)),
+            }
+        }
+        self.reader.cache.evict();
+        for fetch in others {
+            self.wait_for_disk(slot, fetch);
+        }
+    }
+}
