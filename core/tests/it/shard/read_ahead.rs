@@ -149,7 +149,7 @@ fn one_reply_combines_several_read_ahead_buffers() {
 }
 
 #[test]
-fn a_failed_or_corrupt_read_ahead_is_retried() {
+fn damage_that_read_ahead_finds_is_repaired_while_cached_records_are_served() {
     for is_unreadable in [false, true] {
         let (mut bench, count) = cold();
         let mut from = start_reader(&mut bench);
@@ -167,12 +167,13 @@ fn a_failed_or_corrupt_read_ahead_is_retried() {
         from = next;
         bench.disk.unreadable.clear();
         *bench.segment(LOG, 0) = intact;
+        bench.turns(1_000);
         while from < count {
             let next = read(&mut bench, from);
             assert!(next > from, "the retry failed");
             from = next;
         }
-        assert_eq!(bench.damage(), (0, 0));
+        assert_eq!(bench.damage(), (1, 1));
     }
 }
 

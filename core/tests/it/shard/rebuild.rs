@@ -2,11 +2,13 @@
 //! from a peer's copies, and then replaces the old file.
 
 use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome};
+use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::shard::{Effect, Shortage};
 
-use crate::support::block::positions;
+use crate::support::block::{header_of, positions};
+use crate::support::peer::BULK;
 use crate::support::wire::record;
 use crate::support::{Bench, File};
 
@@ -267,14 +269,20 @@ fn a_late_read_of_a_replaced_file_does_not_affect_reads_of_the_new_one() {
         let at = file.len() - 3 * SECTOR_SIZE;
         let near = positions(file);
         let at = near.iter().rfind(|suffix| **suffix < at).expect("a block") + 200;
+        let damaged = header_of(&file[at - 200..]);
         file[at] ^= 2;
         bench.hold_read_after = Some(reads);
         let early = bench.fetch(LOG, from);
         assert!(early.is_empty(), "the fetch should wait for the disk");
-        // Meanwhile another reader finds the damage.
-        for from in (0..count).rev() {
-            read_on(&mut bench, from, from + 1);
-        }
+        // Meanwhile a peer's request finds the damage. Another fetch might share the held read.
+        let request = BlockRequest {
+            first: damaged.index.0,
+            last: damaged.index.0,
+            group: LOG,
+            sum: damaged.sum,
+            ..BlockRequest::default()
+        };
+        bench.send(BULK, &request, &[]);
         bench.turns(300);
         assert_eq!(
             bench.disk.rebuild_count, 1,
