@@ -14,6 +14,8 @@ fn zeros_for_the_last_block_of_a_segment_are_damage() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     bench.restart();
+    // Read-ahead would find the damage early enough for its repair.
+    bench.set_read_cache_size(0);
     let file = bench.segment(LOG, 0);
     let last = *positions(file).last().expect("the segment has blocks");
     file[last..].fill(0);
