@@ -87,7 +87,7 @@ impl Cache {
         (self.target, self.limit) = (limit, limit.max(self.size));
     }
 
-    pub(super) fn limit(&self) -> usize {
+    pub(super) fn target(&self) -> usize {
         self.target
     }
 

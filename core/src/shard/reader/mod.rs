@@ -69,7 +69,7 @@ impl ReaderState {
     pub(super) fn cache_usage(&self) -> ReadCacheUsage {
         ReadCacheUsage {
             bytes: self.cache.size() as u64,
-            limit_bytes: self.cache.limit() as u64,
+            limit_bytes: self.cache.target() as u64,
             evicted_bytes: self.cache.evicted_size(),
         }
     }

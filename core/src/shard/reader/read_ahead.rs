@@ -55,7 +55,7 @@ impl Reader<'_> {
         }
         // More than this would be evicted before it is read.
         let coming_size = (fills.len() + 1) * (self.cx.shape.segment_read_size / 2);
-        if fills.len() < FILL_COUNT_MAX && cache.unread_size() + coming_size <= cache.limit() / 3 {
+        if fills.len() < FILL_COUNT_MAX && cache.unread_size() + coming_size <= cache.target() / 3 {
             fills.entry((slot, from)).or_default().ahead_size = size;
             self.queue_fill(slot, from);
         }
