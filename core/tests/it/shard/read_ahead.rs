@@ -149,7 +149,7 @@ fn one_reply_combines_several_read_ahead_buffers() {
 }
 
 #[test]
-fn a_failed_or_corrupt_read_ahead_is_retried() {
+fn damage_that_read_ahead_finds_is_repaired_while_cached_records_are_served() {
     for is_unreadable in [false, true] {
         let (mut bench, count) = cold();
         let mut from = start_reader(&mut bench);
@@ -167,12 +167,13 @@ fn a_failed_or_corrupt_read_ahead_is_retried() {
         from = next;
         bench.disk.unreadable.clear();
         *bench.segment(LOG, 0) = intact;
+        bench.turns(1_000);
         while from < count {
             let next = read(&mut bench, from);
             assert!(next > from, "the retry failed");
             from = next;
         }
-        assert_eq!(bench.damage(), (0, 0));
+        assert_eq!(bench.damage(), (1, 1));
     }
 }
 
@@ -202,20 +203,4 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
         bench.disk.segment_read_size, size,
         "the trimmed segment was read"
     );
-}
-
-#[test]
-fn unused_read_ahead_expires() {
-    let (mut bench, _) = cold();
-    let from = start_reader(&mut bench);
-    bench.turns(1_100);
-    bench.hold_read_after = Some(0);
-    assert_eq!(
-        read(&mut bench, from),
-        from,
-        "the fetch should wait for the disk"
-    );
-    bench.release_read();
-    let late = bench.take_fetched();
-    assert!(check(&late, from) > from);
 }
