@@ -48,7 +48,7 @@
 // | `config` | the identity file and the stored catalog |
 // | `client`, `transport`, `disk` | the client; connections to clients and peers; the data directory |
 // | `security` | TLS and grants |
-// | `notices`, `threading` | messages for the operator; worker threads and locks |
+// | `notices`, `pipe`, `threading` | messages for the operator; connections through memory; worker threads and locks |
 // | `ring`, `clock` | io_uring or epoll, time and randomness; the only `unsafe` code |
 
 pub mod client;
@@ -63,6 +63,7 @@ pub mod failure;
 pub mod gossip;
 pub mod node;
 mod notices;
+mod pipe;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod ring;
 pub mod security;

@@ -5,10 +5,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::AppendError;
-use super::fetched::Fetched;
+use super::fetched::{Fetched, FetchedBlocks};
 use super::outcome::Outcome;
 use super::requests::AskError;
 use super::survey::NodeReport;
+use crate::InlineVec;
 use crate::id::{ConnectionId, Offset};
 
 /// An action for the caller to perform, or a result to deliver.
@@ -78,6 +79,8 @@ pub enum Effect {
 #[derive(Debug, Default)]
 pub struct Effects {
     list: VecDeque<(Effect, Option<Box<AppendError>>)>,
+    /// The blocks of the queued `Effect::Fetched` that came through memory, by token.
+    shared: VecDeque<(u64, InlineVec<Bytes>)>,
 }
 
 impl Effects {
@@ -96,6 +99,20 @@ impl Effects {
     #[doc(hidden)]
     pub fn take_with_error(&mut self) -> Option<(Effect, Option<Box<AppendError>>)> {
         self.list.pop_front()
+    }
+
+    /// Completes the result of an `Effect::Fetched`. After `Client::step_local`, call it for each one.
+    #[doc(hidden)]
+    pub fn take_blocks(&mut self, token: u64, fetched: Fetched) -> FetchedBlocks {
+        let mut blocks = FetchedBlocks::from(fetched);
+        if let Some((_, slices)) = self.shared.pop_front_if(|it| it.0 == token) {
+            (blocks.slices, blocks.is_verified) = (slices, true);
+        }
+        blocks
+    }
+
+    pub(super) fn share(&mut self, token: u64, slices: &[Bytes]) {
+        self.shared.push_back((token, slices.into()));
     }
 
     /// Whether the queue is empty.

@@ -1,18 +1,19 @@
 //! The result of a fetch, and its validation.
 //!
-//! The node is not trusted: each block must have valid checksums, belong to the log, and continue from the
-//! requested offset.
+//! Each block must have valid checksums, belong to the log, and continue from the requested offset. Only
+//! the checksums of blocks that a shard has passed through memory are not computed again.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-use super::Message;
+use super::{Message, Outline};
+use crate::InlineVec;
 use crate::id::{GroupId, Index, Offset};
 use crate::log::block::Block;
 use crate::log::block::batch::Batch;
 use crate::log::block::message::time_mark;
-use crate::log::block::{BlockError, BlockHeader, blocks};
+use crate::log::block::{BlockError, BlockHeader};
 use crate::log::transactions::Marker;
 
 /// Reading stops after the stored Kafka batch with which their records reach this many bytes of memory.
@@ -38,42 +39,107 @@ impl Fetched {
     ///
     /// If a block is corrupt, belongs to another log, or does not continue at the expected offset.
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
-        let blocks = self.checked(group, from)?;
-        if blocks.iter().any(Block::needs_expansion) {
-            let messages = Part::decode_all(self.split(&blocks, from), from.0);
+        FetchedBlocks::from(self.clone()).records(group, from)
+    }
+
+    /// The blocks with records, if they are valid and continue the log at `from`.
+    #[doc(hidden)]
+    pub fn checked(&self, group: GroupId, from: Offset) -> Result<Vec<Block<'_>>, BadBlocks> {
+        let blocks = check(std::slice::from_ref(&self.blocks), false, group, from)?;
+        Ok(blocks.into_iter().map(|(block, _)| block).collect())
+    }
+}
+
+/// Like [`Fetched`], with the blocks in the slices in which they arrived.
+#[derive(Clone, Debug)]
+pub struct FetchedBlocks {
+    /// Each holds whole blocks.
+    pub(super) slices: InlineVec<Bytes>,
+    /// A shard of this process has verified the checksums.
+    pub(super) is_verified: bool,
+    /// Offset after the last committed record.
+    pub end_offset: Offset,
+    /// Offset of the oldest record kept.
+    pub first_offset: Offset,
+}
+
+impl From<Fetched> for FetchedBlocks {
+    fn from(fetched: Fetched) -> Self {
+        Self {
+            slices: InlineVec::from_iter([fetched.blocks]),
+            is_verified: false,
+            end_offset: fetched.end_offset,
+            first_offset: fetched.first_offset,
+        }
+    }
+}
+
+impl FetchedBlocks {
+    /// The size of the blocks in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.slices.iter().map(Bytes::len).sum()
+    }
+
+    /// Copies the blocks if they are in several slices.
+    #[must_use]
+    pub fn into_fetched(self) -> Fetched {
+        Fetched {
+            blocks: match &self.slices[..] {
+                [only] => only.clone(),
+                slices => slices.concat().into(),
+            },
+            end_offset: self.end_offset,
+            first_offset: self.first_offset,
+        }
+    }
+
+    /// See [`Fetched::records`].
+    pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
+        let blocks = check(&self.slices, self.is_verified, group, from)?;
+        if blocks.iter().any(|(block, _)| block.needs_expansion()) {
+            let messages = Part::decode_all(Self::split(&blocks, from), from.0);
             let record = |it: StoredMessage| Record {
                 offset: Offset(it.offset),
                 bytes: it.message.value.unwrap_or_default(),
             };
             return Ok(messages.into_iter().map(record).collect());
         }
-        let records = blocks
-            .iter()
-            .flat_map(Block::records)
-            .filter(|(offset, _)| *offset >= from);
-        Ok(records
-            .map(|(offset, bytes)| Record {
+        let records = blocks.iter().flat_map(|(block, slice)| {
+            let wanted = block.records().filter(|(offset, _)| *offset >= from);
+            wanted.map(|(offset, bytes)| Record {
                 offset,
-                bytes: self.blocks.slice_ref(bytes),
+                bytes: slice.slice_ref(bytes),
             })
-            .collect())
+        });
+        Ok(records.collect())
     }
 
     /// Like [`records`](Self::records), with attributes and terms.
-    #[doc(hidden)]
     pub fn messages(&self, group: GroupId, from: Offset) -> Result<Vec<StoredMessage>, BadBlocks> {
         Ok(Part::decode_all(self.parts(group, from)?, from.0))
     }
 
     /// Like [`messages`](Self::messages), but Kafka batches stay as they are stored.
-    #[doc(hidden)]
     pub fn parts(&self, group: GroupId, from: Offset) -> Result<Vec<Part>, BadBlocks> {
-        Ok(self.split(&self.checked(group, from)?, from))
+        let blocks = check(&self.slices, self.is_verified, group, from)?;
+        Ok(Self::split(&blocks, from))
     }
 
-    pub(super) fn split(&self, blocks: &[Block<'_>], from: Offset) -> Vec<Part> {
+    /// The results of [`outline`](Self::outline) and [`parts`](Self::parts), with one validation.
+    pub fn outlined_parts(
+        &self,
+        group: GroupId,
+        from: Offset,
+    ) -> Result<(Outline, Vec<Part>), BadBlocks> {
+        let blocks = check(&self.slices, self.is_verified, group, from)?;
+        let outline = Outline::of(blocks.iter().map(|(block, _)| block));
+        Ok((outline, Self::split(&blocks, from)))
+    }
+
+    fn split(blocks: &[(Block<'_>, &Bytes)], from: Offset) -> Vec<Part> {
         let mut parts = Vec::new();
-        for block in blocks {
+        for (block, slice) in blocks {
             let term = block.header().term.0;
             for append in block.appends() {
                 let offset = append.first_offset.0;
@@ -81,7 +147,7 @@ impl Fetched {
                     continue;
                 }
                 if let Some(batch) = append.batch() {
-                    let batch = batch.share(&self.blocks);
+                    let batch = batch.share(slice);
                     parts.push(Part::Batch {
                         offset,
                         term,
@@ -95,7 +161,7 @@ impl Fetched {
                 let mut messages = wanted.map(|(offset, message)| StoredMessage {
                     offset,
                     term,
-                    message: message.share(&self.blocks),
+                    message: message.share(slice),
                 });
                 if let Some(marker) = append.marker() {
                     parts.extend(
@@ -116,7 +182,6 @@ impl Fetched {
 
     /// For a search by time: the offsets of the block that holds `from`, and whether the log may have
     /// reached `timestamp` by the end of that block.
-    #[doc(hidden)]
     pub fn reaches(
         &self,
         group: GroupId,
@@ -136,12 +201,52 @@ impl Fetched {
     }
 
     /// The blocks with records, if they are valid and continue the log at `from`.
-    #[doc(hidden)]
     pub fn checked(&self, group: GroupId, from: Offset) -> Result<Vec<Block<'_>>, BadBlocks> {
-        let (mut checked, mut expected, mut below) = (Vec::new(), from, None);
-        for block in blocks(&self.blocks) {
+        let blocks = check(&self.slices, self.is_verified, group, from)?;
+        Ok(blocks.into_iter().map(|(block, _)| block).collect())
+    }
+
+    /// Identifies the blocks that hold records at or after `from`. Reads headers only, so the
+    /// caller validates the blocks with [`records`](Self::records).
+    pub fn marks(&self, from: Offset) -> impl Iterator<Item = BlockMark> {
+        let headers = self.slices.iter().flat_map(|slice| headers(slice));
+        headers
+            .filter(move |header| header.record_count > 0 && header.next_offset() > from)
+            .map(|header| BlockMark {
+                index: header.index,
+                sum: header.sum,
+                previous_sum: header.previous_sum,
+            })
+    }
+}
+
+/// The headers of the blocks in a slice, up to the first that is unreadable.
+pub(super) fn headers(mut rest: &[u8]) -> impl Iterator<Item = BlockHeader> {
+    std::iter::from_fn(move || {
+        let header = BlockHeader::read(rest).ok()?;
+        rest = rest.get(header.size as usize..)?;
+        Some(header)
+    })
+}
+
+/// The blocks with records, each with its slice, if they are valid and continue the log at `from`.
+fn check(
+    slices: &[Bytes],
+    is_verified: bool,
+    group: GroupId,
+    from: Offset,
+) -> Result<Vec<(Block<'_>, &Bytes)>, BadBlocks> {
+    let (mut checked, mut expected, mut below) = (Vec::new(), from, None);
+    for slice in slices {
+        let mut rest = &slice[..];
+        while !rest.is_empty() {
+            let block = match is_verified {
+                true => Block::verified_before(rest),
+                false => Block::check(rest),
+            };
             let block = block.map_err(BadBlocks::Unsound)?;
             let header = block.header();
+            rest = &rest[header.size as usize..];
             if header.group != group {
                 return Err(BadBlocks::Foreign {
                     group: header.group,
@@ -159,31 +264,12 @@ impl Fetched {
                 return Err(BadBlocks::Misplaced { expected, found });
             }
             expected = header.next_offset();
-            checked.push(block);
-        }
-        match below {
-            Some(found) if checked.is_empty() => Err(BadBlocks::Misplaced { expected, found }),
-            _ => Ok(checked),
+            checked.push((block, slice));
         }
     }
-
-    /// Identifies the blocks that hold records at or after `from`. Reads headers only, so the
-    /// caller validates the blocks with [`records`](Self::records).
-    #[doc(hidden)]
-    pub fn marks(&self, from: Offset) -> impl Iterator<Item = BlockMark> {
-        let mut rest = &self.blocks[..];
-        let headers = std::iter::from_fn(move || {
-            let header = BlockHeader::read(rest).ok()?;
-            rest = rest.get(header.size as usize..)?;
-            Some(header)
-        });
-        headers
-            .filter(move |header| header.record_count > 0 && header.next_offset() > from)
-            .map(|header| BlockMark {
-                index: header.index,
-                sum: header.sum,
-                previous_sum: header.previous_sum,
-            })
+    match below {
+        Some(found) if checked.is_empty() => Err(BadBlocks::Misplaced { expected, found }),
+        _ => Ok(checked),
     }
 }
 
@@ -400,5 +486,29 @@ mod tests {
         let mut damaged = at(10);
         damaged[100] ^= 1;
         assert!(matches!(read(&[damaged], 10), Err(BadBlocks::Unsound(_))));
+    }
+
+    #[test]
+    fn verified_slices_are_neither_copied_nor_checksummed_again() {
+        let mut changed = block(GROUP, 12);
+        let at = changed.windows(3).position(|it| it == b"two").unwrap();
+        changed[at] = b'T';
+        let mut blocks = FetchedBlocks {
+            slices: InlineVec::from_iter([block(GROUP, 10).into(), changed.into()]),
+            is_verified: true,
+            end_offset: Offset(14),
+            first_offset: Offset(0),
+        };
+        let records = blocks.records(GROUP, Offset(11)).unwrap();
+        let values: Vec<_> = records.iter().map(|it| &it.bytes).collect();
+        assert_eq!(values, ["two", "one", "Two"]);
+        assert_eq!(values[2].as_ptr(), blocks.slices[1][at..].as_ptr());
+        assert_eq!(blocks.marks(Offset(11)).count(), 2);
+        let gap = blocks.records(GROUP, Offset(8));
+        assert!(matches!(gap, Err(BadBlocks::Misplaced { .. })));
+
+        blocks.is_verified = false;
+        let damaged = blocks.records(GROUP, Offset(11));
+        assert_eq!(damaged, Err(BadBlocks::Unsound(BlockError::PayloadSum)));
     }
 }

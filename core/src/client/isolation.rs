@@ -3,30 +3,36 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{BadBlocks, Fetched};
+use bytes::Buf;
+
+use super::fetched::headers;
+use super::{BadBlocks, FetchedBlocks};
 use crate::frame::v2::fetch::Isolation;
 use crate::id::{GroupId, Offset};
+use crate::log::block::Block;
 use crate::log::block::batch::TRANSACTIONAL;
-use crate::log::block::{Block, BlockHeader};
 use crate::log::transactions::{Marker, Stability};
 
-#[doc(hidden)]
-impl Fetched {
+impl FetchedBlocks {
     /// Removes what precedes the blocks, and the blocks that `isolation` rules out. `None` if the log has
     /// never had a transaction.
     pub fn take_stability(&mut self, isolation: Isolation) -> Option<Stability> {
-        let (stability, start) = Stability::decode(&self.blocks)?;
-        self.blocks = self.blocks.slice(start..);
-        let mut size = 0;
+        let first = self.slices.first_mut()?;
+        let (stability, start) = Stability::decode(first)?;
+        first.advance(start);
         // A transaction begins between two blocks.
-        while isolation == Isolation::Committed
-            && let Some(Ok(header)) = self.blocks.get(size..).map(BlockHeader::read)
-        {
-            if header.first_offset.0 >= stability.stable_end {
-                self.blocks.truncate(size);
+        for slice in (self.slices.iter_mut()).filter(|_| isolation == Isolation::Committed) {
+            let mut size = 0;
+            let has_unstable = headers(slice).any(|header| {
+                let is_unstable = header.first_offset.0 >= stability.stable_end;
+                size += if is_unstable { 0 } else { header.size as usize };
+                is_unstable
+            });
+            if has_unstable {
+                slice.truncate(size);
             }
-            size += header.size as usize;
         }
+        self.slices.retain(|slice| !slice.is_empty());
         Some(stability)
     }
 
@@ -47,9 +53,9 @@ pub struct Outline {
 }
 
 impl Outline {
-    pub(super) fn of(blocks: &[Block<'_>]) -> Self {
+    pub(super) fn of<'a>(blocks: impl IntoIterator<Item = &'a Block<'a>>) -> Self {
         let mut outline = Self::default();
-        for append in blocks.iter().flat_map(Block::appends) {
+        for append in blocks.into_iter().flat_map(Block::appends) {
             let first = append.first_offset.0;
             let offsets = first..first + u64::from(append.header.record_count);
             // Only a Kafka batch says whether it is in a transaction.

@@ -27,7 +27,6 @@ mod input;
 mod isolation;
 mod log;
 mod outcome;
-mod outlined;
 mod produce;
 mod receipt;
 mod records;
@@ -43,6 +42,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 pub use crate::frame::status_request::Wish;
 #[doc(hidden)]
 pub use crate::frame::v2::fetch::Isolation;
@@ -56,7 +57,7 @@ pub use effects::{Effect, Effects};
 pub use fetched::StoredMessage;
 pub use fetched::{BadBlocks, Fetched, Record};
 #[doc(hidden)]
-pub use fetched::{BlockMark, Part};
+pub use fetched::{BlockMark, FetchedBlocks, Part};
 pub use input::{Config, Input};
 #[doc(hidden)]
 pub use isolation::{Hidden, Outline};
@@ -69,6 +70,7 @@ pub use session::{ADDRESS_COUNT_MAX, Cluster, LinkFault, LogInfo, NodeInfo};
 pub use survey::NodeReport;
 
 use crate::IdMap;
+use crate::frame::Frame;
 use crate::frame::assembler::TagPolicy;
 use crate::frame::v2::append::Operation;
 use crate::frame::v2::{self, Settings};
@@ -298,6 +300,34 @@ impl Client {
         self.rpc.assert_counts();
     }
 
+    /// Like [`Input::Received`], for a frame that a shard has passed through memory, with the slices of its
+    /// payload. [`Effects::take_blocks`] returns fetched blocks without a copy.
+    #[doc(hidden)]
+    pub fn step_local(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        frame: &Frame<'_>,
+        payload: &[Bytes],
+        effects: &mut Effects,
+    ) {
+        self.on_received(now, connection, frame, Some(payload), effects);
+        self.step(now, Input::Tick, effects);
+    }
+
+    fn on_received(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        frame: &Frame<'_>,
+        shared: Option<&[Bytes]>,
+        effects: &mut Effects,
+    ) {
+        if let Err(fault) = self.on_frame(now, connection, frame, shared, effects) {
+            self.close(now, connection, fault, effects);
+        }
+    }
+
     fn on_input(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
         match input {
             Input::Tick => {}
@@ -306,9 +336,7 @@ impl Client {
                     .on_connected(connection, &mut self.rpc, effects);
             }
             Input::Received { connection, frame } => {
-                if let Err(fault) = self.on_frame(now, connection, &frame, effects) {
-                    self.close(now, connection, fault, effects);
-                }
+                self.on_received(now, connection, &frame, None, effects);
             }
             Input::Closed { connection, fault } => self.forget(now, connection, &fault, effects),
             Input::Append {
@@ -386,7 +414,7 @@ impl Client {
         self.drive(now, group, effects);
     }
 
-    /// Like [`Input::Fetch`], with an isolation. Pass the result to [`Fetched::take_stability`].
+    /// Like [`Input::Fetch`], with an isolation. Pass the result to [`FetchedBlocks::take_stability`].
     #[doc(hidden)]
     pub fn fetch(
         &mut self,

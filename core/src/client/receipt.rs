@@ -7,7 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{BadBlocks, Fetched, Options, Sequencing};
+use super::{BadBlocks, FetchedBlocks, Options, Sequencing};
 use crate::frame::sum::crc32c;
 use crate::frame::v2::append::{Conditions, Operation};
 use crate::id::{GroupId, Offset};
@@ -97,7 +97,11 @@ impl Receipt {
     }
 
     /// Searches the blocks at `position`, and adds its records to `found`. Returns whether all are found.
-    pub fn search(&mut self, fetched: &Fetched, found: &mut Resolution) -> Result<bool, BadBlocks> {
+    pub fn search(
+        &mut self,
+        fetched: &FetchedBlocks,
+        found: &mut Resolution,
+    ) -> Result<bool, BadBlocks> {
         for append in fetched
             .checked(self.group, Offset(self.from))?
             .iter()

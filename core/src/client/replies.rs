@@ -1,7 +1,9 @@
 //! Decodes the frames that nodes send, and passes each reply to the request that it answers.
 
+use bytes::Bytes;
+
 use super::produce::Advice;
-use super::requests::Requests;
+use super::requests::{FetchPayload, Requests};
 use super::retry::RoleReport;
 use super::rpc::Purpose;
 use super::sealed::Reply;
@@ -12,7 +14,6 @@ use crate::frame::code::FetchOutcome;
 use crate::frame::greeting::{Refused, Welcome};
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, Message as Wire};
-use crate::frame::payload::Payload;
 use crate::frame::{Frame, v2};
 use crate::id::{ConnectionId, Nanos, NodeId, RequestId, Term};
 
@@ -22,6 +23,7 @@ impl Client {
         now: Nanos,
         connection: ConnectionId,
         frame: &Frame<'_>,
+        shared: Option<&[Bytes]>,
         effects: &mut Effects,
     ) -> Result<(), LinkFault> {
         if !self.session.has(connection) {
@@ -61,7 +63,11 @@ impl Client {
                 self.on_denied(now, connection, reply.request.to_native(), None, effects)
             }
             Wire::FetchReply(reply) => {
-                self.on_fetch_reply(now, source, reply, frame.payload(), effects)
+                let payload = FetchPayload {
+                    received: frame.payload(),
+                    shared,
+                };
+                self.on_fetch_reply(now, source, reply, payload, effects)
             }
             Wire::TransferReply(reply) => {
                 let request = RequestId(reply.request.to_native());
@@ -161,7 +167,7 @@ impl Client {
         now: Nanos,
         source: Source,
         body: &ArchivedFetchReply,
-        payload: Payload<'_>,
+        payload: FetchPayload<'_>,
         effects: &mut Effects,
     ) -> Option<()> {
         let request = RequestId(body.request.to_native());

@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 
 use super::AppendError;
 use super::effects::{Effect, Effects};
@@ -115,6 +115,14 @@ impl fmt::Display for AskError {
 }
 
 impl std::error::Error for AskError {}
+
+/// The payload of a fetch reply.
+#[derive(Clone, Copy)]
+pub(super) struct FetchPayload<'a> {
+    pub(super) received: Payload<'a>,
+    /// The same bytes, if a shard has passed them through memory.
+    pub(super) shared: Option<&'a [Bytes]>,
+}
 
 /// The kind of a request, with its arguments.
 #[derive(Clone, Copy, Debug)]
@@ -401,7 +409,7 @@ impl Requests {
         connection: ConnectionId,
         token: u64,
         reply: &ArchivedFetchReply,
-        payload: Payload<'_>,
+        payload: FetchPayload<'_>,
         effects: &mut Effects,
     ) -> Option<Advice> {
         let outcome = FetchOutcome::from_code(reply.outcome)?;
@@ -421,7 +429,7 @@ impl Requests {
             RequestKind::Fetch(_, Isolation::None) => 0,
             _ => Stability::SIZE,
         };
-        let is_empty = payload.size() <= empty_size && outcome == FetchOutcome::Ok;
+        let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
         let error = match outcome {
             FetchOutcome::Damaged => {
                 pending.on_blocks_lost(now, connection, end_offset);
@@ -439,10 +447,13 @@ impl Requests {
                 return Some(served);
             }
             FetchOutcome::Ok => {
-                let mut blocks = BytesMut::with_capacity(payload.size());
-                for chunk in payload.chunks() {
-                    blocks.extend_from_slice(chunk);
-                }
+                let blocks = match payload.shared {
+                    Some(slices) => {
+                        effects.share(token, slices);
+                        Bytes::new()
+                    }
+                    None => payload.received.contiguous().into_owned().into(),
+                };
                 let known = pending
                     .lost_blocks
                     .as_ref()
@@ -451,7 +462,7 @@ impl Requests {
                 effects.push(Effect::Fetched {
                     token,
                     result: Ok(Fetched {
-                        blocks: blocks.freeze(),
+                        blocks,
                         end_offset,
                         first_offset,
                     }),

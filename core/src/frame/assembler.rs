@@ -243,6 +243,14 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             .into_owned()
     }
 
+    /// Like [`push`](Self::push), but never copies. For chunks that no other stream waits for.
+    #[doc(hidden)]
+    pub fn hold(&mut self, chunk: C) {
+        if !self.dead {
+            self.held.hold(chunk);
+        }
+    }
+
     /// Like [`push`](Self::push), but copies the bytes.
     #[doc(hidden)]
     pub fn push_copy(&mut self, bytes: &[u8]) {

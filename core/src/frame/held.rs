@@ -25,7 +25,7 @@ const SPARE_SIZE_MAX: usize = 256 << 10;
 /// The queue of bytes.
 #[derive(Debug)]
 pub(super) struct Held<C> {
-    /// None is empty; at most `LEASE_COUNT_MAX` are leases.
+    /// None is empty. `push` lets at most `LEASE_COUNT_MAX` be leases.
     segments: VecDeque<Segment<C>>,
     pub(super) lease_count: usize,
     /// Whether a leased chunk may follow an owned buffer, although that splits a frame.
@@ -117,6 +117,15 @@ impl<C: AsRef<[u8]>> Held<C> {
         assert_eq!(own.len(), self.size);
         self.skip = 0;
         self.segments.push_back(Segment::Own(own));
+    }
+
+    /// Adds a chunk that is never copied.
+    pub(super) fn hold(&mut self, chunk: C) {
+        if !chunk.as_ref().is_empty() {
+            self.size += chunk.as_ref().len();
+            self.lease_count += 1;
+            self.segments.push_back(Segment::Leased(chunk));
+        }
     }
 
     pub(super) fn push_copy(&mut self, bytes: &[u8]) {

@@ -24,7 +24,7 @@ const NET: &[&str] = &[
     "config",
     "client disk transport",
     "security",
-    "notices text threading",
+    "notices pipe text threading",
     "ring",
     "clock skip",
 ];

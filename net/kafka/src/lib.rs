@@ -290,6 +290,7 @@ impl ListenerBuilder {
         }
         let client = node
             .client_builder()
+            .spins(false)
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
         let common = Common {

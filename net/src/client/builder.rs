@@ -32,6 +32,7 @@ pub struct ClientBuilder {
     stops_on_failure: bool,
     reaches_catalog: bool,
     uses_leases: bool,
+    spins: bool,
     tls: Option<Tls>,
 }
 
@@ -47,6 +48,7 @@ impl Default for ClientBuilder {
             stops_on_failure: false,
             reaches_catalog: false,
             uses_leases: false,
+            spins: true,
             tls: None,
         }
     }
@@ -135,6 +137,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Whether the client's task polls for the replies of a polled node in this process. By default it does.
+    #[doc(hidden)]
+    pub fn spins(mut self, enabled: bool) -> Self {
+        self.spins = enabled;
+        self
+    }
+
     /// Makes the catalog log available under its reserved name.
     pub(crate) fn with_catalog(mut self) -> Self {
         self.reaches_catalog = true;
@@ -210,7 +219,7 @@ impl ClientBuilder {
         let shared = Arc::new(shared);
         let (ready, reached) = oneshot::channel();
         let client = Client::new(Arc::clone(&shared));
-        tokio::spawn(Driver::new(core, shared, ready));
+        tokio::spawn(Driver::new(core, shared, ready, self.spins));
         match tokio::time::timeout(self.request_timeout, reached).await {
             Ok(Ok(result)) => result.map(|()| client),
             // The driver ended with its runtime, or the request timeout expired.

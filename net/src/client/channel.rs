@@ -118,7 +118,7 @@ impl Connection {
             if self.buffer.capacity() == 0 {
                 self.buffer.reserve(READ_SIZE);
             }
-            let (mut reader, mut writer) = self.stream.split();
+            let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
             tokio::select! {
                 biased;
                 next = requests.recv(), if waiting.len() < OUTSTANDING_COUNT_MAX => {

@@ -15,9 +15,9 @@ use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::frame::{Frame, Lane};
 use ringwood_core::id::ClusterId;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
 use super::dial;
+use super::stream::Stream;
 use crate::security::{Session, Tls};
 
 pub(super) const READ_SIZE: usize = 64 << 10;
@@ -25,7 +25,7 @@ pub(super) const READ_SIZE: usize = 64 << 10;
 /// A connection on which the hello was sent.
 #[derive(Debug)]
 pub struct Connection {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     pub(super) tls: Option<Session>,
     pub(super) assembler: Assembler<Bytes>,
     pub(super) buffer: BytesMut,

@@ -16,6 +16,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::local;
+use super::stream::Stream;
 use crate::security::{Session, Tls};
 
 /// All attempts start within this time, which is half of what the protocol allows for a handshake.
@@ -26,7 +28,7 @@ const READ_SIZE: usize = 16 << 10;
 /// A connection on which the hello was sent.
 #[derive(Debug)]
 pub(super) struct Greeted {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     pub(super) tls: Option<Session>,
     /// All plaintext read from the stream so far.
     pub(super) received: Vec<u8>,
@@ -60,8 +62,13 @@ pub(super) async fn connect(
     tls: Option<Tls>,
     limit: Duration,
 ) -> io::Result<Greeted> {
-    let addresses = lookup_host(&address).await?.collect();
+    let addresses: Vec<_> = lookup_host(&address).await?.collect();
     let start_tls = || tls.as_ref().map(|tls| tls.connect(&address)).transpose();
+    for address in &addresses {
+        if let Some(pipe) = local::connect(*address, &hello, start_tls)? {
+            return await_answer(Stream::Pipe(pipe), policy, limit, None).await;
+        }
+    }
     connect_any(addresses, hello, policy, limit, start_tls).await
 }
 
@@ -101,7 +108,7 @@ pub(super) async fn connect_any(
     }
 }
 
-/// Sends the hello and reads until the first frame is complete or the stream ends.
+/// Connects, sends the hello and waits for the answer.
 async fn greet(
     address: SocketAddr,
     hello: Bytes,
@@ -114,6 +121,16 @@ async fn greet(
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
     stream.set_nodelay(true)?;
     stream.write_all(&encrypt(&mut tls, hello)).await?;
+    await_answer(Stream::Tcp(stream), policy, limit, tls).await
+}
+
+/// Reads until the first frame is complete or the stream ends.
+async fn await_answer(
+    mut stream: Stream,
+    policy: TagPolicy,
+    limit: Duration,
+    mut tls: Option<Session>,
+) -> io::Result<Greeted> {
     let mut assembler = Assembler::new(policy);
     let mut received = Vec::new();
     let mut buffer = BytesMut::new();
@@ -148,7 +165,7 @@ async fn greet(
 
 /// Like a blocking read with a timeout, this fails with `WouldBlock`.
 pub(super) async fn read(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     buffer: &mut BytesMut,
     limit: Duration,
 ) -> io::Result<usize> {

@@ -12,10 +12,12 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringwood_core::IdMap;
 use ringwood_core::client::{
-    Client as Core, Cluster, Effect, Effects, Fetched, Input, LinkFault, NodeReport, Outcome,
+    Client as Core, Cluster, Effect, Effects, FetchedBlocks, Input, LinkFault, NodeReport, Outcome,
 };
+use ringwood_core::frame::Kind;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ConnectionId, Nanos, Offset};
@@ -37,7 +39,7 @@ enum Waiter {
         shared_outcome: Arc<SharedOutcome>,
         cost: usize,
     },
-    Fetch(oneshot::Sender<Result<Fetched, Failed>>),
+    Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>),
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
@@ -78,6 +80,9 @@ pub(super) struct Driver {
     has_settled: bool,
     /// The previous pass yielded to other tasks.
     has_yielded: bool,
+    /// Whether the task may poll for a polled shard's replies, and when it last submitted a batch.
+    spins: bool,
+    submitted_at: Nanos,
     sleep: Pin<Box<Sleep>>,
     /// The deadline that `sleep` is set to.
     asleep_until: Option<Nanos>,
@@ -93,6 +98,7 @@ impl Driver {
         mut core: Core,
         shared: Arc<Shared>,
         ready: oneshot::Sender<Result<(), ConnectError>>,
+        spins: bool,
     ) -> Self {
         core.enable_v2();
         Self {
@@ -106,6 +112,8 @@ impl Driver {
             fresh: false,
             has_settled: false,
             has_yielded: false,
+            spins,
+            submitted_at: Nanos(0),
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
             ready: Some(ready),
@@ -240,6 +248,7 @@ impl Driver {
             true
         });
         self.queues = queues;
+        self.submitted_at = now.unwrap_or(self.submitted_at);
         now.is_some()
     }
 
@@ -343,6 +352,7 @@ impl Driver {
                 }
                 // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
+                    let result = result.map(|fetched| self.effects.take_blocks(token, fetched));
                     if let Some(Waiter::Fetch(answer)) = self.waiters.remove(&token) {
                         let _ = answer.send(result.map_err(failed));
                     }
@@ -421,6 +431,18 @@ impl Driver {
         false
     }
 
+    /// Whether to poll again at once. While appends wait for a polled shard in this process, the task polls for
+    /// as long as that shard does, which saves the system calls of a sleep.
+    fn should_spin(&self) -> bool {
+        let linger = self.links.values().map(Link::linger).max();
+        linger.is_some_and(|linger| {
+            self.spins
+                && linger > Nanos(0)
+                && clock::now().since(self.submitted_at) < linger
+                && (self.waiters.values()).any(|it| matches!(it, Waiter::Batch { .. }))
+        })
+    }
+
     /// Whether the task can end.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self
@@ -460,7 +482,7 @@ impl Future for Driver {
             if this.is_over(cx) {
                 return Poll::Ready(());
             }
-            if !busy {
+            if !busy && !this.should_spin() {
                 return Poll::Pending;
             }
         }
@@ -497,17 +519,33 @@ fn take_frames(
     effects: &mut Effects,
 ) -> Result<(), Refusal> {
     let now = clock::now();
-    while let Some(received) = link.assembler.next_any()? {
-        match received {
-            Received::V1(frame) => core.step(now, Input::Received { connection, frame }, effects),
-            Received::V2(message) => {
-                link.packer.get_or_insert_default();
-                core.step_v2(connection, message);
+    loop {
+        while let Some(received) = link.assembler.next_any()? {
+            match received {
+                // A shard sends a frame's head as one slice, and then the blocks.
+                Received::V1(frame)
+                    if frame.kind() == Kind::FetchReply
+                        && let [_, payload @ ..] = &link.piped[..]
+                        && frame.payload().size()
+                            == payload.iter().map(Bytes::len).sum::<usize>() =>
+                {
+                    core.step_local(now, connection, &frame, payload, effects);
+                }
+                Received::V1(frame) => {
+                    core.step(now, Input::Received { connection, frame }, effects)
+                }
+                Received::V2(message) => {
+                    link.packer.get_or_insert_default();
+                    core.step_v2(connection, message);
+                }
             }
         }
+        // The read buffers are not pooled, so consumed chunks are simply dropped.
+        link.assembler.take_released().for_each(drop);
+        if !link.pull() {
+            break;
+        }
     }
-    // The read buffers are not pooled, so consumed chunks are simply dropped.
-    link.assembler.take_released().for_each(drop);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! One connection to a node: dials it, assembles received frames and writes queued slices.
 //!
-//! Without TLS, large payloads are written without being copied.
+//! Without TLS, large payloads are written without being copied. Through a pipe, they are also read so.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -13,10 +13,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::client::LinkFault;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::v2::batch::Packer;
+use ringwood_core::id::Nanos;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::dial::{self, Greeted};
+use super::stream::Stream;
 use crate::security::{Session, Tls};
 
 /// The size of a read buffer. Frames refer to it in place, so it lives until they are consumed.
@@ -42,13 +43,15 @@ enum Stage {
         is_reported: bool,
     },
     Dialling(Dial),
-    Open(TcpStream),
+    Open(Stream),
 }
 
 /// One connection.
 pub(super) struct Link {
     stage: Stage,
     pub(super) assembler: Assembler<Bytes>,
+    /// The slices from a pipe since the last complete frame.
+    pub(super) piped: Vec<Bytes>,
     read: BytesMut,
     unsent: VecDeque<Bytes>,
     tls: Option<Session>,
@@ -62,7 +65,7 @@ pub(super) struct Link {
 pub(super) enum Read {
     /// The link is ready for the hello.
     Opened,
-    /// The assembler has new bytes.
+    /// The assembler or the pipe has new bytes.
     Bytes,
     /// No input. The task is woken when there is some.
     Nothing,
@@ -81,6 +84,7 @@ impl Link {
                 is_reported: false,
             },
             assembler: Assembler::new(policy),
+            piped: Vec::new(),
             read: BytesMut::new(),
             unsent: VecDeque::new(),
             tls: None,
@@ -137,7 +141,14 @@ impl Link {
                     return Read::Bytes;
                 }
             },
-            Stage::Open(stream) => stream,
+            Stage::Open(Stream::Tcp(stream)) => stream,
+            Stage::Open(Stream::Pipe(pipe)) => {
+                return match pipe.poll_readable(cx) {
+                    Poll::Pending => Read::Nothing,
+                    Poll::Ready(true) => Read::Bytes,
+                    Poll::Ready(false) => self.end(),
+                };
+            }
         };
         if self.read.capacity() < READ_SIZE_MIN {
             self.read = BytesMut::with_capacity(READ_SIZE);
@@ -147,8 +158,7 @@ impl Link {
             return Read::Nothing;
         };
         if matches!(read, Ok(0)) {
-            let end = self.assembler.finish();
-            return Read::Ended(end.err().map_or(LinkFault::Closed, LinkFault::Garbled));
+            return self.end();
         }
         match read.and_then(|_| dial::decrypt(&mut self.tls, &mut self.read)) {
             Ok(plaintext) => self.assembler.push(plaintext),
@@ -157,9 +167,39 @@ impl Link {
         Read::Bytes
     }
 
+    fn end(&self) -> Read {
+        let end = self.assembler.finish();
+        Read::Ended(end.err().map_or(LinkFault::Closed, LinkFault::Garbled))
+    }
+
+    /// Gives the assembler a pipe's next slice, and returns whether there was one. Call it when the assembler
+    /// has no complete frame.
+    pub(super) fn pull(&mut self) -> bool {
+        let Stage::Open(Stream::Pipe(pipe)) = &mut self.stage else {
+            return false;
+        };
+        if !self.assembler.is_within_frame() {
+            self.piped.clear();
+        }
+        let Some(slice) = pipe.receive() else {
+            return false;
+        };
+        self.piped.push(slice.clone());
+        self.assembler.hold(slice);
+        true
+    }
+
+    /// How long the shard at the other end of a pipe polls after load; otherwise zero.
+    pub(super) fn linger(&self) -> Nanos {
+        match &self.stage {
+            Stage::Open(Stream::Pipe(pipe)) => pipe.linger(),
+            _ => Nanos(0),
+        }
+    }
+
     /// Writes queued bytes until the socket would block.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkFault> {
-        let Stage::Open(stream) = &self.stage else {
+        let Stage::Open(stream) = &mut self.stage else {
             return Ok(());
         };
         if let Some(packer) = &mut self.packer {
@@ -168,6 +208,14 @@ impl Link {
                 None => &mut self.unsent,
             });
         }
+        let stream = match stream {
+            Stream::Tcp(stream) => stream,
+            // Reading reports the end of a pipe.
+            Stream::Pipe(pipe) => {
+                pipe.send(&mut self.unsent, cx);
+                return Ok(());
+            }
+        };
         while !self.unsent.is_empty() || !self.unencrypted.is_empty() {
             if let Some(tls) = self.tls.as_mut().filter(|_| self.unsent.is_empty()) {
                 let mut size = 0;

@@ -16,7 +16,9 @@ pub(crate) fn own_address(mut listening: SocketAddr) -> String {
 }
 
 pub(crate) fn own_client(listening: SocketAddr, security: &Security) -> ClientBuilder {
-    let builder = Client::builder().endpoints([own_address(listening)]);
+    let builder = Client::builder()
+        .endpoints([own_address(listening)])
+        .spins(false);
     security
         .dialling()
         .cloned()

@@ -19,12 +19,14 @@ mod driver;
 mod error;
 pub mod lease;
 mod link;
+pub(crate) mod local;
 pub mod log;
 pub(crate) mod loopback;
 mod pending;
 mod queue;
 mod read;
 pub(crate) mod reply;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod transaction;

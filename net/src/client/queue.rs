@@ -10,8 +10,8 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use ringwood_core::client::{
-    AGE_SPREAD_MAX, Cluster, FetchRequest, Fetched, NodeReport, Outcome, Records, RecordsBuilder,
-    SEALED_SIZE_SOFT_MAX, Wish,
+    AGE_SPREAD_MAX, Cluster, FetchRequest, FetchedBlocks, NodeReport, Outcome, Records,
+    RecordsBuilder, SEALED_SIZE_SOFT_MAX, Wish,
 };
 use ringwood_core::client::{AppendError, Message, Options, check_batch};
 use ringwood_core::frame::code::NotCommittedReason;
@@ -186,7 +186,7 @@ pub(super) enum Command {
         group: GroupId,
         request: FetchRequest,
         isolation: ringwood_core::client::Isolation,
-        answer: oneshot::Sender<Result<Fetched, Failed>>,
+        answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
     },
     Transfer {
         group: GroupId,

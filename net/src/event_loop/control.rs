@@ -66,6 +66,8 @@ pub struct ShardObservation {
     pub state: Observation,
     /// Open client connections.
     pub client_count: usize,
+    /// Open connections through memory.
+    pub pipe_count: usize,
 }
 
 /// Each node's recent elections, for the nodes that answered.
@@ -177,6 +179,7 @@ impl EventLoop {
                     let _ = reply.send(ShardObservation {
                         state: self.shard.observe(now, &mut self.effects),
                         client_count: self.connections.client_count(),
+                        pipe_count: self.connections.pipe_count(),
                     });
                 }
                 Command::Elections(reply) => _ = reply.send(self.shard.recent_elections(now)),

@@ -9,6 +9,7 @@ use super::reads::Read;
 use super::{EventLoop, Job, Write};
 use crate::disk::files::{RebuildRequest, RebuildStep};
 use crate::failure::NodeFailure;
+use crate::pipe::Carrier;
 use crate::transport::stream;
 
 impl EventLoop {
@@ -153,6 +154,7 @@ impl EventLoop {
             connections,
             ring,
             batch,
+            sent_pipes,
             ..
         } = self;
         let mut ready = connections.take_ready();
@@ -160,14 +162,24 @@ impl EventLoop {
             let Some(connection) = connections.find(id) else {
                 continue;
             };
-            if stream::is_ready(Some(&connection.socket), &connection.outbox) {
-                connection
-                    .outbox
-                    .take_encrypted(now, connection.tls.as_mut(), batch);
-                ring.send(Job::Send(id).token(), &connection.socket, batch.drain(..));
+            if connection.outbox.is_empty() || connection.outbox.is_sending() {
+                continue;
+            }
+            connection
+                .outbox
+                .take_encrypted(now, connection.tls.as_mut(), batch);
+            match &connection.carrier {
+                Carrier::Socket(socket) => {
+                    ring.send(Job::Send(id).token(), socket, batch.drain(..));
+                }
+                Carrier::Pipe(pipe) => {
+                    pipe.send(batch.drain(..), ring);
+                    sent_pipes.push(id);
+                }
             }
         }
         connections.give_back(ready);
+        self.complete_pipe_sends(now);
     }
 
     fn send_to_peers(&mut self, now: Nanos) {

@@ -10,8 +10,9 @@ use rustix::process::{Resource, getrlimit};
 
 use super::EventLoop;
 use super::route::{Greeted, Routes};
-use crate::ring::{IoError, Lease, Outcome};
-use crate::transport::conn;
+use crate::pipe::Carrier;
+use crate::ring::{IoError, Outcome};
+use crate::transport::conn::{self, Chunk};
 use crate::transport::timeouts::{self, Overdue, SWEEP_INTERVAL};
 
 /// Delay before accepting again after an error.
@@ -35,7 +36,7 @@ impl EventLoop {
     pub(crate) fn on_accepted(&mut self, now: Nanos, more: bool, result: Result<Outcome, IoError>) {
         match result {
             Ok(Outcome::Accepted(socket)) => {
-                let id = self.connections.open(now, socket);
+                let id = self.connections.open(now, Carrier::Socket(socket));
                 self.keep_reading(id, false);
             }
             Err(IoError::NoDescriptors) => {
@@ -60,7 +61,7 @@ impl EventLoop {
         }
     }
 
-    fn keep_reading(&mut self, id: ConnectionId, is_in_flight: bool) {
+    pub(super) fn keep_reading(&mut self, id: ConnectionId, is_in_flight: bool) {
         self.connections
             .keep_reading(id, is_in_flight, &self.router, &mut self.ring);
     }
@@ -77,7 +78,7 @@ impl EventLoop {
                 if self.connections.is_client(id) {
                     self.ring.note_load();
                 }
-                self.step_frames(now, id, Some(lease));
+                self.step_frames(now, id, Some(Chunk::Buffer(lease)));
             }
             Err(IoError::NoBuffers | IoError::Cancelled) => {}
             Ok(_) | Err(_) => self.end_connection(now, id),
@@ -104,7 +105,7 @@ impl EventLoop {
         }
     }
 
-    fn step_frames(&mut self, now: Nanos, id: ConnectionId, lease: Option<Lease>) {
+    pub(super) fn step_frames(&mut self, now: Nanos, id: ConnectionId, chunk: Option<Chunk>) {
         let Self {
             router,
             shard,
@@ -119,7 +120,7 @@ impl EventLoop {
         };
         let routed =
             self.connections
-                .on_received(id, lease, effects, |connection, guard, effects| {
+                .on_received(id, chunk, effects, |connection, guard, effects| {
                     routes.deliver(now, id, connection, guard, effects)
                 });
         match routed.unwrap_or(Ok(None)) {
@@ -184,13 +185,8 @@ impl EventLoop {
     }
 
     /// Returns whether any connection needs a turn.
-    pub(crate) fn on_sent(
-        &mut self,
-        now: Nanos,
-        id: ConnectionId,
-        result: Result<Outcome, IoError>,
-    ) -> bool {
-        let is_over = result.is_err() || self.connections.on_sent(id);
+    pub(crate) fn on_sent(&mut self, now: Nanos, id: ConnectionId, has_succeeded: bool) -> bool {
+        let is_over = !has_succeeded || self.connections.on_sent(id);
         if is_over {
             self.end_connection(now, id);
         }
@@ -251,7 +247,9 @@ impl EventLoop {
     /// Closes a connection. Completions of its in-flight operations are ignored.
     pub(crate) fn end_connection(&mut self, now: Nanos, id: ConnectionId) {
         if let Some(mut connection) = self.connections.remove(id) {
-            self.ring.close(&connection.socket);
+            if let Carrier::Socket(socket) = &connection.carrier {
+                self.ring.close(socket);
+            }
             if let Some(frame) = connection.cut() {
                 let input = Input::FrameCut {
                     connection: id,

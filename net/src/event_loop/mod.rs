@@ -6,6 +6,7 @@ mod effects;
 mod expansions;
 mod inbound;
 pub(super) mod mesh;
+mod pipes;
 mod reads;
 mod route;
 mod writes;
@@ -182,6 +183,10 @@ pub(crate) struct EventLoop {
     /// What the mesh held before this turn's time was read. A later request must wait for the next turn:
     /// a lease that was valid before it arrived proves nothing.
     queued: (usize, usize),
+    /// Likewise for pipes, with the number of slices in each.
+    ready_pipes: Vec<(ConnectionId, usize)>,
+    /// The pipes that have just been sent to.
+    sent_pipes: Vec<ConnectionId>,
 }
 
 impl EventLoop {
@@ -218,6 +223,8 @@ impl EventLoop {
             security: network.security,
             moved_version: 0,
             queued: (0, 0),
+            ready_pipes: Vec::new(),
+            sent_pipes: Vec::new(),
         }
     }
 
@@ -241,6 +248,9 @@ impl EventLoop {
             let sleep = self.sleep(now);
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
             self.queued = self.mesh.queued();
+            if completions.iter().any(|it| it.token == Token::WAKER) {
+                self.connections.poll_pipes(&mut self.ready_pipes);
+            }
             let now = clock::now();
             if stop_by.is_none() && is_stopping() {
                 stop_by = Some(now.after(SHUTDOWN_TIMEOUT));
@@ -348,6 +358,7 @@ impl EventLoop {
         if completion.token == Token::WAKER {
             if self.shard.is_open() {
                 self.read_mesh(now);
+                self.read_pipes(now);
             }
             return Ok(true);
         }
@@ -359,7 +370,7 @@ impl EventLoop {
         match Job::of(token) {
             Job::Accept => self.on_accepted(now, more, result),
             Job::Receive(id) => self.on_received(now, id, more, result),
-            Job::Send(id) => return Ok(self.on_sent(now, id, result)),
+            Job::Send(id) => return Ok(self.on_sent(now, id, result.is_ok())),
             Job::Dial { lane, generation } => self.on_dialled(now, lane, generation, result),
             Job::LinkReceive { lane, generation } => {
                 self.on_link_received(now, lane, generation, more, result);

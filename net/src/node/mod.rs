@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod backend;
 pub mod cluster;
+mod entrances;
 pub(super) mod memory;
 mod names;
 #[doc(hidden)]
@@ -30,6 +31,7 @@ use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
 use rustix::process::Resource;
 
+use self::entrances::Entrances;
 use self::memory::{MemoryLock, ReadCache};
 use self::names::Names;
 use crate::config::{ConfigError, Founding, Identity, VoterAddress, catalog_file};
@@ -44,7 +46,6 @@ use crate::notices::Notices;
 #[doc(hidden)]
 pub use crate::notices::Notifier;
 use crate::ring::{IoBackend, IoError, RingOptions, Socket};
-use crate::security::acceptor::{self, Acceptor};
 use crate::security::{Security, Tls, TlsMode};
 #[doc(hidden)]
 pub use crate::shards::cores::{core_count, cores_for};
@@ -122,8 +123,7 @@ pub struct Node {
     gossip: Service,
     threads: Threads,
     security: Security,
-    /// Accepts connections in place of shard 0, if the node has TLS.
-    _acceptor: Option<Acceptor>,
+    _entrances: Entrances,
 }
 
 impl Node {
@@ -547,17 +547,14 @@ impl NodeBuilder {
             notices: notices.clone(),
         };
         let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
-        let acceptor = tls_listener.map(|listener| {
-            let shards = threads.shards.clone();
-            Acceptor::start(acceptor::Plan {
-                listener,
-                security: security.clone(),
-                hand_over: Arc::new(move |connection| shards.hand_over(connection)),
-                shards_stopping: threads.stopping.clone(),
-                client_memory: self.client_memory,
-            })
-        });
-        let acceptor = acceptor.transpose().map_err(StartError::Thread)?;
+        let entrances = Entrances::open(
+            address,
+            tls_listener,
+            &security,
+            &threads,
+            self.client_memory,
+        );
+        let entrances = entrances.map_err(StartError::Thread)?;
         let rack = if self.rack.is_empty() {
             catalog.rack_of(identity.node).to_owned()
         } else {
@@ -591,7 +588,7 @@ impl NodeBuilder {
             control,
             threads,
             security,
-            _acceptor: acceptor,
+            _entrances: entrances,
             gossip,
             board,
             address,

@@ -40,7 +40,7 @@ impl Node {
     /// A builder for a client of this node's cluster. It uses the node's certificate, and so has all
     /// rights.
     pub fn client_builder(&self) -> ClientBuilder {
-        own_client(self.address, &self.security)
+        own_client(self.address, &self.security).spins(true)
     }
 
     /// The node's current certificate and grants.

@@ -129,7 +129,7 @@ pub(super) enum Operation {
     WakeState {
         wake_state: Arc<WakeState>,
     },
-    /// Wakes a worker thread.
+    /// Wakes a worker thread or a task.
     Wake {
         bell: Arc<Bell>,
     },

@@ -43,7 +43,7 @@ impl Waker {
         }
     }
 
-    /// Wakes a worker thread. Call it on the ring's thread: a polled ring sends the wake-up with its
+    /// Wakes a worker thread or a task. Call it on the ring's thread: a polled ring sends the wake-up with its
     /// next submissions.
     pub(crate) fn ring_bell(&self, bell: &Arc<Bell>) {
         if bell.mark() {

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ringwood_core::catalog::access::Principal;
 use ringwood_core::limits::STRANGER_COUNT_MAX;
 use ringwood_core::router::guard::Credential;
 use rustix::process::{Resource, getrlimit};
@@ -26,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use super::tls::RELOAD_INTERVAL;
 use super::{Security, Session, Tls, explain};
 use crate::clock;
+use crate::pipe::Carrier;
 use crate::ring::Socket;
 use crate::threading::AbortOnPanic;
 
@@ -39,11 +39,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// A connection on its way from the TLS thread, or to the shard that its hello names.
+/// A connection on its way from the TLS thread or a client in this process, or to the shard that its hello names.
 #[derive(Debug)]
 pub(crate) struct Handover {
-    pub(crate) socket: Socket,
-    /// All plaintext read from the socket so far, starting with the hello.
+    pub(crate) carrier: Carrier,
+    /// All plaintext read so far, starting with the hello.
     pub(crate) received: Vec<u8>,
     pub(crate) tls: Option<Session>,
     pub(crate) credential: Credential,
@@ -180,15 +180,11 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
                 return Err(error);
             }
         },
-        _ if security.accepts_plaintext() => {
-            (stream, None, Credential::Accepted(Principal::Anonymous))
-        }
-        // The shard answers its hello with the reason.
-        _ => (stream, None, Credential::Plaintext),
+        _ => (stream, None, security.plaintext_credential()),
     };
     let socket = Socket::from(OwnedFd::from(stream.into_std()?));
     Ok(Handover {
-        socket,
+        carrier: Carrier::Socket(socket),
         received: Vec::new(),
         tls,
         credential,

@@ -32,9 +32,10 @@ use ringwood_core::catalog::Expiries;
 pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
 use ringwood_core::catalog::access::{Need, Policy};
 use ringwood_core::gossip::Key;
-use rustls::ServerConfig;
+use ringwood_core::router::guard::Credential;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::pki_types::CertificateDer;
+use rustls::{ServerConfig, ServerConnection};
 
 #[doc(hidden)]
 pub use self::certificate::NODE_UNIT;
@@ -179,6 +180,32 @@ impl Security {
                 .notices
                 .report(format!("refused a {what} from {from}: {cause}"));
         }
+    }
+
+    /// Who a client without TLS is. The shard answers a refused one's hello with the reason.
+    fn plaintext_credential(&self) -> Credential {
+        match self.accepts_plaintext() {
+            true => Credential::Accepted(Principal::Anonymous),
+            false => Credential::Plaintext,
+        }
+    }
+
+    /// Who a client in this process is. With TLS, both sides verify each other in a handshake through memory,
+    /// as they would over a socket. `None` if that fails.
+    pub(crate) fn identify(&self, client: Option<Session>) -> Option<Credential> {
+        let Some(mut client) = client else {
+            return Some(self.plaintext_credential());
+        };
+        let config = self.0.tls.as_ref()?.server_config();
+        let mut server = Session::server(ServerConnection::new(config).ok()?);
+        // TLS 1.3 takes two rounds, or three after a retry request.
+        for _ in 0..3 {
+            server.decrypt(&client.encrypt(&[]), |_| ()).ok()?;
+            client.decrypt(&server.encrypt(&[]), |_| ()).ok()?;
+        }
+        let principal = self.principal(server.peer_certificates())?;
+        (client.is_established() && server.is_established())
+            .then_some(Credential::Accepted(principal))
     }
 
     pub(crate) fn set_policy(&self, policy: Arc<Policy>) {

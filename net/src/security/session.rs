@@ -6,6 +6,7 @@ use std::io::{BufRead, IoSlice, Write};
 use bytes::Bytes;
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::client::LinkFault;
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConnection, Connection, ServerConnection};
 
 use super::{certificate, explain};
@@ -48,6 +49,10 @@ impl Session {
         !self.connection.is_handshaking() && self.expected.is_none() && !self.has_failed
     }
 
+    pub(super) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
+    }
+
     /// Takes received bytes, and passes their plaintext to `sink`.
     ///
     /// # Errors
@@ -86,7 +91,7 @@ impl Session {
         let Some(expected) = self.expected.take() else {
             return Ok(());
         };
-        let leaf = self.connection.peer_certificates().and_then(<[_]>::first);
+        let leaf = self.peer_certificates().first();
         match certificate::principal(leaf.map_or(&[], |it| it))? {
             found if found == expected => Ok(()),
             found => Err(format!(

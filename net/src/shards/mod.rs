@@ -146,11 +146,12 @@ impl Shards {
         }
     }
 
-    /// Gives a newly accepted connection to shard 0.
-    pub(crate) fn hand_over(&self, handover: Handover) {
-        if let Some(running) = self.0.upgrade() {
-            running.mesh.hand_over(ShardId(0), handover);
-        }
+    /// Gives a new connection to shard 0. Returns false if the node has stopped.
+    pub(crate) fn hand_over(&self, handover: Handover) -> bool {
+        let running = self.0.upgrade();
+        running
+            .map(|it| it.mesh.hand_over(ShardId(0), handover))
+            .is_some()
     }
 
     /// The state of every replica on this node.

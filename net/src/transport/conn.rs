@@ -18,7 +18,8 @@ use ringwood_core::shard::{Effect, Effects, Outgoing};
 
 use super::stream::Outbox;
 use super::timeouts::{Overdue, Phase, Timeouts};
-use crate::ring::{Lease, Socket, Token};
+use crate::pipe::Carrier;
+use crate::ring::{Lease, Token};
 use crate::security::Session;
 use crate::security::acceptor::Handover;
 use budget::{Account, SMALL_SIZE};
@@ -32,14 +33,31 @@ const HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain
     Connection: close\r\n\r\nThis port speaks Ringwood's own protocol, not HTTP. \
     Try: ringwood status --endpoints HOST:PORT\n";
 
+/// Received bytes.
+#[derive(Debug)]
+pub(crate) enum Chunk {
+    Buffer(Lease),
+    /// From a client in this process.
+    Shared(Bytes),
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Buffer(lease) => lease,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
 /// One accepted connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) socket: Socket,
+    pub(crate) carrier: Carrier,
     pub(crate) outbox: Outbox,
     pub(crate) tls: Option<Session>,
     pub(crate) remote: Remote,
-    pub(crate) assembler: Assembler<Lease>,
+    pub(crate) assembler: Assembler<Chunk>,
     receive_token: Token,
     timeouts: Timeouts,
     /// Already reported as a slow reader.
@@ -61,6 +79,8 @@ pub(crate) struct Connections {
     silent: Vec<ConnectionId>,
     /// Client connections that are not closing.
     clients: BTreeSet<ConnectionId>,
+    /// Connections through memory.
+    pipes: BTreeSet<ConnectionId>,
     /// Connections that may have output, so that a turn need not scan all.
     ready: Vec<ConnectionId>,
     next: u64,
@@ -82,6 +102,7 @@ impl Connections {
             handshaking: BTreeSet::new(),
             silent: Vec::new(),
             clients: BTreeSet::new(),
+            pipes: BTreeSet::new(),
             ready: Vec::new(),
             next: 1,
             tag,
@@ -91,13 +112,16 @@ impl Connections {
         }
     }
 
-    pub(crate) fn open(&mut self, now: Nanos, socket: Socket) -> ConnectionId {
+    pub(crate) fn open(&mut self, now: Nanos, carrier: Carrier) -> ConnectionId {
         let id = ConnectionId(self.next);
         self.next += 1;
+        if carrier.pipe().is_some() {
+            self.pipes.insert(id);
+        }
         let mut assembler = Assembler::new(TagPolicy::ExactOrHello(self.tag));
         assembler.set_gate(Gate::Hello);
         let connection = Connection {
-            socket,
+            carrier,
             outbox: Outbox::new(),
             tls: None,
             remote: Remote::new(Credential::Accepted(Principal::Anonymous)),
@@ -116,7 +140,7 @@ impl Connections {
 
     /// Takes over a connection from another thread.
     pub(crate) fn adopt(&mut self, now: Nanos, handover: Handover) -> ConnectionId {
-        let id = self.open(now, handover.socket);
+        let id = self.open(now, handover.carrier);
         let connection = self.find(id).expect("just opened");
         connection.assembler.push_copy(&handover.received);
         (connection.tls, connection.remote) = (handover.tls, Remote::new(handover.credential));
@@ -130,6 +154,7 @@ impl Connections {
     pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.handshaking.remove(&id);
         self.clients.remove(&id);
+        self.pipes.remove(&id);
         self.list
             .remove(&id)
             .inspect(|connection| self.budget.release(connection))
@@ -140,18 +165,19 @@ impl Connections {
     pub(crate) fn on_received<T>(
         &mut self,
         id: ConnectionId,
-        lease: Option<Lease>,
+        chunk: Option<Chunk>,
         effects: &mut Effects,
         route: impl FnOnce(&mut Connection, &Guard, &mut Effects) -> T,
     ) -> Option<T> {
         let connection = self.list.get_mut(&id).filter(|it| !it.is_closing())?;
         let Connection { tls, assembler, .. } = connection;
-        match (tls, lease) {
-            (None, Some(lease)) => assembler.push(lease),
+        match (tls, chunk) {
+            (None, Some(chunk @ Chunk::Buffer(_))) => assembler.push(chunk),
+            (None, Some(chunk @ Chunk::Shared(_))) => assembler.hold(chunk),
             (None, None) => {}
-            (Some(tls), lease) => {
-                let is_wanted = !assembler.is_dead();
-                let ciphertext = lease.as_deref().filter(|_| is_wanted).unwrap_or_default();
+            (Some(tls), chunk) => {
+                let wanted = chunk.as_ref().filter(|_| !assembler.is_dead());
+                let ciphertext = wanted.map(Chunk::as_ref).unwrap_or_default();
                 if tls
                     .decrypt(ciphertext, |plaintext| assembler.push_copy(plaintext))
                     .is_err()
@@ -287,7 +313,7 @@ impl Connections {
     /// Whether the socket has no unread bytes.
     fn is_silent(&self, id: ConnectionId) -> bool {
         let connection = self.list.get(&id);
-        connection.is_some_and(|connection| !connection.socket.has_unread())
+        connection.is_some_and(|connection| !connection.carrier.has_unread())
     }
 
     /// Sends a frame to every client that reads wire version 2.
@@ -310,6 +336,26 @@ impl Connections {
         self.clients.len()
     }
 
+    pub(crate) fn pipe_count(&self) -> usize {
+        self.pipes.len()
+    }
+
+    /// Adds each pipe that needs attention, with the number of slices that may be read from it now.
+    pub(crate) fn poll_pipes(&self, ready: &mut Vec<(ConnectionId, usize)>) {
+        for id in &self.pipes {
+            let connection = &self.list[id];
+            let pipe = connection.carrier.pipe().expect("it is listed as a pipe");
+            let count = if connection.is_paused() {
+                0
+            } else {
+                pipe.unread_count()
+            };
+            if count > 0 || pipe.has_ended() || connection.outbox.is_sending() {
+                ready.push((*id, count));
+            }
+        }
+    }
+
     /// Whether any connection is still draining.
     pub(crate) fn is_closing_any(&self) -> bool {
         self.list.values().any(Connection::is_closing)
@@ -327,7 +373,7 @@ impl Connections {
         let overdue = |(id, connection): (&ConnectionId, &Connection)| {
             let is_sending = !connection.outbox.is_empty();
             let overdue = connection.timeouts.overdue(now, is_sending)?;
-            let is_late = overdue == Overdue::End || !connection.socket.has_unread();
+            let is_late = overdue == Overdue::End || !connection.carrier.has_unread();
             is_late.then_some((*id, overdue))
         };
         self.list.iter().filter_map(overdue).collect()
@@ -343,7 +389,7 @@ impl Connection {
     pub(crate) fn into_handover(self) -> Handover {
         Handover {
             received: self.assembler.unconsumed(),
-            socket: self.socket,
+            carrier: self.carrier,
             tls: self.tls,
             credential: self.remote.credential,
         }
@@ -425,7 +471,7 @@ mod tests {
     fn full() -> (Connections, ConnectionId) {
         let mut connections = connections();
         let (own, _) = UnixStream::pair().expect("two descriptors");
-        let id = connections.open(BEGIN, Socket::from(OwnedFd::from(own)));
+        let id = connections.open(BEGIN, Carrier::Socket(OwnedFd::from(own).into()));
         assert!(!answer(
             &mut connections,
             BEGIN,
@@ -474,7 +520,7 @@ mod tests {
         let mut connections = connections();
         let mut open = || {
             let (own, other) = UnixStream::pair().expect("two descriptors");
-            let id = connections.open(BEGIN, Socket::from(OwnedFd::from(own)));
+            let id = connections.open(BEGIN, Carrier::Socket(OwnedFd::from(own).into()));
             (id, other)
         };
         let ((_, mut speaker), (silent, _other)) = (open(), open());

@@ -1,4 +1,4 @@
-//! TCP connections to clients and peers: buffering, timeouts and name resolution.
+//! Connections to clients and peers: buffering, timeouts and name resolution.
 
 pub(super) mod conn;
 pub(super) mod peers;

@@ -438,6 +438,13 @@ impl<'a> Block<'a> {
         Ok(block)
     }
 
+    /// The first block in `bytes`, which this process has checked or built.
+    pub(crate) fn verified_before(bytes: &'a [u8]) -> Result<Self, BlockError> {
+        let header = BlockHeader::read(bytes)?;
+        let bytes = bytes.get(..header.size as usize);
+        Ok(Self::checked(header, bytes.ok_or(BlockError::Truncated)?))
+    }
+
     /// Another view of bytes that have passed [`Block::check`] with this header.
     pub(crate) fn checked(header: BlockHeader, bytes: &'a [u8]) -> Self {
         assert_eq!(bytes.len(), header.size as usize);

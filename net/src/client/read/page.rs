@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ringwood_core::client::{
-    BadBlocks, BlockMark, FetchRequest, Fetched, Hidden, Isolation, Outline, Part,
+    BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Hidden, Isolation, Outline, Part,
 };
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::block::Block;
@@ -67,7 +67,7 @@ pub struct Page {
     /// compaction has removed.
     pub(super) cleaned_end: Option<u64>,
     /// `None` for records of the kept log.
-    reply: Option<Fetched>,
+    reply: Option<FetchedBlocks>,
     parts: OnceLock<Result<Vec<Part>, BadBlocks>>,
 }
 
@@ -78,7 +78,11 @@ pub trait Decode: Sized {
 
     fn from_message(stored: StoredMessage) -> Self;
 
-    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks>;
+    fn from_reply(
+        reply: &FetchedBlocks,
+        log: GroupId,
+        from: Offset,
+    ) -> Result<Vec<Self>, BadBlocks>;
 }
 
 impl Decode for StoredMessage {
@@ -90,7 +94,11 @@ impl Decode for StoredMessage {
         stored
     }
 
-    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks> {
+    fn from_reply(
+        reply: &FetchedBlocks,
+        log: GroupId,
+        from: Offset,
+    ) -> Result<Vec<Self>, BadBlocks> {
         reply.messages(log, from)
     }
 }
@@ -107,7 +115,11 @@ impl Decode for Record {
         }
     }
 
-    fn from_reply(reply: &Fetched, log: GroupId, from: Offset) -> Result<Vec<Self>, BadBlocks> {
+    fn from_reply(
+        reply: &FetchedBlocks,
+        log: GroupId,
+        from: Offset,
+    ) -> Result<Vec<Self>, BadBlocks> {
         let records = reply.records(log, from)?.into_iter().map(|it| Self {
             offset: it.offset.0,
             bytes: it.bytes,
@@ -190,13 +202,13 @@ impl Page {
     /// The bytes of the reply, which any slice of it keeps in memory.
     #[must_use]
     pub fn reply_size(&self) -> usize {
-        self.reply.as_ref().map_or(0, |it| it.blocks.len())
+        self.reply.as_ref().map_or(0, FetchedBlocks::size)
     }
 
     /// Passes the reply to a method that validates it. Kept records have none.
     fn validate<'a, T: Default>(
         &'a self,
-        read: impl FnOnce(&'a Fetched, GroupId, Offset) -> Result<T, BadBlocks>,
+        read: impl FnOnce(&'a FetchedBlocks, GroupId, Offset) -> Result<T, BadBlocks>,
     ) -> Result<T, BadBlocks> {
         let Some(reply) = &self.reply else {
             return Ok(T::default());
@@ -208,18 +220,20 @@ impl Page {
 
     /// The blocks as they are stored, from the one that holds the first record.
     pub fn blocks(&self) -> Result<Vec<Block<'_>>, FetchError> {
-        (self.validate(Fetched::checked)).map_err(FetchError::BadBlocks)
+        (self.validate(FetchedBlocks::checked)).map_err(FetchError::BadBlocks)
     }
 
     /// Native records, markers and stored Kafka batches, also aborted ones. Later calls cost nothing.
     pub fn parts(&self) -> Result<&[Part], FetchError> {
-        let parts = self.parts.get_or_init(|| self.validate(Fetched::parts));
+        let parts = self
+            .parts
+            .get_or_init(|| self.validate(FetchedBlocks::parts));
         parts.as_deref().map_err(|it| FetchError::BadBlocks(*it))
     }
 
     /// Who wrote the records. The same pass finds the parts, so that they need no second validation.
     pub(super) fn outline(&mut self) -> Result<Outline, FetchError> {
-        let found = self.validate(Fetched::outlined_parts);
+        let found = self.validate(FetchedBlocks::outlined_parts);
         let (outline, parts) = found.map_err(FetchError::BadBlocks)?;
         self.parts = Ok(parts).into();
         Ok(outline)

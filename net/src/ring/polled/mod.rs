@@ -158,6 +158,14 @@ impl Ring {
         self.polled.report.as_ref()
     }
 
+    /// How long this ring polls after load; zero if it is not polled.
+    pub(crate) fn linger(&self) -> Nanos {
+        match self.polled.until {
+            forever @ Nanos(u64::MAX) => forever,
+            _ => self.polled.linger,
+        }
+    }
+
     /// Takes a message about a part that the kernel has refused since setup.
     pub(crate) fn take_notice(&mut self) -> Option<String> {
         self.polled.notices.pop()

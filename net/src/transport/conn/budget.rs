@@ -18,6 +18,7 @@ use ringwood_core::limits::{BLOCK_SIZE_MAX, READER_PATIENCE};
 use ringwood_core::router::Router;
 
 use super::{Connection, Connections};
+use crate::pipe::Carrier;
 use crate::ring::{OperationId, Ring};
 use crate::transport::timeouts::Phase;
 
@@ -111,10 +112,13 @@ impl Budget {
             assembler,
             account,
             timeouts,
+            carrier,
             ..
         } = connection;
         let size = assembler.pending_size();
-        if timeouts.phase() == Phase::Peer {
+        if carrier.pipe().is_some() {
+            // The frame stays in the client's memory.
+        } else if timeouts.phase() == Phase::Peer {
             let available = self.spare_buffer_count + account.buffer_count;
             account.buffer_count = assembler.keep_chunks(available);
             self.spare_buffer_count = available - account.buffer_count;
@@ -165,6 +169,10 @@ impl Account {
 }
 
 impl Connection {
+    pub(super) fn is_paused(&self) -> bool {
+        self.account.is_paused
+    }
+
     fn must_pause(&self, id: ConnectionId, budget: &Budget, router: &Router) -> bool {
         let has_unread_replies = budget.is_tight() && self.outbox.size() > SMALL_SIZE;
         !self.is_closing()
@@ -180,13 +188,19 @@ impl Connection {
     /// A multishot receive reads all that the socket holds. That is too much while memory is tight,
     /// and before the handshake, when the socket may still move to another ring.
     fn start_receive(&mut self, budget: &Budget, ring: &mut Ring) {
+        let socket = match &self.carrier {
+            Carrier::Socket(socket) => socket,
+            // The wake-ups for these slices may have been used up while the pipe was paused.
+            Carrier::Pipe(pipe) if pipe.unread_count() > 0 => return ring.waker().wake(),
+            Carrier::Pipe(_) => return,
+        };
         let (token, phase) = (self.receive_token, self.timeouts.phase());
         if phase == Phase::Handshake
             || phase == Phase::Client && (budget.is_tight() || budget.was_tight)
         {
-            ring.receive_once(token, &self.socket);
+            ring.receive_once(token, socket);
         } else {
-            self.account.multishot = Some(ring.receive(token, &self.socket));
+            self.account.multishot = Some(ring.receive(token, socket));
         }
     }
 }
@@ -271,7 +285,7 @@ impl Connections {
                 account,
                 outbox,
                 timeouts,
-                socket,
+                carrier,
                 ..
             } = &self.list[id];
             if outbox.is_sending_since(now, READER_PATIENCE) {
@@ -281,7 +295,7 @@ impl Connections {
                 waiting_size += account.charged;
                 return waiting_size > self.budget.limit / 4 / self.budget.shard_count;
             }
-            !account.is_paused && timeouts.is_stalled(now, STALL_TIMEOUT) && !socket.has_unread()
+            !account.is_paused && timeouts.is_stalled(now, STALL_TIMEOUT) && !carrier.has_unread()
         };
         self.clients
             .iter()

@@ -95,7 +95,9 @@ impl Scrape {
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
         out.gauge("shards", "Shard threads.", self.node.shards.len())?;
         let clients: usize = self.node.shards.iter().map(|it| it.client_count).sum();
-        out.gauge("client_connections", "Open client connections.", clients)
+        out.gauge("client_connections", "Open client connections.", clients)?;
+        let pipes: usize = self.node.shards.iter().map(|it| it.pipe_count).sum();
+        out.gauge("local_client_connections", "Open connections through memory, of clients in this process.", pipes)
     }
 
     fn certificates(&self, out: &mut Writer<'_>) -> fmt::Result {
@@ -321,7 +323,8 @@ mod tests {
                 shards: vec![
                     ShardObservation {
                         state,
-                        client_count: 0
+                        client_count: 0,
+                        pipe_count: 0
                     };
                     16
                 ],

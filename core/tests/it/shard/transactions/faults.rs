@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringwood_core::client::{AbortCache, AbortSearch, AppendError, Fetched, Isolation, Outline};
+use ringwood_core::client::{
+    AbortCache, AbortSearch, AppendError, FetchedBlocks, Isolation, Outline,
+};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::frame::v2::append::Operation::{self, Abort, Begin, Commit};
 use ringwood_core::id::{GroupId, Nanos, Offset};
@@ -53,7 +55,7 @@ struct Reader {
     /// The token of the last fetch.
     token: u64,
     /// Blocks whose aborted transactions are being looked up.
-    batch: Option<(Fetched, Outline, AbortSearch)>,
+    batch: Option<(FetchedBlocks, Outline, AbortSearch)>,
     /// The offset that the search reads.
     wanted: Option<u64>,
     cache: AbortCache,
@@ -96,7 +98,7 @@ impl Reader {
         if let Some(result) = self.remote.fetches.remove(&self.token) {
             self.is_waiting = false;
             if let Ok(fetched) = result {
-                self.on_fetched(fetched, group, history);
+                self.on_fetched(fetched.into(), group, history);
             }
         }
         if !self.is_waiting {
@@ -119,7 +121,7 @@ impl Reader {
         }
     }
 
-    fn on_fetched(&mut self, mut fetched: Fetched, group: GroupId, history: &History) {
+    fn on_fetched(&mut self, mut fetched: FetchedBlocks, group: GroupId, history: &History) {
         if let Some((_, _, search)) = &mut self.batch {
             let outline = fetched.outline(group, Offset(self.wanted.unwrap()));
             search.on_read(&outline.unwrap(), &mut self.cache);
@@ -139,7 +141,12 @@ impl Reader {
         self.batch = Some((fetched, outline, search));
     }
 
-    fn deliver(&mut self, batch: (Fetched, Outline, AbortSearch), group: GroupId, all: &History) {
+    fn deliver(
+        &mut self,
+        batch: (FetchedBlocks, Outline, AbortSearch),
+        group: GroupId,
+        all: &History,
+    ) {
         let hidden = batch.1.hidden(&batch.2.finish());
         for record in batch.0.records(group, Offset(self.from)).unwrap() {
             self.from = record.offset.0 + 1;

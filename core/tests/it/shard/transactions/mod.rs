@@ -3,7 +3,7 @@
 mod faults;
 
 use ringwood_core::client::{
-    AppendError, FetchRequest, Fetched, Isolation, Message, Options, Records, RecordsBuilder,
+    AppendError, FetchRequest, FetchedBlocks, Isolation, Message, Options, Records, RecordsBuilder,
     Sequencing,
 };
 use ringwood_core::frame::code::ReadMode;
@@ -104,12 +104,12 @@ impl Log {
         fetched.take_stability(Isolation::Committed).unwrap()
     }
 
-    fn fetched(&mut self, remote: &mut Remote) -> Fetched {
+    fn fetched(&mut self, remote: &mut Remote) -> FetchedBlocks {
         self.cluster.until("the blocks", |cluster| {
             remote.turn(cluster);
             !remote.fetches.is_empty()
         });
-        remote.fetches.remove(&0).unwrap().unwrap()
+        remote.fetches.remove(&0).unwrap().unwrap().into()
     }
 }
 

@@ -1,0 +1,70 @@
+//! A client's byte stream to a node: a socket, or a pipe to a node in this process.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::pipe::ClientEnd;
+
+/// Reading and writing copy the bytes. A `Link`, which carries records, uses the pipe's slices instead.
+#[derive(Debug)]
+pub(super) enum Stream {
+    Tcp(TcpStream),
+    Pipe(ClientEnd),
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let pipe = match self.get_mut() {
+            Self::Tcp(stream) => return Pin::new(stream).poll_read(cx, buffer),
+            Self::Pipe(pipe) => pipe,
+        };
+        ready!(pipe.poll_readable(cx));
+        if let Some(mut slice) = pipe.receive() {
+            buffer.put_slice(&slice.split_to(slice.len().min(buffer.remaining())));
+            pipe.put_back(slice);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let pipe = match self.get_mut() {
+            Self::Tcp(stream) => return Pin::new(stream).poll_write(cx, bytes),
+            Self::Pipe(pipe) => pipe,
+        };
+        if pipe.is_closed() {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        let mut unsent = VecDeque::from([Bytes::copy_from_slice(bytes)]);
+        pipe.send(&mut unsent, cx);
+        match unsent.is_empty() {
+            true => Poll::Ready(Ok(bytes.len())),
+            false => Poll::Pending,
+        }
+    }
+
+    /// Neither kind buffers.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// A stream is closed by dropping it.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
