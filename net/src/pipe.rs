@@ -14,8 +14,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use crossbeam::queue::SegQueue;
 use ringwood_core::id::Nanos;
-use rustix::event::{EventfdFlags, eventfd};
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::ring::{Bell, Ring, Socket, Waker};
@@ -100,16 +98,16 @@ impl Pipe {
 
 /// Creates a pipe whose client runs on the current tokio runtime.
 pub(crate) fn open() -> io::Result<(ClientEnd, ShardEnd)> {
-    let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+    let (bell, eventfd) = Bell::for_task()?;
     let pipe = Arc::new(Pipe {
         requests: Queue::default(),
         replies: Queue::default(),
-        client: Arc::new(Bell::with_eventfd(Arc::clone(&eventfd))),
+        client: Arc::new(bell),
         shard: OnceLock::new(),
     });
     let client = ClientEnd {
         pipe: Arc::clone(&pipe),
-        eventfd: AsyncFd::with_interest(eventfd, Interest::READABLE)?,
+        eventfd,
         unread: None,
         waits_for_room: false,
     };

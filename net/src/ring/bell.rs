@@ -1,6 +1,7 @@
 //! `Bell`: wakes a worker thread through a futex, or an async task through an eventfd. A polled ring can
 //! queue either wake-up instead of making a system call.
 
+use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,7 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use io_uring::opcode;
 use io_uring::squeue::Entry;
 use io_uring::types::Fd;
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::futex::{self, Flags};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 const WORKING: u32 = 0;
 const WAITING: u32 = 1;
@@ -27,12 +31,16 @@ pub(crate) struct Bell {
 }
 
 impl Bell {
-    /// A bell for a task that waits for the edges of this non-blocking eventfd.
-    pub(crate) fn with_eventfd(eventfd: Arc<OwnedFd>) -> Self {
-        Self {
+    /// A bell for a task of the current tokio runtime, and the eventfd whose edges the task waits for.
+    pub(crate) fn for_task() -> io::Result<(Self, AsyncFd<Arc<OwnedFd>>)> {
+        let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let bell = Self {
             state: AtomicU32::new(WORKING),
-            eventfd: Some(eventfd),
-        }
+            eventfd: Some(Arc::clone(&eventfd)),
+        };
+        // SAFETY: the `Arc` keeps the descriptor open and unchanged for as long as the `AsyncFd` holds it.
+        let registered = unsafe { AsyncFd::register_with_interest(eventfd, Interest::READABLE) };
+        Ok((bell, registered?))
     }
 
     /// Makes the next ring write the eventfd. Returns whether the bell was rung since the last call.

@@ -11,6 +11,7 @@ mod fuse;
 mod fuse_disk;
 mod killed;
 mod load;
+mod local;
 mod log_handle;
 mod loop_devices;
 mod partition;

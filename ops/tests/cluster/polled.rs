@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ringwood_net::Node;
 use ringwood_net::client::Client;
-use ringwood_net::ring::{IoBackend, Ring, RingOptions};
+use ringwood_net::ring::{IoBackend, Ring, RingOptions, SpinMode};
 
 use super::*;
-use crate::nodes::{CURRENT, Nodes, command};
+use crate::nodes::{CURRENT, Nodes, command, eventually, unused_address};
 
 /// Appends, one at a time, while system calls are counted.
 const APPEND_COUNT: usize = 16;
@@ -19,9 +22,9 @@ fn has_sqpoll() -> bool {
     refusal.is_none()
 }
 
-/// The directory in /proc of the node's thread whose name starts with `prefix`.
-fn thread_of(node: &Served, prefix: &str) -> PathBuf {
-    let threads = fs::read_dir(format!("/proc/{}/task", node.0.id())).unwrap();
+/// The directory in /proc of the process's thread whose name starts with `prefix`.
+fn thread_of(process: u32, prefix: &str) -> PathBuf {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path());
     let name_of = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap_or_default();
     threads
@@ -36,30 +39,39 @@ fn field_of(thread: &Path, name: &str) -> String {
     value.expect(name).trim().to_owned()
 }
 
-/// The system calls of the shard's thread during some appends. `None` after a skip.
-async fn calls_under_load(node: &Served, client: &Client) -> Option<Vec<String>> {
-    let thread = thread_of(node, "shard-0");
-    let mut strace = command("strace", "-p");
-    strace
-        .arg(thread.file_name().unwrap())
-        .stderr(Stdio::piped());
+/// The system calls of these threads while `load` runs. `None` after a skip.
+async fn calls_during(threads: &[PathBuf], load: impl Future<Output = ()>) -> Option<Vec<String>> {
+    let mut strace = Command::new("strace");
+    for thread in threads {
+        strace.arg("-p").arg(thread.file_name().unwrap());
+    }
+    strace.stderr(Stdio::piped());
     let Ok(mut strace) = strace.spawn().map(Served) else {
         skip("needs strace");
         return None;
     };
     let lines = BufReader::new(strace.0.stderr.take().unwrap()).lines();
     let mut lines = lines.map(Result::unwrap);
-    let first = lines.next().unwrap();
-    if !first.ends_with("attached") {
-        skip(format!("needs to trace a process: {first}"));
-        return None;
+    for line in lines
+        .by_ref()
+        .filter(|it| it.starts_with("strace:"))
+        .take(threads.len())
+    {
+        if !line.ends_with("attached") {
+            skip(format!("needs to trace a process: {line}"));
+            return None;
+        }
     }
     let calls = std::thread::spawn(|| lines.filter(|line| !line.starts_with("strace:")).collect());
+    load.await;
+    kill_process(pid_of(&strace.0), Signal::INT).unwrap();
+    Some(calls.join().unwrap())
+}
+
+async fn append_some(client: &Client) {
     for _ in 0..APPEND_COUNT {
         assert!(client.append("a", "record").await.offset().is_some());
     }
-    kill_process(pid_of(&strace.0), Signal::INT).unwrap();
-    Some(calls.join().unwrap())
 }
 
 /// With `--spin always`, neither thread sleeps however slowly the machine runs the client.
@@ -80,7 +92,8 @@ async fn a_polled_shard_appends_without_system_calls() {
         assert!(client.append("a", "first").await.offset().is_some());
         // A new connection or a growing heap can disturb one window, but not all.
         for windows_left in (0..4).rev() {
-            let Some(calls) = calls_under_load(&served[0], &client).await else {
+            let shard = [thread_of(served[0].0.id(), "shard-0")];
+            let Some(calls) = calls_during(&shard, append_some(&client)).await else {
                 return;
             };
             if is_polled && calls.is_empty() || !is_polled && calls.len() >= APPEND_COUNT {
@@ -89,6 +102,75 @@ async fn a_polled_shard_appends_without_system_calls() {
             assert!(windows_left > 0, "{args}: {calls:#?}");
         }
     }
+}
+
+#[tokio::test]
+async fn an_embedded_producer_and_its_polled_shard_make_no_system_calls() {
+    let ring = Ring::polled(&RingOptions::default(), IoBackend::Auto, None).unwrap();
+    if !has_sqpoll() {
+        return;
+    } else if let Some(why) = ring.poll_report().unwrap().inactive.get("futex_wake") {
+        return skip(why.replace("it needs", "needs"));
+    }
+    drop(ring);
+    let home = tempdir();
+    let layout = ringwood_net::Layout {
+        cluster: "c".into(),
+        node: "polled".into(),
+        voters: vec![ringwood_net::VoterAddress {
+            name: "polled".into(),
+            address: unused_address(),
+        }],
+        logs: vec!["a".into()],
+    };
+    ringwood_net::init(home.path(), &layout).unwrap();
+    let options = RingOptions {
+        spin: SpinMode::Always,
+        ..RingOptions::default()
+    };
+    let node = Node::builder(home.path()).poll(true).ring(options);
+    let node = node.start().unwrap();
+
+    let (builder, count) = (node.client_builder(), Arc::new(AtomicUsize::new(0)));
+    // The producer runs until this test drops its reference.
+    let progress = Arc::downgrade(&count);
+    let produce = async move {
+        let client = builder
+            .append_timeout(HANG_TIMEOUT)
+            .connect()
+            .await
+            .unwrap();
+        while let Some(count) = progress.upgrade() {
+            assert!(client.append("a", "record").await.offset().is_some());
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let producer = std::thread::Builder::new().name("polled producer".into());
+    let producer = producer.spawn(|| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime
+            .enable_all()
+            .event_interval(u32::MAX)
+            .build()
+            .unwrap();
+        runtime.block_on(runtime.spawn(produce)).unwrap();
+    });
+    let load = || async {
+        let end = count.load(Ordering::Relaxed) + APPEND_COUNT;
+        eventually("appends", || count.load(Ordering::Relaxed) >= end);
+    };
+    load().await;
+    let threads = ["shard-0 polled", "polled producer"];
+    let threads = threads.map(|name| thread_of(std::process::id(), name));
+    // A growing heap, or another test's use of the allocator, can disturb some windows, but not all.
+    for windows_left in (0..20).rev() {
+        match calls_during(&threads, load()).await {
+            Some(calls) if !calls.is_empty() => assert!(windows_left > 0, "{calls:#?}"),
+            _ => break,
+        }
+    }
+    drop(count);
+    producer.unwrap().join().unwrap();
 }
 
 #[test]
@@ -119,7 +201,7 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
     assert_eq!(node["polled_mode"]["active"][0], "sqpoll");
     assert!(!node["storage"].as_str().unwrap().contains("sqpoll"));
     for (name, cpu) in [("shard-0", second), ("iou-sqp", first)] {
-        let thread = thread_of(&served[0], name);
+        let thread = thread_of(served[0].0.id(), name);
         assert_eq!(field_of(&thread, "Cpus_allowed_list:"), cpu.to_string());
         let sleep_count = || field_of(&thread, "voluntary_ctxt_switches:");
         let before = sleep_count();

@@ -2,6 +2,7 @@
 
 mod backup;
 mod certificates;
+mod embedded;
 mod grants;
 mod kafka;
 mod kafka_grants;

@@ -221,10 +221,10 @@ impl Campaign {
                 succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
                 document(&["verify"], &copy, 0);
                 std::fs::remove_dir_all(copy).unwrap();
-                check_segment_tools(&dir);
+                let checked_count = check_segment_tools(&dir);
                 damage(&file);
                 match run(&["verify"], &dir).status.code() {
-                    Some(4) => return dir,
+                    Some(4) if checked_count > 0 => return dir,
                     code => assert_eq!(code, Some(0)),
                 }
             }
@@ -261,14 +261,19 @@ impl Campaign {
     }
 }
 
-/// `inspect FILE` and `dump` show all checkpointed records, whichever files hold them.
-fn check_segment_tools(dir: &Path) {
+/// `inspect FILE` and `dump` show all checkpointed records, whichever files hold them. Returns the number of
+/// logs checked.
+fn check_segment_tools(dir: &Path) -> usize {
     let all = document(&["inspect"], dir, 0);
-    for log in all["logs"].as_array().unwrap().iter().step_by(67) {
+    // After a power cut, a log may have only a segment that no checkpoint covers, even without a header.
+    let is_checkpointed = |log: &&serde_json::Value| {
+        !log["checkpoint"].is_null() && number(&log["checkpoint"]["segment_size"]) > 0
+    };
+    let logs = all["logs"].as_array().unwrap().iter();
+    let logs: Vec<_> = logs.filter(is_checkpointed).step_by(67).collect();
+    for log in &logs {
         let segments = log["segments"].as_array().unwrap();
-        let Some(first) = segments.first() else {
-            continue;
-        };
+        let first = &segments[0];
         let mut end = number(&first["first_offset"]);
         for segment in segments {
             let path = dir.join(segment["file"].as_str().unwrap());
@@ -281,6 +286,7 @@ fn check_segment_tools(dir: &Path) {
         }
         assert!(end >= number(&log["checkpoint"]["next_offset"]), "{log}");
     }
+    logs.len()
 }
 
 fn size_of(path: &Path) -> u64 {

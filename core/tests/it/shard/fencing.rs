@@ -108,9 +108,10 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
                     let end = call(&mut cluster, group, Records::NONE, receipt.end_epoch())
                         .expect("there is a leader");
                     while receipt.position() < end
-                        && receipt
-                            .search(&fetch(&mut cluster, group, receipt.position()), &mut found)
-                            == Ok(false)
+                        && receipt.search(
+                            &fetch(&mut cluster, group, receipt.position()).into(),
+                            &mut found,
+                        ) == Ok(false)
                     {}
                     match found {
                         Resolution::Committed { offset, .. } => ("found", Some(offset)),

@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::*;
+use crate::client::stream::Stream;
 
 fn bound_socket() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
@@ -52,7 +53,10 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
         )
     };
     let greeted = timeout(ms(20_000), dial(addresses)).await.unwrap().unwrap();
-    assert_eq!(greeted.stream.peer_addr().unwrap(), cluster.addresses[2]);
+    let Stream::Tcp(stream) = greeted.stream else {
+        panic!("no node runs in this process")
+    };
+    assert_eq!(stream.peer_addr().unwrap(), cluster.addresses[2]);
     let error = dial(Vec::new()).await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
 }

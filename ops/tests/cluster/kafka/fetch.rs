@@ -34,6 +34,7 @@ fn large_stored_batches_are_not_copied() {
     // The small batch, and the first 16 bytes of the others.
     assert!(copied < 200, "{copied} bytes were copied");
     assert_eq!(copied + shared, size);
+    assert!(metrics["local_client_connections"] > 0.0);
 }
 
 #[test]
