@@ -37,7 +37,7 @@ pub enum Step {
     /// Create a pack, and [`add`](PackIndex::add) it. If that fails, durably remove the file: its header
     /// may be valid, and the writes may be repeated elsewhere.
     Write(NewPack),
-    /// Delete the pack with this number once earlier reads have ended, and [`remove`](PackIndex::remove) it.
+    /// Delete the pack with this number, and [`remove`](PackIndex::remove) it. Earlier reads must not be affected.
     /// A later pack may be all that marks an earlier one as merged.
     Delete(u64),
 }

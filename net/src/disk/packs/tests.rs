@@ -182,6 +182,8 @@ fn a_read_survives_the_merge_and_deletion_of_its_packs() {
     assert!(read.advance(&model.packs).unwrap().is_none());
     let packs = model.pack_paths();
     model.packs.unpack(&model.directory, segment).unwrap();
+    // The next batch deletes what the merge has emptied.
+    model.store([].into_iter());
     assert!(packs.iter().all(|pack| !pack.exists()));
     assert!(finish(read, &model.packs).slices.concat() == model.expected[&segment]);
 }
