@@ -269,9 +269,11 @@ impl Iterator for Generated {
             record.push(b' ');
         }
         // The padding is shifted per record, so that mixed-up records differ throughout.
-        let (shift, missing) = ((self.next % 26) as usize, self.size - record.len());
-        let filling = b"abcdefghijklmnopqrstuvwxyz".repeat(missing / 26 + 2);
-        record.extend_from_slice(&filling[shift..shift + missing]);
+        let mut shift = (self.next % 26) as usize;
+        while record.len() < self.size {
+            let letters = &b"abcdefghijklmnopqrstuvwxyz"[std::mem::take(&mut shift)..];
+            record.extend_from_slice(&letters[..letters.len().min(self.size - record.len())]);
+        }
         self.next += 1;
         assert_eq!(record.len(), self.size, "wrong record size");
         Some(record.into())
