@@ -70,10 +70,14 @@ impl Cluster {
 
     pub(super) fn serve(&mut self, name: &str) {
         let broker = self.broker(name);
-        let args = format!(
+        let mut args = format!(
             "serve {name} --spin never --cpus none --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
+        // One node has the smallest read cache, so that it evicts. Releases lack the flag.
+        if name == "n2" && fleet.binary == CURRENT {
+            args += " --read-cache 0";
+        }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));
         let served = start(fleet.command(&args).stderr(log.unwrap()));
