@@ -627,7 +627,7 @@ fn a_node_whose_disk_stalls_at_startup_can_be_stopped() {
 /// One sector of a segment is unreadable, and there is no other replica. Only that record is lost.
 #[test]
 fn an_unreadable_sector_loses_only_one_record() {
-    const RECORD_COUNT: u64 = 60;
+    const RECORD_COUNT: u64 = 120;
     let dir = tempdir();
     let Some(disk) = FuseDisk::mount(dir.path()) else {
         return;
@@ -645,9 +645,11 @@ fn an_unreadable_sector_loses_only_one_record() {
         });
     }
     let segment = disk.home().join("log-1").join(FIRST);
+    // Without a checkpoint, the journal would serve the record. A segment write is at most 2 MiB, and starts
+    // once the checkpoint of the previous one is durable.
     wait_for("segment", || {
         let size = std::fs::metadata(&segment).map_or(0, |at| at.len());
-        (size > 1 << 20).then_some(())
+        (size > 3 << 20).then_some(())
     });
     // The restart empties the cache.
     first.stop().unwrap();
