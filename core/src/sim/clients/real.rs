@@ -35,6 +35,9 @@ pub(crate) const REAL_CLIENT_COUNT: usize = 3;
 const FIRST_PRODUCER: u64 = 1_000;
 /// Submissions without an outcome. This exceeds the client's window, so that it batches them.
 const PENDING_COUNT_MAX: usize = 24;
+/// Retention can be shorter than the pause between two reads, so that no read ever finds its records. This
+/// many answers with a later start also show that reads are served.
+const OVERTAKEN_COUNT_MAX: u32 = 8;
 /// With this limit, a batch of all pending submissions fits the smallest write batch of the journal.
 const RECORD_SIZE_MAX: u64 = 200;
 /// After this many records, the mean pause between submissions is at least `SLOW_PAUSE`. That keeps long
@@ -91,6 +94,8 @@ pub(crate) struct RealClient {
     awaited_append: Option<u64>,
     /// Until a read with this token or a later one succeeds, the client has not recovered.
     awaited_read: Option<u64>,
+    /// How often a trim has overtaken the cursor since that read began to be awaited.
+    overtaken_count: u32,
     is_stopped: bool,
 }
 
@@ -146,6 +151,7 @@ impl RealClient {
             cursor: 0,
             awaited_append: None,
             awaited_read: None,
+            overtaken_count: 0,
             is_stopped: false,
         }
     }
@@ -154,6 +160,7 @@ impl RealClient {
     pub(crate) fn expect(&mut self) {
         (self.awaited_append, self.awaited_read) =
             (Some(self.next_record), Some(self.read_count + 1));
+        self.overtaken_count = 0;
     }
 
     pub(crate) fn has_recovered(&self) -> bool {
@@ -474,6 +481,9 @@ impl RealClient {
                     is_start,
                     "no committed trim starts the log at {first_offset}"
                 );
+                self.overtaken_count += u32::from(self.cursor < first_offset.0);
+                self.awaited_read
+                    .take_if(|_| self.overtaken_count >= OVERTAKEN_COUNT_MAX);
                 self.cursor = first_offset.0;
                 return;
             }
