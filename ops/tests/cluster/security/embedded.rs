@@ -33,15 +33,16 @@ async fn a_client_through_memory_is_identified_by_its_certificate() {
     assert!(shards.iter().map(|it| it.pipe_count).sum::<usize>() >= 2);
     assert!(shards.iter().all(|it| it.pipe_count >= it.client_count));
 
-    let refusal = async |builder: ClientBuilder| builder.connect().await.unwrap_err().to_string();
-    let error = refusal(plain()).await;
+    let connect_error =
+        async |builder: ClientBuilder| builder.connect().await.unwrap_err().to_string();
+    let error = connect_error(plain()).await;
     assert!(error.contains("requires TLS"), "{error}");
     // It trusts the node, and claims to be the administrator, but another CA has issued its certificate.
     let other = Fleet::init(1, "");
     other.run("cert init");
     let [certificate, key] = ["certs/admin.crt", "certs/admin.key"].map(|it| other.dir(it));
-    let stranger = Tls::load(fleet.dir("certs/ca.crt"), certificate, key).unwrap();
-    let error = refusal(plain().tls(stranger)).await;
+    let untrusted = Tls::load(fleet.dir("certs/ca.crt"), certificate, key).unwrap();
+    let error = connect_error(plain().tls(untrusted)).await;
     assert!(error.contains("certificate"), "{error}");
     assert_eq!(own.end_offset("app").await, Ok(1));
 }
