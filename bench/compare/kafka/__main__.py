@@ -21,7 +21,8 @@ from typing import Any
 
 import report
 from clusters import Cluster, Failure, Tools, start_kafka, start_ringwood
-from loads import CLIENTS, LOADS, Runner, Sample
+from loads import CLIENTS, LOADS, Sample
+from runner import Runner
 
 ROOT = Path(__file__).resolve().parents[3]
 # The rate is level when a pass over all loads gains at most this much on the better of the two before,
@@ -69,10 +70,11 @@ def warm_up(runner: Runner, system: str, cluster: Cluster, args: argparse.Namesp
     """Repeats the loads until their rate is level, and tells how that went. It also warms the tools' JVM."""
     started, state = time.monotonic(), "not at all"
     scores: list[float] = []
+    names = [name for name in args.loads if not LOADS[name].is_long] or ["large"]
     while time.monotonic() - started < args.warm_up:
         failure_count = len(runner.failures)
         cpu, compiler = cluster.cpu_seconds(), cluster.compiler_seconds()
-        samples = [it for name in args.loads for it in runner.run(system, cluster, name, is_warm_up=True)]
+        samples = [it for name in names for it in runner.run(system, cluster, name, is_warm_up=True)]
         if len(runner.failures) > failure_count:
             continue
         scores.append(geometric_mean(1 / it.value if it.is_latency else it.value for it in samples))

@@ -4,7 +4,7 @@ import os
 import socket
 import subprocess
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +19,7 @@ min.insync.replicas=2
 group.initial.rebalance.delay.ms=0
 log.initial.task.delay.ms=0
 log.segment.delete.delay.ms=500
+log.cleaner.backoff.ms=1000
 """
 START_TIMEOUT_S = 300
 
@@ -47,6 +48,15 @@ def device_bytes_written(folder: Path) -> int | None:
     return int(counters.read_text().split()[6]) * 512 if counters.exists() else None
 
 
+def drop_page_cache(folder: Path) -> None:
+    """Drops the pages of the files in a folder, which needs no root."""
+    run(["sync", "--file-system", str(folder)])
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(FileNotFoundError), Path(parent, name).open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 @dataclass
 class Cluster:
     bootstrap: str
@@ -69,9 +79,9 @@ class Cluster:
         pages = sum(int((proc / "statm").read_text().split()[1]) for proc in self.procs)
         return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
-    def settle(self) -> None:
-        """Waits until background work has ended, but at most 2 s."""
-        for _ in range(10):
+    def settle(self, seconds_max: int) -> None:
+        """Waits until background work has ended."""
+        for _ in range(5 * seconds_max):
             before = self.cpu_seconds()
             time.sleep(0.2)
             if self.cpu_seconds() - before < 0.035:
@@ -143,7 +153,9 @@ class Tools:
         )
         stack.callback(self.java.kill)
 
-    def run(self, words: list[str]) -> str:
+    def run(self, *tools: list[str]) -> str:
+        """Runs the tools at the same time."""
+        words = [word for tool in tools for word in ["&", *tool]][1:]
         print(*words, sep="\t", file=self.java.stdin, flush=True)
         output: list[str] = []
         for line in self.java.stdout or []:

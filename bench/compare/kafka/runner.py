@@ -1,0 +1,193 @@
+"""Runs a load on one system, and measures it."""
+
+import random
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import generators
+from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache
+from generators import Topic, milliseconds, results
+from loads import LOADS, Sample, payload_line
+
+GROUP_COUNT = 4
+# For each second of a measurement: the records that a catch-up reads, and the keys of a compacted topic.
+BACKLOG_COUNT = 500_000
+KEY_COUNT = 500_000
+# Records per second of the producer beside a catch-up.
+LIVE_RATE = 30_000
+COMPACTION_TIMEOUT_S = 180
+
+
+class Runner:
+    def __init__(self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float) -> None:
+        self.home, self.generator, self.tools, self.clients, self.seconds = home, generator, tools, clients, seconds
+        self.topic_count = 0
+        self.failures: list[str] = []
+        # The tools take a number of records, not a time, so each run is sized by the rate of the one before.
+        self.rates: dict[tuple[str, str], dict[str, float]] = {}
+        for name in LOADS:
+            lines = random.Random(1)
+            (home / name).write_text("\n".join(payload_line(name, lines) for _ in range(10_000)))
+
+    def run(self, system: str, cluster: Cluster, name: str, is_warm_up: bool) -> list[Sample]:
+        """Runs a load with every client. A failure is only noted, so that it does not waste the warm-up."""
+        self.system, self.cluster, self.name, self.load = system, cluster, name, LOADS[name]
+        self.is_warm_up = is_warm_up
+        if system == "kafka-flush" and self.load.is_long:
+            return []
+        kinds = {
+            "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
+            "catch-up": self.catch_up, "compacted": self.compacted,
+        }
+        samples: list[Sample] = []
+        try:
+            samples.extend(kinds[self.load.kind]())
+        except Failure as failure:
+            self.failures.append(f"FAILED: {system}, {self.load.title}: {failure}")
+            print(self.failures[-1], file=sys.stderr)
+        return samples
+
+    @contextmanager
+    def topic(self, *configs: str) -> Iterator[Topic]:
+        self.topic_count += 1
+        name = f"topic{self.topic_count}"
+        topic = Topic(name, self.load, self.cluster, self.generator, self.tools, self.home / self.name)
+        topic.create(*configs, *["flush.messages=1"] if self.system == "kafka-flush" else [])
+        try:
+            if self.load.kind != "compacted":
+                topic.prime()
+            if self.load.is_long:
+                self.cluster.settle(20)
+            yield topic
+        finally:
+            topic.delete()
+            if not self.is_warm_up:
+                self.cluster.settle(20 if self.load.is_long else 2)
+
+    def measure(self, client: str, title: str, work: Callable[[], tuple[int, float]], writes: bool) -> Sample:
+        """`work` returns the number of records and the result."""
+        counts_disk = writes and not self.is_warm_up
+        disk_before = device_bytes_written(self.home) if counts_disk else None
+        cpu_before = self.cluster.cpu_seconds()
+        self.count, value = work()
+        resident = self.cluster.resident_mib()
+        if counts_disk:
+            self.cluster.settle(2)
+        cpu = (self.cluster.cpu_seconds() - cpu_before) * 1e6 / self.count
+        disk_after = device_bytes_written(self.home) if counts_disk else None
+        disk = None if disk_after is None or disk_before is None else (disk_after - disk_before) / self.count
+        is_latency = self.load.kind == "latency"
+        self.rates.setdefault((client, title), {})[self.system] = 1000 / value if is_latency else value
+        return Sample(self.system, client, title, value, is_latency, cpu, disk, resident)
+
+    def expected_rate(self, client: str, title: str, guess: float) -> float:
+        rates = self.rates.get((client, title), {})
+        return rates.get(self.system, min(rates.values(), default=guess))
+
+    def tool_count(self, title: str, guess: float) -> int:
+        return max(round(self.expected_rate("tools", title, guess) * self.seconds), 10)
+
+    def produce(self, client: str, topic: Topic) -> tuple[int, float]:
+        if client == "bench":
+            report = topic.bench(f"--closed {self.load.flags}", self.seconds)
+            return report["acked"], report["acked_per_s"]
+        output = self.tools.run(topic.producer(self.tool_count(self.load.title, 100_000)))
+        return results(generators.PRODUCED, output)[-1]
+
+    def consume(self, client: str, topic: Topic, count: int) -> tuple[int, float]:
+        if client == "bench":
+            readers = topic.bench_reads(self.seconds)["readers"]
+            return readers["records"], readers["records_per_s"]
+        return results(generators.CONSUMED_AFTER_JOINING, self.tools.run(topic.consumer(count)))[-1]
+
+    def produce_then_consume(self) -> Iterator[Sample]:
+        title, stored = self.load.second_title, 0
+        with self.topic() as topic:
+            for client in self.clients:
+                yield self.measure(client, self.load.title, partial(self.produce, client, topic), writes=True)
+                stored += self.count
+            # Flushing changes nothing for a reader.
+            for client in self.clients if title and self.system != "kafka-flush" else []:
+                count = min(self.tool_count(title, 500_000), stored)
+                yield self.measure(client, title, partial(self.consume, client, topic, count), writes=False)
+
+    def latency(self) -> Iterator[Sample]:
+        def work(client: str, topic: Topic) -> tuple[int, float]:
+            if client == "bench":
+                report = topic.bench(f"--closed {self.load.flags}", self.seconds)
+                return report["acked"], milliseconds(report["append_to_reader"][0], "p50")
+            flags = f"--num-records {self.tool_count(self.load.title, 100)} --producer-acks all --record-size 256"
+            return results(generators.END_TO_END, self.tools.run(topic.tool("EndToEndLatency", flags)))[-1]
+
+        with self.topic() as topic:
+            for client in self.clients:
+                yield self.measure(client, self.load.title, partial(work, client, topic), writes=True)
+
+    def follow(self) -> Iterator[Sample]:
+        """The result is the rate of one group, behind a producer that is as fast as it can be."""
+
+        def work(client: str, topic: Topic) -> tuple[int, float]:
+            if client == "bench":
+                flags = f"--closed {self.load.flags} --readers {GROUP_COUNT * self.load.partitions}"
+                readers = topic.bench(flags, self.seconds)["readers"]
+                return readers["records"] // GROUP_COUNT, readers["records_per_s"] / GROUP_COUNT
+            count = self.tool_count(self.load.title, 80_000)
+            consumers = (topic.consumer(count, group) for group in range(GROUP_COUNT))
+            output = self.tools.run(topic.producer(count), *consumers)
+            return count, min(rate for _, rate in results(generators.CONSUMED, output))
+
+        for client in self.clients:
+            with self.topic() as topic:
+                yield self.measure(client, self.load.title, partial(work, client, topic), writes=True)
+
+    def catch_up(self) -> Iterator[Sample]:
+        """Each client gets a topic that nobody has read, so that no cache of the servers has its records."""
+        backlog, p99s = round(BACKLOG_COUNT * self.seconds), {}
+
+        def work(client: str, topic: Topic) -> tuple[int, float]:
+            seconds = backlog / self.expected_rate(client, self.load.title, 1_500_000 if client == "bench" else 500_000)
+            if client == "bench":
+                # The readers must not reach the end, where they would start again from a cache.
+                report = topic.bench_reads(0.7 * seconds, LIVE_RATE)
+                p99s[client] = milliseconds(report["response"], "p99")
+                return report["readers"]["records"], report["readers"]["records_per_s"]
+            output = self.tools.run(topic.producer(round(LIVE_RATE * seconds), LIVE_RATE), topic.consumer(backlog))
+            p99s[client] = results(generators.PRODUCED_P99, output)[-1][1]
+            return results(generators.CONSUMED_AFTER_JOINING, output)[-1]
+
+        for client in self.clients:
+            with self.topic() as topic:
+                self.tools.run(topic.producer(backlog))
+                drop_page_cache(self.home)
+                self.cluster.settle(10)
+                sample = self.measure(client, self.load.title, partial(work, client, topic), writes=False)
+                yield sample
+                yield replace(
+                    sample, title=self.load.second_title, value=p99s[client], is_latency=True,
+                    cpu_us_per_record=None, resident_mib=None,
+                )
+
+    def compacted(self) -> Iterator[Sample]:
+        key_count = round(KEY_COUNT * self.seconds)
+        keys = f"--key-distribution random --record-key-range {key_count}"
+        with self.topic("cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "segment.ms=1000") as topic:
+            self.tools.run(topic.producer(2 * key_count, flags=keys))
+            # Kafka cleans only closed segments, and only a later record closes one.
+            time.sleep(1.1)
+            self.tools.run(topic.producer(100, flags=keys))
+            # Twice as many random updates as keys reach 86.5 % of the keys.
+            count, deadline = key_count, time.monotonic() + COMPACTION_TIMEOUT_S
+            while count > 0.87 * key_count:
+                if time.monotonic() > deadline:
+                    raise Failure(f"compaction has left {count} records of {key_count} keys")
+                self.cluster.settle(30)
+                count = int(self.tools.run(topic.tool("Count")).split()[-1])
+            self.cluster.settle(30)
+            count = int(self.tools.run(topic.tool("Count")).split()[-1])
+            for client in self.clients:
+                yield self.measure(client, self.load.title, partial(self.consume, client, topic, count), writes=False)
