@@ -165,11 +165,10 @@ pub(crate) fn trusted_blocks(buffers: &[Bytes]) -> impl Iterator<Item = Block<'_
     buffers.iter().flat_map(|buffer| {
         let mut rest = &buffer[..];
         std::iter::from_fn(move || {
-            let header = (!rest.is_empty()).then(|| BlockHeader::read(rest))?;
-            let header = header.expect("the blocks were validated");
-            let bytes;
-            (bytes, rest) = rest.split_at(header.size as usize);
-            Some(Block::checked(header, bytes))
+            let block = (!rest.is_empty()).then(|| Block::verified_before(rest))?;
+            let block = block.expect("the blocks were validated");
+            rest = &rest[block.header().size as usize..];
+            Some(block)
         })
     })
 }

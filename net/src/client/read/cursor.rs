@@ -152,10 +152,13 @@ impl Cursor {
     fn on_answer(&mut self, answer: Result<Page, FetchError>) -> Result<Option<Page>, FetchError> {
         use FetchError::{BeyondEnd, Damaged, Trimmed};
         if let Ok(page) = &answer
-            && let Some(cleaned_end) = page.cleaned_end
+            && let Some(cleaned) = page.cleaned
         {
+            // A run since the cursor was opened may have replaced records of its range with later ones.
+            if self.range.kept_end.replace(cleaned.kept_end) != Some(cleaned.kept_end) {
+                self.range.extend(cleaned.stable_end);
+            }
             // Kept records are outside the checksum chain, so the main log's is picked up again afterwards.
-            self.range.extend(cleaned_end);
             self.seek(page.from);
             if page.is_kept() {
                 return answer.map(Some);

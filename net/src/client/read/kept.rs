@@ -16,6 +16,7 @@ use ringwood_core::id::GroupId;
 use ringwood_core::topology::kept_name;
 
 use super::compacted::Compacted;
+use super::page::Cleaned;
 use super::{Bounds, Page, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode};
 use crate::threading::lock;
@@ -79,7 +80,7 @@ impl Client {
             None => Either::Right(self.read_isolated(id, request)),
         };
         async move {
-            let (mut main, mut kept, mut cleaned_end) = (None, None, None);
+            let (mut main, mut kept, mut cleaned) = (None, None, None);
             match first {
                 Either::Right(read) => main = Some(read),
                 Either::Left((bounds, cached)) => {
@@ -93,7 +94,7 @@ impl Client {
                     if !page.parts()?.is_empty() {
                         return Ok(page);
                     }
-                    (request.from, cleaned_end) = (page.from, page.cleaned_end);
+                    (request.from, cleaned) = (page.from, page.cleaned);
                 }
                 let read = main.take();
                 let result = (read.unwrap_or_else(|| client.read_isolated(id, request))).await;
@@ -104,7 +105,7 @@ impl Client {
                 let Err(FetchError::Trimmed { first_offset }) = result else {
                     let mut page = result?;
                     // The exact start would cost every read the manifest.
-                    (page.bounds.start, page.cleaned_end) = (0, cleaned_end);
+                    (page.bounds.start, page.cleaned) = (0, cleaned);
                     return Ok(page);
                 };
                 kept = Some(Box::pin(logs.read_below(first_offset, request)).await?);
@@ -182,6 +183,7 @@ impl Compacted {
         let read = compaction::read(self, first_offset, it.from, it.size_max);
         let (kept, view) = self.finish(read).await?;
         let bounds = self.client.stored_bounds(self.main).await?;
+        let page = self.page(kept, it.from, bounds, &view);
         // Each chunk of a run moves the kept log's end, so the manifest could not be used again.
         let cached = (!view.has_unfinished_run()).then(|| Cached {
             view: Arc::new(view),
@@ -189,7 +191,7 @@ impl Compacted {
             closed_count,
         });
         self.client.handle.manifests.set(self.main, cached);
-        self.page(kept, it.from, bounds)
+        page
     }
 
     /// `None` if the manifest is outdated.
@@ -212,9 +214,9 @@ impl Compacted {
                 if (bounds.start, kept_end) == (view.main_start(), view.kept_end())
                     && cached.closed_count == self.client.closed_count() =>
             {
-                let end = bounds.end;
+                let (end, page) = (bounds.end, self.page(kept, it.from, bounds, view));
                 manifests.set(self.main, Some(Cached { end, ..cached }));
-                self.page(kept, it.from, bounds).map(Some)
+                page.map(Some)
             }
             (Err(error), _) | (_, Err(compaction::Error::Request(super::Cause::Fetch(error))))
                 if error.is_retryable() =>
@@ -229,15 +231,19 @@ impl Compacted {
         }
     }
 
-    /// A page without records says where the main log continues.
-    fn page(&self, kept: Kept, from: u64, bounds: Bounds) -> Result<Page, FetchError> {
-        match kept {
+    /// A page without records says where the main log continues. The bounds must be newer than the view.
+    fn page(&self, kept: Kept, from: u64, bounds: Bounds, view: &View) -> Result<Page, FetchError> {
+        let mut page = match kept {
             Kept::Records(records, start) => {
-                let bounds = Bounds { start, ..bounds };
-                Ok(Page::kept(self.main, from, bounds, records))
+                Page::kept(self.main, from, Bounds { start, ..bounds }, records)
             }
-            Kept::Resume(at) => Ok(Page::kept(self.main, at, bounds, Vec::new())),
-            Kept::Trimmed(first_offset) => Err(FetchError::Trimmed { first_offset }),
-        }
+            Kept::Resume(at) => Page::kept(self.main, at, bounds, Vec::new()),
+            Kept::Trimmed(first_offset) => return Err(FetchError::Trimmed { first_offset }),
+        };
+        page.cleaned = Some(Cleaned {
+            kept_end: view.kept_end(),
+            stable_end: bounds.stable_end,
+        });
+        Ok(page)
     }
 }

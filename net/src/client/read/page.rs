@@ -63,9 +63,8 @@ pub struct Page {
     /// `None` unless the log has had a transaction, and the request has an isolation level.
     pub(super) stability: Option<Stability>,
     pub(super) hidden: Hidden,
-    /// Set if the read went through the kept log. Records up to this offset may have replaced those that
-    /// compaction has removed.
-    pub(super) cleaned_end: Option<u64>,
+    /// Set if the read went through the kept log.
+    pub(super) cleaned: Option<Cleaned>,
     /// `None` for records of the kept log.
     reply: Option<FetchedBlocks>,
     parts: OnceLock<Result<Vec<Part>, BadBlocks>>,
@@ -170,6 +169,15 @@ impl Client {
     }
 }
 
+/// The state of compaction that a read has seen.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cleaned {
+    /// The kept log's end when the manifest was read.
+    pub(super) kept_end: u64,
+    /// The main log's stable end after that. Records below it may have replaced those that were removed.
+    pub(super) stable_end: u64,
+}
+
 impl Page {
     fn empty(log: GroupId, from: u64, bounds: Bounds) -> Self {
         Self {
@@ -179,17 +187,16 @@ impl Page {
             from,
             stability: None,
             hidden: Hidden::default(),
-            cleaned_end: None,
+            cleaned: None,
             reply: None,
             parts: OnceLock::new(),
         }
     }
 
-    /// Records that compaction has kept. The bounds must be newer than their manifest.
+    /// Records that compaction has kept.
     pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<StoredMessage>) -> Self {
         let part = (!kept.is_empty()).then_some(Part::Messages(kept));
         Self {
-            cleaned_end: Some(bounds.stable_end),
             parts: Ok(Vec::from_iter(part)).into(),
             ..Self::empty(log, from, bounds)
         }

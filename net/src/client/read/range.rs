@@ -33,6 +33,8 @@ pub(super) struct Range {
     end_max: u64,
     /// The log's end when the cursor was opened.
     log_end: u64,
+    /// The kept log's end before `end` was read. Every run of the cleaner moves it.
+    pub(super) kept_end: Option<u64>,
     /// Trimmed records are skipped, but only before the first is read; later that would leave a gap.
     pub(super) skips_trimmed: bool,
     /// The last read has succeeded.
@@ -46,6 +48,7 @@ impl Range {
             end: 0,
             end_max: 0,
             log_end: 0,
+            kept_end: None,
             skips_trimmed: false,
             may_retry: false,
         }
@@ -76,6 +79,10 @@ impl Client {
         };
         let mut cursor = self.cursor(log, 0, isolation);
         let id = cursor.id()?;
+        let kept_end = match self.compacted(log, id) {
+            Some(logs) if start != Start::End => Box::pin(logs.last_kept_end()).await.ok(),
+            _ => None,
+        };
         let ends = self.ends(id).await?;
         let (end, mut end_max) = match isolation {
             Isolation::Committed => (ends.stable_end, u64::MAX),
@@ -100,6 +107,7 @@ impl Client {
             end,
             end_max,
             log_end: ends.end,
+            kept_end,
             skips_trimmed: !matches!(start, Start::Offset(_) | Start::End),
             may_retry: false,
         };

@@ -108,3 +108,31 @@ async fn a_cached_manifest_needs_two_requests_and_is_never_used_when_outdated() 
     append_and_compact(&client, &["x", "x", "y"]).await;
     assert_eq!(fetch(0).await, Ok(vec![1]));
 }
+
+#[tokio::test]
+async fn a_range_of_a_compacted_log_grows_only_if_a_run_may_have_replaced_its_records() {
+    let (client, _cluster, _dir) = start().await;
+    let log = client.log("c");
+    append_and_compact(&client, &["a", "b", "a", "z"]).await;
+    let overtaken = log.read(..).await.unwrap();
+    append_and_compact(&client, &["b", "y"]).await;
+    let offsets = Vec::from_iter(
+        overtaken
+            .collect()
+            .await
+            .unwrap()
+            .iter()
+            .map(|it| it.offset),
+    );
+    assert_eq!(offsets, [2, 3, 4, 5]);
+
+    // The cleaner runs now and then, so only most ranges keep their end.
+    let mut extra_counts = Vec::new();
+    for number in 0..10 {
+        let range = log.read(..).await.unwrap();
+        let record = Record::new("v").with_key(number.to_string());
+        log.append(record).await.unwrap();
+        extra_counts.push(range.collect().await.unwrap().len() - 4 - number);
+    }
+    assert!(extra_counts.contains(&0), "{extra_counts:?}");
+}
