@@ -193,8 +193,10 @@ impl Manifest {
                 records,
                 size: append.size(),
             });
-            plain_size += halves.iter().map(Message::size).sum::<usize>();
-            if plain_size >= size as usize {
+            // A caller that has to cut a chunk decodes it again, so stop if another like this would not fit.
+            let chunk_size = halves.iter().map(Message::size).sum::<usize>();
+            plain_size += chunk_size;
+            if plain_size + chunk_size > size as usize {
                 break;
             }
         }

@@ -150,9 +150,12 @@ impl View {
                 break;
             }
             number += chunks.len() as u64;
-            let all = chunks.into_iter().flat_map(|it| it.records);
-            records
-                .extend(all.filter(|it| (from..manifest.end).contains(&it.offset) && matches(it)));
+            records.reserve(chunks.iter().map(|it| it.records.len()).sum());
+            for mut chunk in chunks {
+                (chunk.records)
+                    .retain(|it| (from..manifest.end).contains(&it.offset) && matches(it));
+                records.append(&mut chunk.records);
+            }
         }
         Ok((records, number))
     }
