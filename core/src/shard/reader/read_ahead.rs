@@ -1,8 +1,8 @@
 //! Reads segments into the cache ahead of sequential readers.
 //!
 //! A fetch that starts where a disk read ended begins read-ahead, and the first fetch that reaches a piece
-//! which was read ahead continues it. While the journal is busy, such reads take turns and leave it half
-//! of the disk's time.
+//! which was read ahead continues it. While the journal is busy, such reads take turns and leave it a
+//! third of the disk's time.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ pub(super) const FILL_COUNT_MAX: usize = LOAD_COUNT_MAX / 2;
 /// The most reads that start together while the journal is busy.
 const ROUND_COUNT_MAX: usize = 16;
 
-/// While the journal is busy, each round of reads is followed by a pause of the same length, up to this.
+/// While the journal is busy, each round of reads is followed by a pause of half its length, up to this.
 const PAUSE_MAX: Nanos = Nanos::from_millis(20);
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     pub(super) fn on_finished(&mut self, now: Nanos) {
         self.reading_count -= 1;
-        self.paused_until = now.after(now.since(self.started_at).min(PAUSE_MAX));
+        self.paused_until = now.after(Nanos(now.since(self.started_at).0 / 2).min(PAUSE_MAX));
     }
 }
 

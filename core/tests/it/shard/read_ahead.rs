@@ -69,7 +69,7 @@ fn a_sequential_reader_is_served_from_read_ahead() {
 }
 
 #[test]
-fn during_an_append_read_ahead_pauses_as_long_as_its_last_read_took() {
+fn during_an_append_read_ahead_pauses_half_as_long_as_its_last_read_took() {
     let (mut bench, count) = cold();
     let from = start_reader(&mut bench);
     bench.stall_journal(true);
@@ -77,7 +77,7 @@ fn during_an_append_read_ahead_pauses_as_long_as_its_last_read_took() {
     bench.turns(1);
     bench.hold_read_after = Some(0);
     assert!(read(&mut bench, from) > from);
-    bench.turns(6);
+    bench.turns(12);
     bench.release_read();
     let size = bench.disk.segment_read_size;
     bench.turns(6);
