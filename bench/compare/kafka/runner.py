@@ -121,8 +121,9 @@ class Runner:
             if client == "bench":
                 report = topic.bench(f"--closed {self.load.flags}", self.seconds)
                 return report["acked"], milliseconds(report["append_to_reader"][0], "p50")
-            flags = f"--num-records {self.tool_count(self.load.title, 100)} --producer-acks all --record-size 256"
-            return results(generators.END_TO_END, self.tools.run(topic.tool("EndToEndLatency", flags)))[-1]
+            count = self.tool_count(self.load.title, 100)
+            tool = topic.tool("EndToEndLatency", f"--num-records {count} --producer-acks all --record-size 256")
+            return count, results(generators.END_TO_END, self.tools.run(tool))[-1][1]
 
         with self.topic() as topic:
             for client in self.clients:
@@ -187,6 +188,8 @@ class Runner:
                     raise Failure(f"compaction has left {count} records of {key_count} keys")
                 self.cluster.settle(30)
                 count = int(self.tools.run(topic.tool("Count")).split()[-1])
+            # `bench` appends records without a key, which a topic refuses while it is being compacted.
+            self.tools.run(topic.tool("ConfigCommand", "--alter --add-config cleanup.policy=delete"))
             self.cluster.settle(30)
             count = int(self.tools.run(topic.tool("Count")).split()[-1])
             for client in self.clients:
