@@ -390,9 +390,9 @@ fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
 #[test]
 fn small_writes_of_many_logs_share_packs() {
     let mut campaign = Campaign::run(Workload {
-        log_count: 2_000,
+        log_count: 1_000,
         record_size: 4 << 10,
-        record_count: 4,
+        record_count: 6,
         watched: "packs",
     });
     campaign.repair("");

@@ -20,7 +20,8 @@ fn run(class: &str, args: &[&str]) {
     let Some(built) = built("programs") else {
         return;
     };
-    let (mut brokers, dir) = (Brokers::start(3, ""), tempdir());
+    let mut brokers = Brokers::start(3, "--kafka-initial-rebalance-delay 0");
+    let dir = tempdir();
     let (log, built) = (dir.path().join("log"), built.display());
     let flags = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Djava.io.tmpdir=. -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
     let mut java = command("java", flags);

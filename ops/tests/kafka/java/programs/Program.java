@@ -74,7 +74,7 @@ abstract class Program {
             if (expected.equals(actual.call())) {
                 return;
             }
-            Thread.sleep(100);
+            Thread.sleep(250);
         }
         assertEqual(what, expected, actual.call());
     }
@@ -117,8 +117,9 @@ abstract class Program {
     }
 
     static Consumer<String, String> consumer(String brokers, String setting, String value) {
-        return new KafkaConsumer<>(Map.<String, Object>of("bootstrap.servers", brokers, setting, value),
-                new StringDeserializer(), new StringDeserializer());
+        // Closing a consumer waits for its last fetch.
+        var settings = Map.<String, Object>of("bootstrap.servers", brokers, "fetch.max.wait.ms", 20, setting, value);
+        return new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
     }
 
     /** All committed records of a topic, partition by partition. */

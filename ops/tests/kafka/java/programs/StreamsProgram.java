@@ -66,6 +66,8 @@ final class StreamsProgram extends Program {
         var settings = new Properties();
         settings.putAll(Map.of("bootstrap.servers", brokers, "application.id", "shop", "state.dir", "state",
                 "processing.guarantee", "exactly_once_v2",
+                // Only shortens the rebalances.
+                "heartbeat.interval.ms", 300,
                 "default.key.serde", Serdes.StringSerde.class, "default.value.serde", Serdes.StringSerde.class));
         var streams = new KafkaStreams(builder.build(), settings);
         streams.setUncaughtExceptionHandler(error -> {
