@@ -33,6 +33,7 @@ const KAFKA: &[&str] = &[
     "connection",
     "route",
     "dispatch",
+    "offsets_topic",
     "login metadata replicas topics",
     "configs",
     "group",

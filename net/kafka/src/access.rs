@@ -20,6 +20,7 @@ const CLUSTER_ACTION: i32 = 1 << 9;
 const DESCRIBE_CONFIGS: i32 = 1 << 10;
 const ALTER_CONFIGS: i32 = 1 << 11;
 const IDEMPOTENT_WRITE: i32 = 1 << 12;
+pub(crate) const READ_ONLY_OPERATIONS: i32 = DESCRIBE | DESCRIBE_CONFIGS | READ;
 
 /// An authenticated client. Every check uses the grants of that moment.
 #[derive(Clone)]

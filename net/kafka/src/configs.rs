@@ -1,4 +1,6 @@
-//! Describes the settings of topics and brokers, and changes those of topics.
+//! Describes and changes the settings of topics and brokers.
+
+mod broker;
 
 use std::collections::BTreeSet;
 
@@ -11,9 +13,7 @@ use ringwood_net::security::Right;
 
 use crate::Broker;
 use crate::access::User;
-use crate::group::SESSION_TIMEOUTS;
-use crate::settings::{self, BATCH_SIZE_MAX, Kind, Settings};
-use crate::survey::broker_id;
+use crate::settings::{self, Kind, Settings};
 use crate::wire::request::{Edit, Resource};
 use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
 
@@ -86,74 +86,26 @@ impl Broker {
     async fn entries(&self, user: &User, kind: i8, name: &str) -> Result<Vec<Entry>, Error> {
         match kind {
             RESOURCE_TOPIC => {
+                if let Some(group) = self.viewed_log(name) {
+                    let replicas = self
+                        .log_of_group(group)
+                        .await
+                        .map_or(1, |it| it.voters.len());
+                    let set = [(settings::CLEANUP_POLICY.into(), "compact".into())].into();
+                    return Ok(topic_entries(&set, replicas));
+                }
                 user.check_visible(name)?;
                 let first = self.partition(name, 0).await?;
                 Ok(topic_entries(&settings::of(&first), first.voters.len()))
             }
             // The empty name stands for the dynamic defaults of all brokers.
             RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
-            RESOURCE_BROKER => Ok(self.broker_entries()),
+            RESOURCE_BROKER => self.broker_entries(name),
             _ => Err(Error::new(
                 Code::InvalidRequest,
                 "only topics and brokers have settings",
             )),
         }
-    }
-
-    fn broker_entries(&self) -> Vec<Entry> {
-        let (it, int) = (&self.settings, Kind::Int(0, 0));
-        let protocol = self.security.server_config().map_or("PLAINTEXT", |_| "SSL");
-        let id = broker_id(self.node).0.to_string();
-        let retention = it
-            .offset_retention
-            .map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));
-        let entries = [
-            (
-                "advertised.listeners",
-                format!("{protocol}://{}", it.advertised),
-                Kind::Text,
-            ),
-            (
-                "auto.create.topics.enable",
-                it.auto_create.to_string(),
-                Kind::Boolean,
-            ),
-            ("broker.id", id.clone(), int),
-            (
-                "default.replication.factor",
-                self.planner().default_replicas().to_string(),
-                int,
-            ),
-            ("delete.topic.enable", "true".into(), Kind::Boolean),
-            (
-                "group.initial.rebalance.delay.ms",
-                it.initial_rebalance_delay.as_millis().to_string(),
-                int,
-            ),
-            (
-                "group.max.session.timeout.ms",
-                SESSION_TIMEOUTS.end().as_millis().to_string(),
-                int,
-            ),
-            (
-                "group.min.session.timeout.ms",
-                SESSION_TIMEOUTS.start().as_millis().to_string(),
-                int,
-            ),
-            ("log.cleanup.policy", "delete".into(), Kind::Policy),
-            (
-                "log.message.timestamp.type",
-                "CreateTime".into(),
-                Kind::Text,
-            ),
-            ("message.max.bytes", BATCH_SIZE_MAX.to_string(), int),
-            ("node.id", id, int),
-            ("num.partitions", it.partitions.to_string(), int),
-            ("offsets.retention.minutes", retention.to_string(), int),
-        ];
-        entries
-            .map(|(name, value, kind)| entry(name, &value, kind).with_read_only(true))
-            .into()
     }
 
     /// With `replaces`, the settings that are not given are reset.
@@ -175,12 +127,14 @@ impl Broker {
             let altered = async {
                 if kind != RESOURCE_TOPIC {
                     user.check_admin()?;
-                    return Err(Error::new(
-                        Code::InvalidRequest,
-                        "only the settings of topics can be changed",
-                    ));
+                    if kind != RESOURCE_BROKER || name.is_empty() || replaces {
+                        return Err(broker::unchangeable());
+                    }
+                    caught_up.clone()?;
+                    return self.throttle(user, &name, &edits, is_dry_run).await;
                 }
                 user.check_topic(Right::Admin, &name)?;
+                self.check_writable(&name)?;
                 let names = BTreeSet::from_iter(edits.iter().map(|it| &it.name));
                 let lacks_value = |it: &Edit| !replaces && it.operation != 1 && it.value.is_none();
                 if names.len() < edits.len() || edits.iter().any(lacks_value) {

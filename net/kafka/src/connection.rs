@@ -354,8 +354,8 @@ impl Connection<'_> {
                 .map(Slices::from);
         };
         let mut records = self.broker.memory.records.charge(&user.owner, 0);
-        let (response, slices) = fetcher
-            .fetch(self.broker, user, request, &mut records)
+        let (response, slices) = (self.broker)
+            .fetch_with_view(fetcher, user, request, &mut records)
             .await;
         *charge = records;
         wire::fetch::encode(header, &response, slices)

@@ -7,9 +7,11 @@ use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, CreateAclsResponse, DeleteAclsResponse, DescribeAclsResponse,
-    DescribeClientQuotasResponse, InitProducerIdResponse,
+    ApiKey, ApiVersionsResponse, CreateAclsResponse, CreateDelegationTokenResponse,
+    DeleteAclsResponse, DescribeAclsResponse, DescribeClientQuotasResponse,
+    DescribeDelegationTokenResponse, InitProducerIdResponse, RenewDelegationTokenResponse,
 };
+use ringwood_core::catalog::access::Principal;
 
 use crate::access::User;
 use crate::wire::request::{Header, Query, versions};
@@ -63,7 +65,10 @@ impl Broker {
     ) -> Option<Frame> {
         let version = header.version;
         match query {
-            Query::Metadata(request) => encode(header, self.metadata(user, version, request).await),
+            Query::Metadata(request) => encode(
+                header,
+                self.metadata_with_view(user, version, request).await,
+            ),
             Query::FindCoordinator { kind, keys } => encode(
                 header,
                 self.find_coordinator(peer, version, kind, keys).await,
@@ -78,11 +83,13 @@ impl Broker {
             Query::ListOffsets {
                 topics,
                 is_committed_only,
-            } => encode(
-                header,
-                self.list_offsets(user, topics, is_committed_only, version >= 4)
-                    .await,
-            ),
+            } => {
+                let others = |it| self.list_offsets(user, it, is_committed_only, version >= 4);
+                encode(
+                    header,
+                    self.list_offsets_with_view(user, topics, others).await,
+                )
+            }
             Query::EpochEnds(topics) => encode(header, self.epoch_ends(user, topics).await),
             Query::DeleteRecords(topics) => encode(header, self.delete_records(user, topics).await),
             Query::CreateTopics { topics, is_dry_run } => {
@@ -140,6 +147,8 @@ impl Broker {
             Query::ListReassignments(partitions) => {
                 encode(header, self.list_reassignments(user, partitions))
             }
+            Query::MoveToDirs(dirs) => encode(header, self.move_to_dirs(user, dirs)),
+            Query::DelegationTokens => refuse_tokens(header, user),
             Query::Acls(count) => {
                 self.report(peer, &format!("refused a request: {NO_ACLS}"));
                 refuse_acls(header, count)
@@ -183,5 +192,28 @@ fn refuse_acls(header: &Header, count: usize) -> Option<Frame> {
             let response = DescribeAclsResponse::default().with_error_code(code);
             legacy::encode_as(header, version, response.with_error_message(message))
         }
+    }
+}
+
+/// Answers as a Kafka broker without a secret for delegation tokens does.
+fn refuse_tokens(header: &Header, user: &User) -> Option<Frame> {
+    let code = match *user.principal {
+        Principal::Anonymous => Code::DelegationTokenRequestNotAllowed.code(),
+        _ => Code::DelegationTokenAuthDisabled.code(),
+    };
+    match header.key {
+        ApiKey::CreateDelegationToken => encode(
+            header,
+            CreateDelegationTokenResponse::default().with_error_code(code),
+        ),
+        ApiKey::DescribeDelegationToken => encode(
+            header,
+            DescribeDelegationTokenResponse::default().with_error_code(code),
+        ),
+        // The response to an expiry has the same fields.
+        _ => encode(
+            header,
+            RenewDelegationTokenResponse::default().with_error_code(code),
+        ),
     }
 }

@@ -30,10 +30,10 @@ use crate::{Broker, epochs};
 
 /// A response takes at most this part of the memory that is left for records. Responses therefore
 /// shrink as slow consumers use it up.
-const MEMORY_DIVISOR: usize = 8;
+pub(crate) const MEMORY_DIVISOR: usize = 8;
 /// Partitions that one request reads at a time.
 const PARALLEL_COUNT_MAX: usize = 16;
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a partition that has a quorum, but does not answer, may delay the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 

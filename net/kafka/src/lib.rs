@@ -22,6 +22,7 @@
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `partition` | the bounds, reads, appends and transaction steps of a partition's log |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
+//! | `offsets_topic` | `__consumer_offsets`, for monitors |
 //! | `epochs` | how consumers learn of a restore |
 //! | `topic` | the rules for topics that the command line shares |
 //! | `topics`, `settings`, `configs`, `replicas`, `catalog` | administration |
@@ -40,6 +41,7 @@ mod memory;
 mod metadata;
 mod names;
 mod offsets;
+mod offsets_topic;
 mod partition;
 mod produce;
 mod replicas;
@@ -107,11 +109,13 @@ pub struct ListenerBuilder {
 
 #[derive(Debug)]
 struct Settings {
+    address: SocketAddr,
     advertised: String,
     auto_create: bool,
     partitions: u16,
     initial_rebalance_delay: Duration,
     offset_retention: Option<Duration>,
+    transaction_timeout_max: Duration,
 }
 
 /// A running listener. Dropping it closes its connections; drop it before its node.
@@ -130,6 +134,8 @@ pub struct FetchedBytes {
     pub copied: AtomicU64,
     /// Those that it has passed on as slices of what it had read.
     pub shared: AtomicU64,
+    /// Those of `__consumer_offsets`.
+    pub viewed: AtomicU64,
 }
 
 /// What all threads share.
@@ -223,12 +229,15 @@ impl Listener {
     pub fn bind(address: SocketAddr) -> io::Result<ListenerBuilder> {
         let socket = TcpListener::bind(address)?;
         socket.set_nonblocking(true)?;
+        let address = socket.local_addr()?;
         let settings = Settings {
-            advertised: socket.local_addr()?.to_string(),
+            address,
+            advertised: address.to_string(),
             auto_create: false,
             partitions: 1,
             initial_rebalance_delay: Duration::from_secs(3),
             offset_retention: None,
+            transaction_timeout_max: Duration::from_secs(15 * 60),
         };
         Ok(ListenerBuilder { socket, settings })
     }
@@ -278,6 +287,13 @@ impl ListenerBuilder {
         self
     }
 
+    /// The longest `transaction.timeout.ms` that a producer may ask for. The default is 15 minutes, as
+    /// in Kafka. Any listener can be the coordinator, so give all of them the same value.
+    pub fn transaction_max_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.transaction_timeout_max = timeout.min(Duration::from_millis(i32::MAX as u64));
+        self
+    }
+
     /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { socket, settings } = self;
@@ -295,7 +311,7 @@ impl ListenerBuilder {
             .append_timeout(APPEND_TIMEOUT);
         let common = Common {
             node: node.id(),
-            directory: node.dir().display().to_string(),
+            directory: std::path::absolute(node.dir())?.display().to_string(),
             settings,
             security: node.security(),
             topology: node.watch_topology(),

@@ -217,7 +217,7 @@ impl View {
 
     /// During an election, or if the leader has no listener, another broker stands in. It holds the
     /// request until there is a leader, which is quicker than a client's retry.
-    fn partition(&self, own: NodeId, log: &Log) -> MetadataResponsePartition {
+    pub(crate) fn partition(&self, own: NodeId, log: &Log) -> MetadataResponsePartition {
         let state = self.status.logs.get(&log.name);
         let leader = state.and_then(|it| it.leader);
         // Kafka calls the first replica the preferred leader.

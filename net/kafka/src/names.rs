@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use futures_util::StreamExt;
+use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Log;
 use ringwood_net::client::Client;
@@ -20,6 +21,10 @@ use crate::{Broker, CATALOG_TIMEOUT};
 
 /// Partitions of one request that are handled at a time.
 const PARALLEL_COUNT_MAX: usize = 8;
+
+/// The view of the log of groups.
+pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const READ_ONLY: &str = "__consumer_offsets is a read-only view of the consumer groups";
 
 /// Kafka's limit.
 const TOPIC_SIZE_MAX: usize = 249;
@@ -60,6 +65,9 @@ pub fn check_topic(name: &str) -> Result<(), Error> {
 /// Refuses new partitions if an existing log would be among them or follow them, and so bring its records
 /// into the topic. If the first one exists, the catalog refuses it as a duplicate.
 pub fn check_vacant(client: &Client, topic: &str, partitions: Range<i32>) -> Result<(), Error> {
+    if topic == OFFSETS_TOPIC && partitions.start == 0 {
+        return Err(Error::new(Code::TopicAlreadyExists, READ_ONLY));
+    }
     let exists = |index: &i32| client.log_id(&log_name(topic, *index)).is_some();
     let found = (partitions.start..=partitions.end).find(exists);
     let Some(index) = found.filter(|it| *it != partitions.start) else {
@@ -79,9 +87,21 @@ impl Broker {
         Uuid::from_u128(self.cluster.0 >> 33 << 32 | u128::from(group.0))
     }
 
+    /// The log of groups, if this topic is its view. A real topic of that name comes first.
+    pub(crate) fn viewed_log(&self, topic: &str) -> Option<GroupId> {
+        let is_view = topic == OFFSETS_TOPIC && self.client.log_id(&log_name(topic, 0)).is_none();
+        is_view.then(|| self.client.log_id(KAFKA_GROUPS_LOG))?
+    }
+
+    pub(crate) fn check_writable(&self, topic: &str) -> Result<(), Error> {
+        let refused = |_| Err(Error::new(Code::InvalidTopicException, READ_ONLY));
+        self.viewed_log(topic).map_or(Ok(()), refused)
+    }
+
     /// Nil if there is no such topic.
     pub(crate) fn topic_id(&self, topic: &str) -> Uuid {
         let group = self.client.log_id(&log_name(topic, 0));
+        let group = group.or_else(|| self.viewed_log(topic));
         group.map_or(Uuid::nil(), |group| self.id_of_group(group))
     }
 
@@ -95,7 +115,10 @@ impl Broker {
         let find = async {
             (self.id_of_group(group) == id).then_some(())?;
             let log = self.log_of_group(group).await?;
-            let name = log.name.strip_suffix("-0")?;
+            let name = match log.name.as_str() {
+                KAFKA_GROUPS_LOG => OFFSETS_TOPIC,
+                name => name.strip_suffix("-0")?,
+            };
             if self.topic_id(name) != id {
                 self.refresh().await;
             }
@@ -105,7 +128,7 @@ impl Broker {
     }
 
     /// Waits briefly if the log is newer than this node's topology.
-    async fn log_of_group(&self, group: GroupId) -> Option<Arc<Log>> {
+    pub(crate) async fn log_of_group(&self, group: GroupId) -> Option<Arc<Log>> {
         if self.topology().next_group <= group {
             let mut updates = self.topology.clone();
             let _ = timeout(
@@ -132,6 +155,7 @@ impl Broker {
 
     /// A log whose topic has no first partition gets the default rules.
     pub(crate) async fn rules(&self, topic: &str) -> Result<Rules, Code> {
+        self.check_writable(topic).map_err(|it| it.0)?;
         match self.partition(topic, 0).await {
             Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
             first => first.map(|it| Rules::new(&it.settings, it.compaction)),

@@ -25,10 +25,10 @@ use crate::wire::{Code, code, code_of, text};
 use crate::{Broker, epochs, lock};
 
 /// The special times of ListOffsets.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const HIGHEST_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
+pub(crate) const LATEST: i64 = -1;
+pub(crate) const EARLIEST: i64 = -2;
+pub(crate) const HIGHEST_TIMESTAMP: i64 = -3;
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// How long a start offset is reported to producers before it is read again.
 const START_CACHE_TIME: Duration = Duration::from_secs(1);
@@ -178,7 +178,8 @@ impl Broker {
         };
         let mut response = DeleteRecordsResponse::default();
         for (name, partitions) in topics {
-            let mut allowed = user.check_topic(Right::Admin, &name);
+            let writable = self.check_writable(&name).map_err(|it| it.0);
+            let mut allowed = user.check_topic(Right::Admin, &name).and(writable);
             if allowed.is_ok()
                 && let Ok(first) = self.partition(&name, 0).await
                 && settings::only_compacts(&settings::of(&first))

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -10,14 +13,15 @@ use kafka_protocol::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use kafka_protocol::messages::{
-    DescribeLogDirsResponse, ElectLeadersResponse, ListPartitionReassignmentsResponse,
+    AlterReplicaLogDirsResponse, DescribeLogDirsResponse, ElectLeadersResponse,
+    ListPartitionReassignmentsResponse,
 };
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
 
 use crate::Broker;
 use crate::access::User;
-use crate::names::partition_of;
+use crate::names::{log_name, partition_of};
 use crate::survey::{broker_id, lacks_quorum};
 use crate::wire::request::Selection;
 use crate::wire::{Code, code, text};
@@ -73,6 +77,42 @@ impl Broker {
             }
         }
         DescribeLogDirsResponse::default().with_results(vec![dir])
+    }
+
+    /// A node has one directory, so a replica is there already or cannot be.
+    pub(crate) fn move_to_dirs(
+        &self,
+        user: &User,
+        dirs: Vec<(String, Selection)>,
+    ) -> AlterReplicaLogDirsResponse {
+        let topology = self.topology();
+        let check = |dir: &str, topic: &str, index| {
+            user.check_admin()?;
+            if dir != self.directory {
+                return Err(Code::LogDirNotFound);
+            }
+            let group = self.client.log_id(&log_name(topic, index));
+            let log = topology
+                .logs
+                .get(&group.ok_or(Code::UnknownTopicOrPartition)?);
+            let held = log.filter(|it| it.holders.contains(&self.node));
+            held.map(drop).ok_or(Code::ReplicaNotAvailable)
+        };
+        let mut response = AlterReplicaLogDirsResponse::default();
+        for (dir, topics) in dirs {
+            for (name, indexes) in topics.into_iter().flatten() {
+                let partitions = indexes.into_iter().map(|index| {
+                    AlterReplicaLogDirPartitionResult::default()
+                        .with_partition_index(index)
+                        .with_error_code(code(&check(&dir, &name, index)))
+                });
+                let topic = AlterReplicaLogDirTopicResult::default().with_topic_name(text(&name));
+                response
+                    .results
+                    .push(topic.with_partitions(partitions.collect()));
+            }
+        }
+        response
     }
 
     pub(crate) fn list_reassignments(

@@ -17,7 +17,7 @@ use crate::wire::{Code, Error};
 /// The settings that differ from their defaults, or that were set to them.
 pub(crate) type Settings = BTreeMap<String, String>;
 
-const CLEANUP_POLICY: &str = "cleanup.policy";
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 const LAG_MAX_MS: &str = "max.compaction.lag.ms";
@@ -139,7 +139,8 @@ impl Kind {
             })
         };
         match self {
-            _ if value.len() > VALUE_SIZE_MAX => {
+            // Kafka's tool lists all replicas that it moves. The catalog limits their size.
+            _ if value.len() > VALUE_SIZE_MAX && !matches!(self, Replicas) => {
                 Err(format!("must be at most {VALUE_SIZE_MAX} bytes"))
             }
             Int(min, max) => number(min.into(), max.into()),

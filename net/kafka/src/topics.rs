@@ -138,6 +138,7 @@ impl Broker {
             let grown = async {
                 unique?;
                 user.check_topic(Right::Admin, &topic.name)?;
+                self.check_writable(&topic.name)?;
                 caught_up.clone()?;
                 let first = self.partition(&topic.name, 0).await?;
                 let added = self.logs_of(&topic.name)?.len() as i32..topic.partitions;
@@ -175,6 +176,7 @@ impl Broker {
             let deleted = async {
                 let name = self.resolve(&topic).await?;
                 user.check_topic(Right::Admin, &name)?;
+                self.check_writable(&name)?;
                 (result.name, result.topic_id) = (Some(text(&name)), self.topic_id(&name));
                 self.change(user, &Change::DeleteLogs(self.logs_of(&name)?), false)
                     .await

@@ -32,6 +32,9 @@ pub(crate) struct Flags {
     /// Delete the offsets of a consumer group that has had no members for this long, such as 7d [default: never]
     #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_age)]
     kafka_offset_retention: Option<Duration>,
+    /// Longest transaction.timeout.ms that a producer may ask for; set on every node [default: 15min]
+    #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_transaction_timeout)]
+    kafka_transaction_max_timeout: Option<Duration>,
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
@@ -39,6 +42,12 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
         "0" => Ok(Duration::ZERO),
         text => parse_duration(text),
     }
+}
+
+fn parse_transaction_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(text)?;
+    let fits = (1..=i32::MAX as u128).contains(&timeout.as_millis());
+    fits.then_some(timeout).ok_or("expected 1ms to 24d".into())
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
@@ -70,6 +79,9 @@ impl Flags {
             .offset_retention(self.kafka_offset_retention);
         if let Some(delay) = self.kafka_initial_rebalance_delay {
             builder = builder.initial_rebalance_delay(delay);
+        }
+        if let Some(timeout) = self.kafka_transaction_max_timeout {
+            builder = builder.transaction_max_timeout(timeout);
         }
         Ok(Some(
             self.kafka_advertise

@@ -7,13 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::offsets::Partition;
-use super::record;
+use super::record::{self, CHUNK_COUNT};
 use super::table::Group;
 
 /// A batch of records ends once it has this many bytes.
 pub(super) const BATCH_SIZE: usize = 1 << 20;
-/// Offsets in one record, which must fit even with the longest metadata.
-const CHUNK_COUNT: usize = 32;
 /// The memory of a group's entry and of each partition in it, without their names.
 const ENTRY_OVERHEAD: usize = 640;
 const PARTITION_OVERHEAD: usize = 96;
@@ -40,6 +38,8 @@ enum Entry {
 /// They are written in the order of the fields.
 #[derive(Debug, Default)]
 struct Changes {
+    /// The offsets that the deletion removes.
+    dropped: BTreeSet<Partition>,
     is_deleted: bool,
     partitions: BTreeSet<Partition>,
     has_members: bool,
@@ -93,11 +93,19 @@ impl Backlog {
         }
     }
 
-    pub(super) fn add_deletion(&mut self, name: &str) {
+    /// The group had offsets for these partitions.
+    pub(super) fn add_deletion<'a>(
+        &mut self,
+        name: &str,
+        partitions: impl IntoIterator<Item = &'a Partition>,
+    ) {
+        self.add_offsets(name, partitions);
         let changes = self.entry(name);
-        let dropped = std::mem::take(changes).partitions;
-        changes.is_deleted = true;
-        self.size -= dropped.iter().map(partition_size).sum::<usize>();
+        (changes.is_deleted, changes.has_members) = (true, false);
+        let changed = std::mem::take(&mut changes.partitions).into_iter();
+        let repeated = changed.filter_map(|it| changes.dropped.replace(it));
+        let freed: usize = repeated.map(|it| partition_size(&it)).sum();
+        self.size -= freed;
     }
 
     pub(super) fn add_members(&mut self, name: &str) {
@@ -136,7 +144,7 @@ impl Backlog {
             let records = self.take_records(&name, &mut changes, groups.get(&name));
             size += records.iter().map(Vec::len).sum::<usize>();
             batch.extend(records);
-            if changes.has_members || !changes.partitions.is_empty() {
+            if changes.is_deleted || changes.has_members || !changes.partitions.is_empty() {
                 self.started = Some((name, changes));
             } else {
                 self.taken_count += 1;
@@ -153,12 +161,13 @@ impl Backlog {
         changes: &mut Changes,
         group: Option<&Group>,
     ) -> Vec<Vec<u8>> {
+        if !changes.dropped.is_empty() {
+            return vec![record::dropped(name, self.take_chunk(&mut changes.dropped))];
+        }
         if std::mem::take(&mut changes.is_deleted) {
             return vec![record::deletion(name)];
         }
-        let chunk = std::iter::from_fn(|| changes.partitions.pop_first());
-        let chunk: Vec<Partition> = chunk.take(CHUNK_COUNT).collect();
-        self.size -= chunk.iter().map(partition_size).sum::<usize>();
+        let chunk = self.take_chunk(&mut changes.partitions);
         let records = if chunk.is_empty() {
             changes.has_members = false;
             group.map(|it| record::members(name, it))
@@ -166,5 +175,11 @@ impl Backlog {
             group.map(|it| vec![record::offsets(name, chunk, &it.offsets)])
         };
         records.unwrap_or_default()
+    }
+
+    fn take_chunk(&mut self, partitions: &mut BTreeSet<Partition>) -> Vec<Partition> {
+        let chunk = Vec::from_iter(std::iter::from_fn(|| partitions.pop_first()).take(CHUNK_COUNT));
+        self.size -= chunk.iter().map(partition_size).sum::<usize>();
+        chunk
     }
 }

@@ -98,6 +98,7 @@ impl Broker {
         (groups.borrow_mut().transactions).set_position(writer.end_offset);
         groups.borrow_mut().resume_transactions(Instant::now());
         loop {
+            groups.borrow_mut().time = transaction::now();
             groups
                 .borrow_mut()
                 .on_durable(durable_count, Instant::now());
@@ -242,6 +243,7 @@ impl Coordinator {
         access: impl FnOnce(&mut Groups) -> Result<T, Code>,
     ) -> Result<T, Code> {
         let own_token = self.await_groups().await?;
+        self.groups.borrow_mut().time = transaction::now();
         let result = access(&mut self.groups.borrow_mut());
         let needed = self.groups.borrow().backlog.added_count();
         let mut roles = self.role.subscribe();

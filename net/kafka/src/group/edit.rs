@@ -179,6 +179,7 @@ fn apply(
                     metadata: String::new(),
                     leader_epoch: None,
                     order: 0,
+                    time: 0,
                 };
                 commits.insert(partition, committed);
             }
@@ -189,6 +190,7 @@ fn apply(
                 instance: None,
             };
             let owner = group.and_then(|it| it.owner.clone());
+            groups.time = super::transaction::now();
             groups.commit(&owner, &caller, commits, Instant::now())
         }
     };

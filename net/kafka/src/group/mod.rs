@@ -10,7 +10,7 @@
 //! | `election`, `coordinator` | which listener coordinates, and its loop |
 //! | `table`, `quota` | all groups, and their memory |
 //! | `membership`, `rebalance`, `member`, `offsets` | the state of one group; no I/O and no clock |
-//! | `backlog`, `record`, `store` | the log |
+//! | `backlog`, `record`, `store` | the log, and its records in Kafka's format |
 //! | `transaction` | transactions, which share the coordinator, its log and its memory |
 //! | `report` | offsets and lag for the command line and metrics |
 //! | `edit` | changes that the command line makes |
@@ -35,3 +35,4 @@ pub(crate) mod transaction;
 
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::membership::SESSION_TIMEOUTS;
+pub(crate) use self::record::view;

@@ -6,7 +6,7 @@ use ringwood_core::id::GroupId;
 use serde::{Deserialize, Serialize};
 
 /// The memory of an offset, without its topic's name and its metadata.
-const OFFSET_OVERHEAD: usize = 184;
+const OFFSET_OVERHEAD: usize = 192;
 
 /// It is stored as `[TOPIC, INDEX]`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,6 +28,10 @@ pub(super) struct Committed {
     /// records of release 0.1.2.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) order: u64,
+    /// When it took effect, in milliseconds since 1970. It is 0 before that, and in the records of
+    /// release 0.1.2.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) time: i64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,8 +40,8 @@ pub(super) struct Offsets {
     size: usize,
 }
 
-fn is_zero(order: &u64) -> bool {
-    *order == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Committed {
@@ -110,8 +114,10 @@ impl Offsets {
         removed.is_some()
     }
 
-    pub(super) fn drop_logs(&mut self, is_deleted: impl Fn(GroupId) -> bool) {
+    /// Returns the partitions that have lost their offsets.
+    pub(super) fn drop_logs(&mut self, is_deleted: impl Fn(GroupId) -> bool) -> Vec<Partition> {
         let dropped = self.by_partition.extract_if(.., |_, it| is_deleted(it.log));
-        self.size -= dropped.map(|(key, it)| size(&key, &it)).sum::<usize>();
+        let dropped = dropped.inspect(|(key, it)| self.size -= size(key, it));
+        dropped.map(|(key, _)| key).collect()
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Release 0.1.1 reads this log too. It ignores unknown fields, and skips what it cannot parse.
 
+pub(crate) mod view;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Read, Write};
 use std::time::{Duration, Instant};
@@ -24,6 +26,8 @@ use super::table::{Group, Groups};
 use super::transaction::Transaction;
 use crate::wire::group::Protocol;
 
+/// Offsets in one record, which must fit even with the longest metadata. The view's offsets depend on it.
+pub(super) const CHUNK_COUNT: usize = 32;
 /// Starts each piece of a membership that does not fit in one record.
 const PART_PREFIX: &[u8] = b"part:";
 /// A record without an effect.
@@ -35,6 +39,7 @@ const TOMBSTONE: Committed = Committed {
     metadata: String::new(),
     leader_epoch: None,
     order: 0,
+    time: 0,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -42,6 +47,8 @@ const TOMBSTONE: Committed = Committed {
 enum Record {
     Offsets(String, Vec<(Partition, Committed)>),
     Members(String, StoredGroup<Vec<u8>>),
+    /// The offsets that the group's deletion, which follows, removes. Only the view needs them.
+    Dropped(String, Vec<Partition>),
     Deleted(String),
     /// `None` deletes the transactional id.
     Transaction(String, Option<Transaction>),
@@ -98,6 +105,10 @@ fn encode(record: &Record) -> Vec<u8> {
 
 pub(super) fn deletion(name: &str) -> Vec<u8> {
     encode(&Record::Deleted(name.into()))
+}
+
+pub(super) fn dropped(name: &str, partitions: Vec<Partition>) -> Vec<u8> {
+    encode(&Record::Dropped(name.into(), partitions))
 }
 
 pub(super) fn transaction(id: &str, transaction: Option<&Transaction>) -> Vec<u8> {
@@ -254,7 +265,7 @@ impl Replay {
             },
             Ok(Record::Deleted(name)) => self.groups.forget(&name),
             Ok(Record::Transaction(id, stored)) => self.groups.restore_transaction(&id, stored),
-            Err(_) => {}
+            Ok(Record::Dropped(..)) | Err(_) => {}
         }
     }
 }

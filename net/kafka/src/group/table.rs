@@ -49,6 +49,8 @@ pub(super) struct Groups {
     pub(super) usage: Usage,
     /// The highest [`Committed::order`].
     pub(super) order: u64,
+    /// The [`Committed::time`] of the offsets that take effect now.
+    pub(super) time: i64,
     /// The last group that the sweep has visited.
     swept: Option<String>,
     /// The last request that was refused for lack of memory.
@@ -97,9 +99,8 @@ impl Group {
         result
     }
 
-    /// Drops the offsets of deleted topics. Returns whether the whole group has expired.
+    /// Returns whether the whole group has expired.
     fn sweep(&mut self, sweep: &Sweep<'_>) -> bool {
-        self.offsets.drop_logs(sweep.is_deleted);
         if !self.is_empty() {
             return false;
         }
@@ -182,6 +183,11 @@ impl Groups {
         if let Some(group) = self.by_name.remove(name) {
             self.usage.adjust(&group.owner, group.charged, 0);
         }
+    }
+
+    fn remove(&mut self, name: &str) {
+        (self.backlog).add_deletion(name, self.by_name[name].offsets.all().keys());
+        self.forget(name);
     }
 
     /// After a restore, members may be ahead of their partitions. Once they have joined again, they
@@ -340,12 +346,15 @@ impl Groups {
         now: Instant,
     ) {
         (self.backlog).add_offsets(name, commits.iter().map(|(partition, _)| partition));
+        let time = self.time;
         self.edit_as(name, user, |groups| {
             groups.create(name, now);
             groups.edit(name, |group| {
                 (group.used_at, group.idle_since) = (now, None);
                 for (partition, committed) in commits {
-                    group.offsets.insert(partition, committed);
+                    group
+                        .offsets
+                        .insert(partition, Committed { time, ..committed });
                 }
             })
         });
@@ -387,8 +396,7 @@ impl Groups {
         if group.membership.state != State::Empty {
             return Err(Code::NonEmptyGroup);
         }
-        self.forget(name);
-        self.backlog.add_deletion(name);
+        self.remove(name);
         self.drop_pending_offsets(name, |_| true);
         Ok(())
     }
@@ -408,11 +416,17 @@ impl Groups {
         let next = self.after(self.swept.as_deref()).take(SWEEP_COUNT);
         let names: Vec<String> = next.map(|(name, _)| name.clone()).collect();
         for name in &names {
+            let dropped = self.edit(name, |group| {
+                let dropped = group.offsets.drop_logs(sweep.is_deleted);
+                // A record of offsets clears `idle_since`.
+                group.membership.needs_saving |= !dropped.is_empty() && group.idle_since.is_some();
+                dropped
+            });
+            self.backlog.add_offsets(name, dropped.iter().flatten());
             if self.edit(name, |group| group.sweep(sweep)) == Some(true)
                 && !self.transactions.pending_offsets().any(|it| it.0 == name)
             {
-                self.forget(name);
-                self.backlog.add_deletion(name);
+                self.remove(name);
             }
         }
         self.swept = names.into_iter().nth(SWEEP_COUNT - 1);

@@ -30,11 +30,17 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::IncrementalAlterConfigs, 0, 1),
     (ApiKey::DescribeCluster, 0, 2),
     (ApiKey::DescribeLogDirs, 0, 4),
+    (ApiKey::AlterReplicaLogDirs, 1, 2),
     (ApiKey::ElectLeaders, 0, 2),
     (ApiKey::ListPartitionReassignments, 0, 0),
     (ApiKey::DescribeAcls, 0, 3),
     (ApiKey::CreateAcls, 0, 3),
     (ApiKey::DeleteAcls, 0, 3),
+    // Clients infer a broker's release from the APIs that it lists, and Kafka 1.1 has these.
+    (ApiKey::CreateDelegationToken, 1, 3),
+    (ApiKey::RenewDelegationToken, 1, 2),
+    (ApiKey::ExpireDelegationToken, 1, 2),
+    (ApiKey::DescribeDelegationToken, 1, 3),
     (ApiKey::DescribeClientQuotas, 0, 1),
     (ApiKey::DescribeUserScramCredentials, 0, 0),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
@@ -140,6 +146,8 @@ pub(crate) enum Query {
         is_for_brokers: bool,
     },
     DescribeLogDirs(Selection),
+    /// Directories, each with the partitions that it is to hold.
+    MoveToDirs(Vec<(String, Selection)>),
     ElectLeaders {
         is_unclean: bool,
         partitions: Selection,
@@ -147,6 +155,8 @@ pub(crate) enum Query {
     ListReassignments(Selection),
     /// Any request about ACLs, with the number of its entries.
     Acls(usize),
+    /// Any request about them.
+    DelegationTokens,
     DescribeQuotas,
     /// No names stand for all users.
     DescribePasswords(Vec<String>),
@@ -343,6 +353,9 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
             is_for_brokers: r.version == 0 || r.i8()? == 1,
         },
         ApiKey::DescribeLogDirs => Query::DescribeLogDirs(selection(r)?),
+        ApiKey::AlterReplicaLogDirs => {
+            Query::MoveToDirs(r.structs(|r| r.string().zip(selection(r)))?)
+        }
         ApiKey::ElectLeaders => Query::ElectLeaders {
             is_unclean: r.since(1, Reader::i8)? == 1,
             partitions: selection(r)?,
@@ -350,6 +363,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::ListPartitionReassignments => Query::ListReassignments(r.i32().and(selection(r))?),
         ApiKey::DescribeAcls => Query::Acls(0),
         ApiKey::CreateAcls | ApiKey::DeleteAcls => Query::Acls(r.count()?.unwrap_or(0)),
+        ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken => Query::DelegationTokens,
         ApiKey::DescribeClientQuotas => Query::DescribeQuotas,
         ApiKey::DescribeUserScramCredentials => {
             Query::DescribePasswords(r.structs(Reader::string)?)

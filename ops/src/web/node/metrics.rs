@@ -240,7 +240,8 @@ impl Scrape {
         out.counters("kafka_fetched_bytes", "Records in Fetch responses, by whether the listener copied them.", "path", [
             ("copied", fetched.copied.load(Ordering::Relaxed)),
             ("shared", fetched.shared.load(Ordering::Relaxed)),
-        ])
+        ])?;
+        out.counter("kafka_offsets_topic_bytes", "Records of __consumer_offsets in Fetch responses.", fetched.viewed.load(Ordering::Relaxed))
     }
 
     fn consumers(&self, out: &mut Writer<'_>) -> fmt::Result {

@@ -2,6 +2,7 @@
 
 mod client;
 mod edit;
+mod monitors;
 mod restore;
 
 use bytes::Bytes;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -253,4 +253,21 @@ pub(crate) fn records(partition: &PartitionData) -> Vec<Record> {
         .into_iter()
         .flat_map(|it| it.records)
         .collect()
+}
+
+/// The group and offset of each commit among these records of `__consumer_offsets`, and the offset at
+/// which a consumer continues.
+pub(crate) fn commits(partition: &PartitionData, from: i64) -> (Vec<(String, i64)>, i64) {
+    let commits = records(partition).into_iter().filter_map(|it| {
+        let (mut key, value) = (it.key?, it.value?);
+        let (kind, size) = (key.get_i16(), key.get_u16().into());
+        let group = String::from_utf8(key[..size].to_vec()).unwrap();
+        (kind == 1).then(|| (group, (&value[2..]).get_i64()))
+    });
+    let (mut batches, mut next) = (partition.records.clone().unwrap_or_default(), from);
+    while !batches.is_empty() {
+        let batch = batches.split_to(12 + (&batches[8..]).get_u32() as usize);
+        next = (&batch[..]).get_i64() + i64::from((&batch[23..]).get_i32()) + 1;
+    }
+    (commits.collect(), next)
 }

@@ -1,5 +1,6 @@
 //! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -18,7 +19,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::data::pick;
 use super::kafka::{Connection, check_fetched, partition_of};
 use super::{Era, LOGS, TIMEOUT, World, lock};
-use crate::kafka::raw::{fetch, text};
+use crate::kafka::raw::{commits, fetch, text};
 
 const GROUP: &str = "group";
 
@@ -152,6 +153,43 @@ impl Member<'_> {
     }
 }
 
+/// A reader of `__consumer_offsets`.
+#[derive(Default)]
+struct Monitor {
+    restores: u32,
+    position: i64,
+    /// The group's offset in the last record that it has read.
+    offset: i64,
+}
+
+impl Monitor {
+    /// Reads until it has seen the commit of this offset. No later one has been sent.
+    fn follow(&mut self, broker: &mut Connection<'_>, era: Era, offset: i64) -> Result<(), String> {
+        if self.restores != era.restores {
+            (self.restores, self.position, self.offset) = (era.restores, 0, 0);
+        }
+        while self.offset != offset {
+            let request =
+                fetch("__consumer_offsets", &[self.position], 1 << 20).with_max_wait_ms(100);
+            let response =
+                broker.call(12, &request, |it| it.responses[0].partitions[0].error_code)?;
+            let (found, next) =
+                commits(&response.unwrap().responses[0].partitions[0], self.position);
+            if std::mem::replace(&mut self.position, next) == next {
+                return Err(format!(
+                    "__consumer_offsets ends with {}, not {offset}",
+                    self.offset
+                ));
+            }
+            self.offset = found
+                .iter()
+                .rfind(|it| it.0 == GROUP)
+                .map_or(self.offset, |it| it.1);
+        }
+        Ok(())
+    }
+}
+
 /// Reads `a-0` and commits its position. It does not know of restores, so the cluster must tell it.
 pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let mut member = Member {
@@ -162,6 +200,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let (log, mut broker) = (LOGS[0], Connection::new(world, rng.usize(..3)));
     // The last commit that was acknowledged, with the number of restores before it.
     let (mut position, mut committed, mut restores) = (None, (0, 0), 0);
+    let mut monitor = Monitor::default();
     let mut step = || {
         world.persist("the group", |era| {
             // Writers often return first, and may pass its position.
@@ -201,6 +240,9 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                 read.end
             );
             committed = (era.restores, read.end);
+            if !world.has_old_nodes.load(Ordering::Relaxed) {
+                monitor.follow(&mut broker, era, read.end as i64)?;
+            }
             Ok(read.end)
         })
     };

@@ -134,6 +134,15 @@ fn check_topic_requests(roles: &mut Roles) {
         new!(IncrementalAlterConfigsRequest, resources: vec![it]),
     );
     roles.check("admin", 2, new!(ElectLeadersRequest));
+    let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDirTopic, name: topic(), partitions: vec![0]);
+    let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDir, topics: vec![it]);
+    roles.check("admin", 2, new!(AlterReplicaLogDirsRequest, dirs: vec![it]));
+    let it = new!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 4, resource_name: text("1"));
+    roles.check(
+        "admin",
+        1,
+        new!(IncrementalAlterConfigsRequest, resources: vec![it]),
+    );
     roles.check("admin", 0, new!(DescribeUserScramCredentialsRequest));
 }
 
@@ -144,7 +153,14 @@ fn check_group_requests(roles: &mut Roles) {
     eventually("there is a coordinator", || {
         roles.connections[4].1.call(8, &commit).topics[0].partitions[0].error_code == 0
     });
-    roles.check(READERS, 8, commit);
+    roles.check(READERS, 8, commit.clone());
+    // The view of offsets needs a grant on both the group and the topic.
+    let foreign = commit.with_group_id(text("foreign"));
+    roles.connections[4].1.call(8, &foreign);
+    for (key, expected) in [(r"app\0\x03app", READERS), ("foreign", "admin")] {
+        let view = fetch("__consumer_offsets", &[0], 1 << 20);
+        roles.check_with(expected, 12, view, |reply| reply.contains(key));
+    }
     let offsets = new!(offset_fetch_request::OffsetFetchRequestTopic, name: topic(), partition_indexes: vec![0]);
     roles.check(
         READERS,
@@ -264,6 +280,10 @@ fn every_request_checks_the_grants_of_the_moment() {
         ApiKey::CreateAcls,
         ApiKey::DeleteAcls,
         ApiKey::DescribeClientQuotas,
+        ApiKey::CreateDelegationToken,
+        ApiKey::RenewDelegationToken,
+        ApiKey::ExpireDelegationToken,
+        ApiKey::DescribeDelegationToken,
     ];
     roles.checked.extend(open.map(|key| key as i16));
     let mut admin = connect("admin");

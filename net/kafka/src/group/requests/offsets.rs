@@ -33,6 +33,9 @@ const METADATA_SIZE_MAX: usize = 4096;
 impl Broker {
     /// The log of a partition whose offsets the user may use.
     fn readable_log(&self, user: &User, topic: &str, index: i32) -> Result<GroupId, Code> {
+        if let Some(log) = self.viewed_log(topic).filter(|_| index == 0) {
+            return Ok(log);
+        }
         user.check_topic(Right::Read, topic)?;
         let log = self.client.log_id(&log_name(topic, index));
         log.ok_or(Code::UnknownTopicOrPartition)
@@ -55,6 +58,7 @@ impl Broker {
             metadata: commit.metadata,
             leader_epoch: commit.leader_epoch,
             order: 0,
+            time: 0,
         })
     }
 

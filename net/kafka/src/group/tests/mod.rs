@@ -3,6 +3,7 @@
 mod limits;
 mod protocol;
 mod recovery;
+mod view;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -91,6 +92,7 @@ fn committed(offset: i64, metadata_size: usize) -> Committed {
         metadata: "m".repeat(metadata_size),
         leader_epoch: Some(3),
         order: 0,
+        time: 0,
     }
 }
 

@@ -110,6 +110,7 @@ impl Broker {
         }
         let init = Init {
             timeout,
+            timeout_max: self.settings.transaction_timeout_max.as_millis() as i32,
             expected: Some(*producer).filter(|it| *it != Producer::NONE),
             new_id: new_producer_id(),
             origin: self.origin(),

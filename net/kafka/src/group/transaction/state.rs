@@ -72,6 +72,7 @@ pub(in crate::group) struct Transaction {
 #[derive(Clone, Debug)]
 pub(super) struct Init {
     pub(super) timeout: i32,
+    pub(super) timeout_max: i32,
     /// The sender, if it continues after an error (KIP-360) and does not replace another producer.
     pub(super) expected: Option<Producer>,
     /// An unused producer id.

@@ -6,7 +6,7 @@
 //! [`Transactions::watch`]. Any other result may be reported only once the backlog is durable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 use std::time::Instant;
 
 use ringwood_core::id::GroupId;
@@ -25,8 +25,7 @@ use crate::wire::group::Caller;
 use crate::wire::transaction::{Producer, Sender};
 
 const HOUR: Millis = 3_600_000;
-/// Kafka's defaults.
-const TIMEOUTS: RangeInclusive<i32> = 1..=900_000;
+/// Kafka's default.
 pub(super) const IDLE_LIFETIME: Millis = 7 * 24 * HOUR;
 /// Applies while memory is short, because some programs use a new id for each transaction.
 pub(super) const IDLE_LIFETIME_MIN: Millis = HOUR;
@@ -226,7 +225,7 @@ impl Groups {
         now: Millis,
     ) -> Result<Producer, Code> {
         check_id(id)?;
-        if !TIMEOUTS.contains(&init.timeout) {
+        if !(1..=init.timeout_max).contains(&init.timeout) {
             return Err(Code::InvalidTransactionTimeout);
         }
         if self.transactions.by_id.contains_key(id) {

@@ -38,6 +38,14 @@ final class Cluster extends Suite {
                         + ", future " + replica.isFuture() + ", has a capacity " + dir.totalBytes().isPresent();
             });
         });
+        String own = admin.describeLogDirs(List.of(node.id())).allDescriptions().get().get(node.id())
+                .keySet().iterator().next();
+        for (TopicPartition of : List.of(partition, absent)) {
+            var replica = new TopicPartitionReplica(of.topic(), of.partition(), node.id());
+            check("move " + of + " to its directory", () -> admin.alterReplicaLogDirs(Map.of(replica, own)).all());
+        }
+        check("move to another directory", () -> admin.alterReplicaLogDirs(
+                Map.of(new TopicPartitionReplica(partition.topic(), 0, node.id()), "/absent")).all());
         for (ElectionType type : ElectionType.values()) {
             for (TopicPartition of : List.of(partition, absent)) {
                 check(type + " election of " + of,
@@ -74,5 +82,8 @@ final class Cluster extends Suite {
         check("create a SCRAM user", () -> admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(
                 "u", new ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), "password"))).all());
         check("list delegation tokens", () -> admin.describeDelegationToken().delegationTokens());
+        check("create a delegation token", () -> admin.createDelegationToken().delegationToken());
+        check("renew a delegation token", () -> admin.renewDelegationToken(new byte[1]).expiryTimestamp());
+        check("expire a delegation token", () -> admin.expireDelegationToken(new byte[1]).expiryTimestamp());
     }
 }

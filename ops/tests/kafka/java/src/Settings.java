@@ -142,9 +142,21 @@ final class Settings extends Suite {
         // Those that clients and frameworks read.
         for (String name : List.of("auto.create.topics.enable", "num.partitions", "default.replication.factor",
                 "message.max.bytes", "log.cleanup.policy", "log.message.timestamp.type", "delete.topic.enable",
-                "group.min.session.timeout.ms", "group.max.session.timeout.ms", "offsets.retention.minutes")) {
+                "group.min.session.timeout.ms", "group.max.session.timeout.ms", "offsets.retention.minutes",
+                "min.insync.replicas", "log.retention.bytes", "log.retention.hours", "compression.type",
+                "log.cleaner.delete.retention.ms", "unclean.leader.election.enable", "transaction.max.timeout.ms",
+                "offsets.topic.num.partitions", "offsets.topic.replication.factor")) {
             check("broker " + name, () -> found.get(name) == null ? "absent" : found.get(name).value());
         }
+        check("broker listeners", () -> found.get("listeners").value().startsWith("PLAINTEXT://" + broker));
+        check("broker log.dirs", () -> admin.describeLogDirs(List.of(node().id())).allDescriptions().get()
+                .get(node().id()).keySet().stream().map(it -> it.endsWith(found.get("log.dirs").value())).toList());
+        check("settings of another broker", () -> {
+            var other = new DescribeConfigsRequestData.DescribeConfigsResource()
+                    .setResourceType(ConfigResource.Type.BROKER.id()).setResourceName("9");
+            var request = new DescribeConfigsRequestData().setResources(List.of(other));
+            return Wire.error(wire.send(request, 4, DescribeConfigsResponseData.class).results().get(0).errorCode());
+        });
         check("broker alter", () -> {
             var change = new AlterConfigOp(new ConfigEntry("log.cleaner.backoff.ms", "16000"), SET);
             return admin.incrementalAlterConfigs(Map.of(node, List.of(change))).all();

@@ -26,6 +26,7 @@ const WAIT: Code = Code::ConcurrentTransactions;
 
 fn init(expected: Option<Producer>, new_id: i64) -> Init {
     Init {
+        timeout_max: 900_000,
         timeout: TIMEOUT,
         expected,
         new_id,
@@ -55,6 +56,7 @@ fn commits(offset: i64) -> BTreeMap<Partition, Committed> {
         metadata: String::new(),
         leader_epoch: None,
         order: 0,
+        time: 0,
     };
     [(input(), committed)].into()
 }
