@@ -189,6 +189,7 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
             next => from = next,
         }
     }
+    bench.turns(8);
     bench.release_read();
     from = check(&bench.take_fetched(), from);
     // Read-ahead pauses during this append, so the next fetch has to wait.
