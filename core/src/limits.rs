@@ -11,8 +11,18 @@ pub const SECTOR_SIZE: usize = 4096;
 /// Alignment of frames, bodies, items and blocks: rkyv's widest field, with room to spare.
 pub const FRAME_ALIGN: usize = 16;
 
-/// Largest record a user may append. Larger things belong in an object store.
+/// Largest record a user may append, unless the log's limit is raised.
 pub const RECORD_SIZE_MAX: usize = 1 << 20;
+/// The highest limit that a log can have. Such a record fits in a Kafka request, and readers hold it in memory.
+pub const LARGE_RECORD_SIZE_MAX: usize = 24 << 20;
+/// The most that the records of a new Kafka batch may take after decompression.
+#[doc(hidden)]
+pub const LARGE_PLAIN_SIZE_MAX: usize = 32 << 20;
+/// Largest body of a large append, before and after decompression. Compaction adds a little to a record.
+pub(crate) const LARGE_BODY_SIZE_MAX: usize = LARGE_PLAIN_SIZE_MAX + (1 << 20);
+/// The part of that body that a client puts in one block.
+#[doc(hidden)]
+pub const LARGE_FRAGMENT_SIZE: usize = 1 << 20;
 /// Largest key of a record. It also counts against the size of the record.
 pub const KEY_SIZE_MAX: usize = 64 << 10;
 /// Largest total size of a record's headers, counting 8 bytes of overhead for each.

@@ -61,8 +61,10 @@ impl Level {
     pub const V1: Self = Self(1);
     /// Release 0.1.2: see "Feature levels" in docs/reference/disk-format.md.
     pub const V2: Self = Self(2);
+    /// Release 0.1.3: large appends.
+    pub const V3: Self = Self(3);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::V2;
+    pub const LATEST: Self = Self::V3;
 }
 
 /// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.
@@ -163,6 +165,9 @@ pub struct Log {
     /// It is stored from [`Level::V2`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compaction: Compaction,
+    /// Raises the size limit of its records. It is stored from [`Level::V3`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub record_size_max: Option<u64>,
     /// Its kept log, once compaction has been turned on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<GroupId>,

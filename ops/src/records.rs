@@ -8,7 +8,7 @@ mod printer;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
-use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_core::limits::LARGE_RECORD_SIZE_MAX;
 use ringwood_net::client::Message;
 use ringwood_net::text::{self, Wide};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -34,6 +34,8 @@ const CHUNK_SIZE: usize = 256 << 10;
 pub(crate) enum LineError {
     /// The line with this one-based number exceeds the record size limit.
     TooLong(u64),
+    /// This line exceeds the log's limit, which is the second number.
+    AboveLimit(u64, u64),
     /// The line with this one-based number is not a JSON record, and the cause.
     Invalid(u64, String),
     /// The stream ended within the records that were to be skipped.
@@ -130,7 +132,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             None => {
                 self.searched = self.buffer.len();
                 // Fail before reading the whole line, which may never end.
-                if self.searched > RECORD_SIZE_MAX {
+                if self.searched > LARGE_RECORD_SIZE_MAX {
                     return Err(LineError::TooLong(self.line_count + 1));
                 }
                 return Ok(None);
@@ -138,10 +140,18 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         };
         self.searched = 0;
         self.line_count += 1;
-        if line.len() > RECORD_SIZE_MAX {
+        if line.len() > LARGE_RECORD_SIZE_MAX {
             return Err(LineError::TooLong(self.line_count));
         }
         Ok(Some(line))
+    }
+
+    /// The line on which the last record ended.
+    pub(crate) fn line(&self) -> u64 {
+        match self.format {
+            Format::Lines => self.line_count,
+            Format::Json => self.objects.line(),
+        }
     }
 
     /// Whether the stream has reached EOF. Records may still be buffered.
@@ -397,7 +407,7 @@ mod tests {
 
     #[test]
     fn a_line_above_the_limit_is_refused_and_one_at_the_limit_is_not() {
-        let mut text = vec![b'x'; RECORD_SIZE_MAX];
+        let mut text = vec![b'x'; LARGE_RECORD_SIZE_MAX];
         assert_eq!(lines(&text, 100_000).expect("at the limit").len(), 1);
         text.push(b'\n');
         assert_eq!(lines(&text, 100_000).expect("at the limit").len(), 1);

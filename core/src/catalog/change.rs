@@ -95,6 +95,20 @@ pub enum Change {
 }
 
 impl Change {
+    /// Whether it needs feature level 3. A node of an earlier release would ignore that part of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sets_record_size(&self) -> bool {
+        let (Self::CreateLogs(_, it)
+        | Self::AlterLogs(_, it)
+        | Self::CreateTopic(_, it, _)
+        | Self::AlterTopic(_, it, _)) = self
+        else {
+            return false;
+        };
+        it.record_size_max.is_some_and(|it| it != u64::MAX)
+    }
+
     /// Makes `CreateLogs` or `AlterLogs` also change the topic settings of the first log that it names.
     #[doc(hidden)]
     #[must_use]
@@ -128,6 +142,9 @@ pub struct LogOptions {
     /// The argument of [`Compaction::changed`].
     #[serde(skip_serializing_if = "is_default")]
     pub(super) compaction: Compaction,
+    /// `u64::MAX` restores the default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) record_size_max: Option<u64>,
 }
 
 impl LogOptions {
@@ -190,6 +207,13 @@ impl LogOptions {
     pub fn min_dirty_ratio(mut self, ratio: Option<f64>) -> Self {
         let millionths = |it: f64| (it.clamp(0.0, 1.0) * 1e6).round() as u64;
         self.compaction.dirty_ppm = Some(ratio.map_or(u64::MAX, millionths));
+        self
+    }
+
+    /// Accepts records of up to this many bytes, from 1 MiB to 24 MiB. `None` restores the default of
+    /// 1 MiB. Larger records that are already stored stay readable.
+    pub fn max_record_size(mut self, bytes: Option<u64>) -> Self {
+        self.record_size_max = Some(bytes.map_or(u64::MAX, |it| it.min(u64::MAX - 1)));
         self
     }
 

@@ -95,6 +95,9 @@ pub enum Edit {
         /// From level 2 on. The kept logs get the groups after those of all `logs`.
         #[serde(default, skip_serializing_if = "is_default")]
         compaction: Compaction,
+        /// From level 3 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        record_size_max: Option<u64>,
     },
     DeleteLogs {
         groups: Vec<GroupId>,
@@ -114,6 +117,9 @@ pub enum Edit {
         /// The argument of `Compaction::changed` for these logs, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         compaction: Option<(Compaction, Vec<GroupId>)>,
+        /// The new limit of these logs, from level 3 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        record_size_max: Option<(Option<u64>, Vec<GroupId>)>,
     },
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {

@@ -363,12 +363,14 @@ impl Catalog {
                 granularity,
                 mut settings,
                 compaction,
+                record_size_max,
             } => {
                 let first = self.topology.next_group;
                 self.check_settings(first, &settings)?;
                 for mut log in self.check_new_logs(&nodes, &logs, compaction)? {
                     (log.retention, log.granularity) = (retention, granularity);
                     log.settings = std::mem::take(&mut settings);
+                    log.record_size_max = record_size_max;
                     self.topology
                         .logs
                         .insert(self.topology.next_group, Arc::new(log));
@@ -395,6 +397,7 @@ impl Catalog {
                 granularity,
                 settings,
                 compaction,
+                record_size_max,
             } => {
                 let outcome = match moves {
                     Some(moves) => self.start(time, summary, moves)?,
@@ -418,6 +421,11 @@ impl Catalog {
                 if let Some((change, groups)) = compaction {
                     for group in groups {
                         self.change_compaction(group, change);
+                    }
+                }
+                if let Some((size, groups)) = record_size_max {
+                    for group in groups {
+                        self.alter(group, |log| log.record_size_max = size);
                     }
                 }
                 if let Some((group, settings)) = settings {

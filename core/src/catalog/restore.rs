@@ -64,6 +64,7 @@ impl Catalog {
                     granularity: old.granularity,
                     settings: old.settings.clone(),
                     compaction: old.compaction,
+                    record_size_max: old.record_size_max,
                     kept: old.kept,
                     restores,
                     ..placed.clone()

@@ -37,17 +37,31 @@ fn size(settings: &Settings) -> usize {
         .sum()
 }
 
+impl Refusal {
+    /// For a feature, named in the plural, that a node below this level would not apply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn below_level(level: Level, feature: &str) -> Self {
+        Self::new(
+            Check::NotUpgraded,
+            format!("{feature} need feature level {}", level.0),
+            "upgrade every node, then run 'ringwood cluster upgrade'",
+        )
+    }
+}
+
 impl Catalog {
     /// Refuses a feature, named in the plural, that release 0.1.1 would not apply.
     pub(super) fn require_level_2(&self, feature: &str) -> Result<(), Refusal> {
-        if self.topology.level >= Level::V2 {
+        self.require_level(Level::V2, feature)
+    }
+
+    /// Refuses a feature, named in the plural, that a node below this level would not apply.
+    pub(super) fn require_level(&self, level: Level, feature: &str) -> Result<(), Refusal> {
+        if self.topology.level >= level {
             return Ok(());
         }
-        Err(Refusal::new(
-            Check::NotUpgraded,
-            format!("{feature} need feature level 2"),
-            "upgrade every node, then run 'ringwood cluster upgrade'",
-        ))
+        Err(Refusal::below_level(level, feature))
     }
 
     /// Checks the new settings of a log, which need not exist yet.

@@ -115,6 +115,9 @@ pub struct LogView {
     /// The bytes of its records on one replica. Only `Client::overview_with_sizes` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
+    /// See [`LogOptions::max_record_size`](super::LogOptions::max_record_size). `None` for the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_record_size: Option<u64>,
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub compaction: Compaction,
@@ -259,6 +262,7 @@ impl Catalog {
             retention: log.retention,
             wanted_replicas: Some(wanted),
             size: None,
+            max_record_size: log.record_size_max,
             compaction: log.compaction,
             settings: log.settings.clone(),
         });

@@ -7,7 +7,7 @@ use crate::frame::code::NotCommittedReason;
 use crate::frame::v2::append::Reason;
 use crate::limits::{
     APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX,
-    LOG_TRANSACTION_COUNT_MAX, RECORD_SIZE_MAX,
+    LARGE_RECORD_SIZE_MAX, LOG_TRANSACTION_COUNT_MAX, RECORD_SIZE_MAX,
 };
 use crate::log::block::RECORD_PREFIX_SIZE;
 
@@ -75,8 +75,9 @@ pub enum AppendError {
 }
 
 impl AppendError {
-    pub(super) fn of(reason: Reason, detail: u64) -> Self {
-        match reason {
+    /// `None` if the append goes on.
+    pub(super) fn of(reason: Reason, detail: u64) -> Option<Self> {
+        Some(match reason {
             Reason::StaleToken => Self::StaleToken { current: detail },
             Reason::EndMismatch => Self::EndMismatch { end_offset: detail },
             Reason::NotUpgraded => Self::NotUpgraded,
@@ -87,7 +88,8 @@ impl AppendError {
             Reason::TooManyTransactions => Self::TooManyTransactions,
             Reason::NoTransaction => Self::NoTransaction,
             Reason::InTransaction => Self::InTransaction,
-        }
+            Reason::Continue => return None,
+        })
     }
 
     /// Whether the refusal also rules out earlier attempts that got no answer.
@@ -134,10 +136,11 @@ impl AppendError {
     }
 }
 
-/// Checks that the messages fit in one append, and returns the size of its payload.
+/// Checks that the messages fit in one append. Returns the size of its payload, and whether it is large:
+/// only a log with a raised limit accepts it.
 #[doc(hidden)]
-pub fn check_batch(messages: &[Message]) -> Result<usize, AppendError> {
-    let mut size = 0;
+pub fn check_batch(messages: &[Message]) -> Result<(usize, bool), AppendError> {
+    let (mut size, mut is_large) = (0, false);
     for message in messages {
         if message
             .key
@@ -149,15 +152,17 @@ pub fn check_batch(messages: &[Message]) -> Result<usize, AppendError> {
         if message.headers_size() > HEADERS_SIZE_MAX {
             return Err(AppendError::HeadersTooLarge);
         }
-        if message.size() > RECORD_SIZE_MAX {
-            return Err(AppendError::NotCommitted(
-                NotCommittedReason::RecordTooLarge,
-            ));
-        }
+        is_large |= message.size() > RECORD_SIZE_MAX;
         size += RECORD_PREFIX_SIZE + message.size();
     }
-    match size <= APPEND_PAYLOAD_SIZE_MAX && messages.len() <= APPEND_RECORD_COUNT_MAX {
-        true => Ok(size),
+    if is_large && size > RECORD_PREFIX_SIZE + LARGE_RECORD_SIZE_MAX {
+        return Err(AppendError::NotCommitted(
+            NotCommittedReason::RecordTooLarge,
+        ));
+    }
+    match (is_large || size <= APPEND_PAYLOAD_SIZE_MAX) && messages.len() <= APPEND_RECORD_COUNT_MAX
+    {
+        true => Ok((size, is_large)),
         false => Err(AppendError::BatchTooLarge),
     }
 }

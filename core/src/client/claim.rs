@@ -125,6 +125,7 @@ impl Claim {
             },
             AppendResult::NotCommitted { .. }
             | AppendResult::Unknown
+            | AppendResult::Continue(_)
             | AppendResult::Refused(_) => result,
         }
     }

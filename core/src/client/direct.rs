@@ -91,6 +91,9 @@ impl Direct {
             return self.fail_while(|_| true, AppendError::NotUpgraded, effects);
         }
         for at in 0..self.list.len().min(WINDOW) {
+            if at > 0 && self.list[at - 1].is_uploading() {
+                return;
+            }
             if self.list[at].resolved
                 || self.list[at].current.is_some()
                 || self.before(at).nth(PRODUCER_WINDOW - 1).is_some()
@@ -147,6 +150,10 @@ impl Direct {
                 sealed.is_uncertain = true;
                 return Advice::NotLeader;
             }
+            AppendResult::Continue(step) => {
+                (sealed.step, self.last_reason) = (step, Some(Reason::Overloaded));
+                return Advice::Serving;
+            }
             AppendResult::Refused(error) => error,
             AppendResult::NotCommitted {
                 reason,
@@ -175,7 +182,7 @@ impl Direct {
                     },
                     Reason::WindowPassed => AppendError::SequenceTooOld,
                     Reason::UnknownLog | Reason::RecordTooLarge | Reason::Malformed => {
-                        AppendError::NotCommitted(reason)
+                        AppendError::NotCommitted(sealed.explain(reason))
                     }
                 }
             }

@@ -7,17 +7,22 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{Message, Outline};
+use super::{Fragments, Message, Outline};
 use crate::InlineVec;
 use crate::id::{GroupId, Index, Offset};
 use crate::log::block::Block;
 use crate::log::block::batch::Batch;
+use crate::log::block::builder::block_size;
+use crate::log::block::large::STUB_SIZE;
 use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader};
 use crate::log::transactions::Marker;
 
 /// Reading stops after the stored Kafka batch with which their records reach this many bytes of memory.
 const DECODED_SIZE_MAX: usize = 16 << 20;
+
+/// What an older client reports at any stub.
+const BODY_MISSING: BadBlocks = BadBlocks::Unsound(BlockError::RecordSize);
 
 /// The result of a fetch.
 #[derive(Clone, Debug)]
@@ -42,7 +47,7 @@ impl Fetched {
         FetchedBlocks::from(self.clone()).records(group, from)
     }
 
-    /// The blocks with records, if they are valid and continue the log at `from`.
+    /// The blocks with records and their fragments, if they are valid and continue the log at `from`.
     #[doc(hidden)]
     pub fn checked(&self, group: GroupId, from: Offset) -> Result<Vec<Block<'_>>, BadBlocks> {
         let blocks = check(std::slice::from_ref(&self.blocks), false, group, from)?;
@@ -57,6 +62,8 @@ pub struct FetchedBlocks {
     pub(super) slices: InlineVec<Bytes>,
     /// A shard of this process has verified the checksums.
     pub(super) is_verified: bool,
+    /// The joined [`fragments`](Self::fragments). Without them, a stub's records cannot be read.
+    pub body: Option<Bytes>,
     /// Offset after the last committed record.
     pub end_offset: Offset,
     /// Offset of the oldest record kept.
@@ -68,6 +75,7 @@ impl From<Fetched> for FetchedBlocks {
         Self {
             slices: InlineVec::from_iter([fetched.blocks]),
             is_verified: false,
+            body: None,
             end_offset: fetched.end_offset,
             first_offset: fetched.first_offset,
         }
@@ -94,11 +102,24 @@ impl FetchedBlocks {
         }
     }
 
+    /// What must be fetched before the records can be read. A stub is alone in its reply.
+    #[must_use]
+    pub fn fragments(&self) -> Option<Fragments> {
+        let header = headers(self.slices.first()?).next()?;
+        // Only a small block is worth a second validation.
+        let may_be_stub = self.body.is_none() && header.size as usize == block_size(STUB_SIZE);
+        Fragments::of(&may_be_stub.then(|| self.first_block().ok())??)
+    }
+
+    pub(super) fn first_block(&self) -> Result<Block<'_>, BadBlocks> {
+        first_block(self.slices.first().map_or(&[], |it| it), self.is_verified)
+    }
+
     /// See [`Fetched::records`].
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
         let blocks = check(&self.slices, self.is_verified, group, from)?;
-        if blocks.iter().any(|(block, _)| block.needs_expansion()) {
-            let messages = Part::decode_all(Self::split(&blocks, from), from.0);
+        if (blocks.iter()).any(|(block, _)| block.needs_expansion() || block.stub().is_some()) {
+            let messages = Part::decode_all(self.split(&blocks, from)?, from.0);
             let record = |it: StoredMessage| Record {
                 offset: Offset(it.offset),
                 bytes: it.message.value.unwrap_or_default(),
@@ -123,21 +144,22 @@ impl FetchedBlocks {
     /// Like [`messages`](Self::messages), but Kafka batches stay as they are stored.
     pub fn parts(&self, group: GroupId, from: Offset) -> Result<Vec<Part>, BadBlocks> {
         let blocks = check(&self.slices, self.is_verified, group, from)?;
-        Ok(Self::split(&blocks, from))
+        self.split(&blocks, from)
     }
 
-    /// The results of [`outline`](Self::outline) and [`parts`](Self::parts), with one validation.
+    /// The results of [`outline`](Self::outline) and [`parts`](Self::parts), with one validation. There
+    /// are no parts while fragments are missing.
     pub fn outlined_parts(
         &self,
         group: GroupId,
         from: Offset,
-    ) -> Result<(Outline, Vec<Part>), BadBlocks> {
+    ) -> Result<(Outline, Option<Vec<Part>>), BadBlocks> {
         let blocks = check(&self.slices, self.is_verified, group, from)?;
         let outline = Outline::of(blocks.iter().map(|(block, _)| block));
-        Ok((outline, Self::split(&blocks, from)))
+        Ok((outline, self.split(&blocks, from).ok()))
     }
 
-    fn split(blocks: &[(Block<'_>, &Bytes)], from: Offset) -> Vec<Part> {
+    fn split(&self, blocks: &[(Block<'_>, &Bytes)], from: Offset) -> Result<Vec<Part>, BadBlocks> {
         let mut parts = Vec::new();
         for (block, slice) in blocks {
             let term = block.header().term.0;
@@ -146,13 +168,32 @@ impl FetchedBlocks {
                 if offset + u64::from(append.header.record_count) <= from.0 {
                     continue;
                 }
-                if let Some(batch) = append.batch() {
-                    let batch = batch.share(slice);
+                let body = match append.stub().map(|_| append.inline_body()) {
+                    None => None,
+                    Some(Some(inline)) => Some(slice.slice_ref(inline)),
+                    Some(None) => Some(self.body.clone().ok_or(BODY_MISSING)?),
+                };
+                let batch = match &body {
+                    Some(body) => append.batch_in(body),
+                    None => append.batch().map(|it| it.share(slice)),
+                };
+                if let Some(batch) = batch {
                     parts.push(Part::Batch {
                         offset,
                         term,
                         batch,
                     });
+                    continue;
+                }
+                if let Some(body) = body {
+                    let all = (offset..).zip(append.messages_in(&body));
+                    let wanted = all.filter(|it| it.0 >= from.0);
+                    let stored = wanted.map(|(offset, message)| StoredMessage {
+                        offset,
+                        term,
+                        message,
+                    });
+                    parts.push(Part::Messages(stored.collect()));
                     continue;
                 }
                 let wanted = (offset..)
@@ -177,7 +218,7 @@ impl FetchedBlocks {
                 }
             }
         }
-        parts
+        Ok(parts)
     }
 
     /// For a search by time: the offsets of the block that holds `from`, and whether the log may have
@@ -229,6 +270,14 @@ pub(super) fn headers(mut rest: &[u8]) -> impl Iterator<Item = BlockHeader> {
     })
 }
 
+fn first_block(bytes: &[u8], is_verified: bool) -> Result<Block<'_>, BadBlocks> {
+    let block = match is_verified {
+        true => Block::verified_before(bytes),
+        false => Block::check(bytes),
+    };
+    block.map_err(BadBlocks::Unsound)
+}
+
 /// The blocks with records, each with its slice, if they are valid and continue the log at `from`.
 fn check(
     slices: &[Bytes],
@@ -240,11 +289,7 @@ fn check(
     for slice in slices {
         let mut rest = &slice[..];
         while !rest.is_empty() {
-            let block = match is_verified {
-                true => Block::verified_before(rest),
-                false => Block::check(rest),
-            };
-            let block = block.map_err(BadBlocks::Unsound)?;
+            let block = first_block(rest, is_verified)?;
             let header = block.header();
             rest = &rest[header.size as usize..];
             if header.group != group {
@@ -253,6 +298,10 @@ fn check(
                 });
             }
             if header.record_count == 0 {
+                // Only a backup has fragments between its blocks.
+                if header.first_offset == expected && block.fragment().is_some() {
+                    checked.push((block, slice));
+                }
                 continue;
             }
             if header.next_offset() <= from {
@@ -496,6 +545,7 @@ mod tests {
         let mut blocks = FetchedBlocks {
             slices: InlineVec::from_iter([block(GROUP, 10).into(), changed.into()]),
             is_verified: true,
+            body: None,
             end_offset: Offset(14),
             first_offset: Offset(0),
         };

@@ -58,7 +58,7 @@ impl Outline {
         for append in blocks.into_iter().flat_map(Block::appends) {
             let first = append.first_offset.0;
             let offsets = first..first + u64::from(append.header.record_count);
-            // Only a Kafka batch says whether it is in a transaction.
+            // Only a Kafka batch without a stub says whether it is in a transaction.
             let may_abort = (append.batch()).is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
             outline.push(
                 append.header.producer.0,

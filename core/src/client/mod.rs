@@ -25,6 +25,7 @@ mod effects;
 mod fetched;
 mod input;
 mod isolation;
+mod large;
 mod log;
 mod outcome;
 mod produce;
@@ -61,6 +62,8 @@ pub use fetched::{BlockMark, FetchedBlocks, Part};
 pub use input::{Config, Input};
 #[doc(hidden)]
 pub use isolation::{Hidden, Outline};
+#[doc(hidden)]
+pub use large::Fragments;
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
@@ -395,9 +398,10 @@ impl Client {
         effects: &mut Effects,
     ) {
         let Options {
-            conditions,
+            mut conditions,
             sequencing,
         } = options;
+        conditions.is_large = records.is_large();
         let waiting = Waiting {
             token,
             since,

@@ -214,7 +214,11 @@ impl Producer {
             if sealed.conditions == Conditions::NONE || rpc.is_v2(leader) {
                 sealed.send(now, leader, Purpose::Append(self.group, id), rpc, effects);
             } else {
-                self.refuse_with(position, AppendError::NotUpgraded, effects);
+                let error = match sealed.conditions.is_large {
+                    true => AppendError::NotCommitted(Reason::RecordTooLarge),
+                    false => AppendError::NotUpgraded,
+                };
+                self.refuse_with(position, error, effects);
                 self.settle(effects);
             }
         }
@@ -230,7 +234,12 @@ impl Producer {
         // Appends at or after a break are not sent in this epoch.
         let end = self.broken.map_or(self.next_sequence, |b| b.sequence);
         let unsent = |sealed: &Sealed| !sealed.resolved && sealed.current.is_none();
-        let Some(position) = self.window.iter().position(unsent) else {
+        let position = self.window.iter().position(unsent);
+        let mut before = self.window.range(..position.unwrap_or(self.window.len()));
+        if before.any(Sealed::is_uploading) {
+            return None;
+        }
+        let Some(position) = position else {
             return self.maybe_seal().then(|| self.window.len() - 1);
         };
         if self.window[position].sequence >= end {

@@ -4,10 +4,12 @@
 //! large record is sent as its own slice, without a copy.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::Message;
+use super::large::Fragment;
 use crate::InlineVec;
 use crate::frame::sum::Sum;
 use crate::frame::v2::append::Conditions;
@@ -48,6 +50,8 @@ pub struct Records {
     only_chunk: Option<Bytes>,
     size: usize,
     record_count: u32,
+    /// Set for a large append, whose chunks are its stub.
+    fragments: Option<Arc<[Fragment]>>,
 }
 
 impl Records {
@@ -58,7 +62,30 @@ impl Records {
         only_chunk: None,
         size: 0,
         record_count: 0,
+        fragments: None,
     };
+
+    pub(super) fn of_stub(
+        chunks: Vec<Bytes>,
+        record_count: u32,
+        fragments: Arc<[Fragment]>,
+    ) -> Self {
+        Self {
+            size: chunks.iter().map(Bytes::len).sum(),
+            chunks,
+            only_chunk: None,
+            record_count,
+            fragments: Some(fragments),
+        }
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.fragments.is_some()
+    }
+
+    pub(super) fn fragments(&self) -> &[Fragment] {
+        self.fragments.as_deref().unwrap_or_default()
+    }
 
     /// A single record.
     ///
@@ -196,6 +223,7 @@ impl RecordsBuilder {
             only_chunk,
             size: self.size,
             record_count: self.record_count,
+            fragments: None,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::frame::client::Append;
 use crate::frame::client::ArchivedAppendReply;
 use crate::frame::code::{self, Durability, NotCommittedReason};
 use crate::frame::sum::Sum;
-use crate::frame::v2::append::{Conditions, Reason};
+use crate::frame::v2::append::{Conditions, Operation, Reason};
 use crate::frame::writer::PayloadClaim;
 use crate::frame::writer::padding;
 use crate::id::GroupId;
@@ -55,6 +55,8 @@ pub(super) struct Sealed {
     pub(super) is_uncertain: bool,
     /// The outcome has been reported.
     pub(super) resolved: bool,
+    /// What the leader wants next of a large append: 0 for the stub, then each fragment, then the stub again.
+    pub(super) step: u64,
 }
 
 impl Sealed {
@@ -93,6 +95,23 @@ impl Sealed {
             was_sent: false,
             is_uncertain: false,
             resolved: false,
+            step: 0,
+        }
+    }
+
+    /// Whether later appends must wait, because the leader would refuse them until it has this one's stub.
+    pub(super) fn is_uploading(&self) -> bool {
+        let count = (self.parts.first()).map_or(0, |it| it.records.fragments().len());
+        count > 0 && (self.step <= count as u64 || self.current.is_none())
+    }
+
+    /// A node of release 0.1.2 does not know the flag of a large append.
+    pub(super) fn explain(&self, reason: NotCommittedReason) -> NotCommittedReason {
+        match reason {
+            NotCommittedReason::Malformed if self.conditions.is_large => {
+                NotCommittedReason::RecordTooLarge
+            }
+            reason => reason,
         }
     }
 
@@ -111,7 +130,7 @@ impl Sealed {
             epoch,
             sequence,
         } = self.receipt.first;
-        let body = Append {
+        let mut body = Append {
             request: request.0,
             producer,
             sequence,
@@ -121,21 +140,22 @@ impl Sealed {
             epoch,
         };
         let mut payload: Vec<Bytes> = Vec::with_capacity(self.parts.len() + 1);
-        for part in &self.parts {
-            payload.extend_from_slice(part.records.chunks());
+        let (mut claim, mut conditions) = (self.payload, self.conditions);
+        let fragments = self.parts[0].records.fragments();
+        if let Some(fragment) = fragments.get(self.step.wrapping_sub(1) as usize) {
+            (claim, conditions, body.offset_min) = (fragment.claim, Conditions::NONE, self.step);
+            conditions.operation = Operation::Fragment;
+            payload.extend_from_slice(&fragment.chunks);
+        } else {
+            for part in &self.parts {
+                payload.extend_from_slice(part.records.chunks());
+            }
         }
-        let zeros = padding(self.payload.size as usize);
+        let zeros = padding(claim.size as usize);
         if !zeros.is_empty() {
             payload.push(Bytes::from_static(zeros));
         }
-        rpc.send_with_payload(
-            connection,
-            &body,
-            &self.conditions,
-            self.payload,
-            payload,
-            effects,
-        );
+        rpc.send_with_payload(connection, &body, &conditions, claim, payload, effects);
         self.was_sent = true;
         self.current = Some(Attempt {
             connection,
@@ -209,6 +229,8 @@ pub(super) enum AppendResult {
     },
     /// For a reason that wire version 2 added.
     Refused(AppendError),
+    /// The leader wants this step of a large append.
+    Continue(u64),
     Unknown,
 }
 
@@ -221,10 +243,9 @@ impl Reply {
                 durability: Durability::from_code(body.durability)?,
             },
             code::Outcome::NotCommitted if body.reason >= Reason::StaleToken.code() => {
-                AppendResult::Refused(AppendError::of(
-                    Reason::from_code(body.reason)?,
-                    body.offset.to_native(),
-                ))
+                let detail = body.offset.to_native();
+                AppendError::of(Reason::from_code(body.reason)?, detail)
+                    .map_or(AppendResult::Continue(detail), AppendResult::Refused)
             }
             code::Outcome::NotCommitted => AppendResult::NotCommitted {
                 reason: NotCommittedReason::from_code(body.reason)?,

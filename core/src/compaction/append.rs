@@ -1,10 +1,13 @@
 //! How an entry is stored in the kept log: as two plain records, or as a compressed Kafka batch of
-//! the same two records. Clients of release 0.1.2 read both.
+//! the same two records. Clients of release 0.1.2 read both. A chunk that exceeds a block is always a batch,
+//! because the size limits of logs do not apply to those.
 
 use bytes::BufMut;
 
 use super::entry::{RECORD_COUNT, put_number};
 use crate::client::{Message, Part};
+use crate::limits::APPEND_PAYLOAD_SIZE_MAX;
+use crate::log::block::RECORD_PREFIX_SIZE;
 use crate::log::block::batch::{ATTRIBUTES_AT, Batch, NO_TIMESTAMP, seal};
 
 /// The batch attribute for zstd, and zstd's default level.
@@ -17,7 +20,7 @@ const SAVED_PART_MIN: u64 = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Append {
     Plain(Box<[Message; 2]>),
-    Compressed(Batch),
+    Batch(Batch),
 }
 
 impl Append {
@@ -27,8 +30,15 @@ impl Append {
 
     /// Compresses the records, if that makes them smaller.
     pub(super) fn smallest(records: [Message; 2]) -> Self {
-        let compressed = compress(&records).map(Self::Compressed);
-        let plain = Self::plain(records);
+        let compressed = to_batch(&records, ZSTD).map(Self::Batch);
+        let size: usize = records
+            .iter()
+            .map(|it| RECORD_PREFIX_SIZE + it.size())
+            .sum();
+        let plain = match size <= APPEND_PAYLOAD_SIZE_MAX {
+            true => Self::plain(records),
+            false => Self::Batch(to_batch(&records, 0).expect("a body holds any record")),
+        };
         let size_max = plain.size() - plain.size() / SAVED_PART_MIN;
         // These bytes become the only copy of the records, so the encoder is not trusted.
         let is_better = |it: &Self| it.size() < size_max && it.records() == plain.records();
@@ -41,7 +51,7 @@ impl Append {
         let mut appends = Vec::new();
         for part in parts {
             match part {
-                Part::Batch { batch, .. } => appends.push(Self::Compressed(batch)),
+                Part::Batch { batch, .. } => appends.push(Self::Batch(batch)),
                 Part::Messages(messages) => {
                     let mut messages = messages.into_iter().map(|it| it.message);
                     while let Some(first) = messages.next() {
@@ -58,19 +68,19 @@ impl Append {
     pub(super) fn size(&self) -> u64 {
         match self {
             Self::Plain(records) => records.iter().map(|it| it.size() as u64).sum(),
-            Self::Compressed(batch) => batch.bytes().len() as u64,
+            Self::Batch(batch) => batch.bytes().len() as u64,
         }
     }
 
     pub(super) fn records(&self) -> Option<[Message; 2]> {
         match self {
             Self::Plain(records) => Some((**records).clone()),
-            Self::Compressed(batch) => batch.try_messages().ok()?.try_into().ok(),
+            Self::Batch(batch) => batch.try_messages().ok()?.try_into().ok(),
         }
     }
 }
 
-fn compress(records: &[Message; 2]) -> Option<Batch> {
+fn to_batch(records: &[Message; 2], codec: u16) -> Option<Batch> {
     let mut plain = Vec::new();
     for (number, message) in (0..).zip(records) {
         // Numbers are zigzag-encoded: 2n is n, and 1 is null. No attributes, and the batch's time.
@@ -88,14 +98,17 @@ fn compress(records: &[Message; 2]) -> Option<Batch> {
         plain.append(&mut record);
     }
     let mut batch = vec![0; ATTRIBUTES_AT];
-    batch.put_u16(ZSTD);
+    batch.put_u16(codec);
     batch.put_u32(RECORD_COUNT as u32 - 1);
     batch.put_i64(NO_TIMESTAMP);
     batch.put_i64(NO_TIMESTAMP);
     // No producer id, epoch or sequence.
     batch.put_bytes(0xff, 14);
     batch.put_u32(RECORD_COUNT as u32);
-    batch.append(&mut zrip_encode::compress(&plain, ZSTD_LEVEL).ok()?);
+    if codec == ZSTD {
+        plain = zrip_encode::compress(&plain, ZSTD_LEVEL).ok()?;
+    }
+    batch.append(&mut plain);
     seal(0, &mut batch);
     Batch::parse(batch.into())
 }

@@ -34,6 +34,8 @@ use crate::limits::{FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX};
 pub const VERSION: u8 = 2;
 /// The same from a node that supports feature level 2, or from a client that reads its blocks.
 pub(crate) const VERSION_3: u8 = 3;
+/// The same from a node that supports feature level 3.
+pub(crate) const VERSION_4: u8 = 4;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;

@@ -98,6 +98,7 @@ impl Shard {
                 Purpose::Relocation => {
                     borrow!(self, Storage).on_relocation_read(slot, result, &self.repair)
                 }
+                Purpose::Fragment(it) => self.requests().on_fragment_read(slot, &it, result),
                 Purpose::Scrub => self.repair().on_scrub_read(slot, &result),
                 Purpose::Compare(report) => self.repair().on_compare_read(slot, report, &result),
             },

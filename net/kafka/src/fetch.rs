@@ -11,7 +11,7 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{
     AbortedTransaction, FetchableTopicResponse, PartitionData,
 };
-use ringwood_core::client::{Isolation, Part};
+use ringwood_core::client::{Fragments, Isolation, Part};
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{FetchError, Page};
 use ringwood_net::security::Right;
@@ -327,14 +327,28 @@ impl Response<'_> {
             let Some((at, read, _slot)) = reads.pop_front() else {
                 return;
             };
+            let (room, is_first) = (self.room(), self.size == 0 && self.memory.available() > 0);
             let it = &mut self.partitions[at];
             let partition = Partition::new(&broker.client, &it.log, it.group);
+            // A large record is read only if the response takes it.
+            let takes = |large: Fragments| is_first || large.body_size() <= room.min(it.size_max);
+            let read = async {
+                Ok(match read.await.unwrap_or(Err(FetchError::TimedOut))? {
+                    Either::Right(page) if page.fragments().is_some_and(takes) => {
+                        Either::Right(partition.complete(page).await?)
+                    }
+                    read => read,
+                })
+            };
             let result = match broker.unless_leaderless(&it.log, read).await {
                 _ if !partition.is_current() => Err(FetchError::UnknownLog),
-                Some(Ok(result)) => result,
-                _ => Err(FetchError::TimedOut),
+                result => result.unwrap_or(Err(FetchError::TimedOut)),
             };
             match result {
+                Ok(Either::Right(page)) if page.fragments().is_some() => {
+                    it.set_offsets(Offsets::of(&page));
+                    self.on_full(at);
+                }
                 Ok(Either::Right(page)) => self.add(at, &page),
                 Ok(Either::Left(ends)) => {
                     it.set_offsets(Offsets {

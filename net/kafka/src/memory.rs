@@ -29,6 +29,8 @@ pub(crate) struct Budget {
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
     pub(crate) searches: Semaphore,
+    /// Checks of large batches, which take up to 32 MiB each.
+    pub(crate) large_checks: Semaphore,
 }
 
 impl Default for Budget {
@@ -41,6 +43,7 @@ impl Default for Budget {
             records: Pool::new(64 * MIB, 32 * MIB),
             reads: Semaphore::new(28),
             searches: Semaphore::new(4),
+            large_checks: Semaphore::new(2),
         }
     }
 }

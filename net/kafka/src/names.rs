@@ -158,7 +158,7 @@ impl Broker {
         self.check_writable(topic).map_err(|it| it.0)?;
         match self.partition(topic, 0).await {
             Err(Code::UnknownTopicOrPartition) => Ok(Rules::default()),
-            first => first.map(|it| Rules::new(&it.settings, it.compaction)),
+            first => first.map(|it| Rules::new(&it.settings, it.compaction, it.record_size_max)),
         }
     }
 

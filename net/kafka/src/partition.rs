@@ -61,17 +61,36 @@ impl<'a> Partition<'a> {
     }
 
     /// Starts a read at once. An offset past the end resets the consumer, so a majority must confirm it.
+    /// The page's parts are valid, unless it lacks [fragments](Page::fragments).
     pub(crate) fn read(
         self,
         from: u64,
         size_max: usize,
         isolation: Isolation,
     ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
-        self.poll(from, size_max, isolation, Duration::ZERO)
+        self.request(from, size_max, isolation, Duration::ZERO)
+    }
+
+    /// Reads the fragments that a page lacks. Its parts are then valid.
+    pub(crate) async fn complete(self, page: Page) -> Result<Page, FetchError> {
+        let page = self.client.complete(page).await?;
+        page.parts()?;
+        Ok(page)
     }
 
     /// A read that waits for records. The page's parts are valid.
-    pub(crate) fn poll(
+    pub(crate) async fn poll(
+        self,
+        from: u64,
+        size_max: usize,
+        isolation: Isolation,
+        wait: Duration,
+    ) -> Result<Page, FetchError> {
+        self.complete(self.request(from, size_max, isolation, wait).await?)
+            .await
+    }
+
+    fn request(
         self,
         from: u64,
         size_max: usize,
@@ -88,7 +107,9 @@ impl<'a> Partition<'a> {
         let read = self.client.read_confirmed(self.log, self.id, request);
         async move {
             let page = read.await?;
-            page.parts()?;
+            if page.fragments().is_none() {
+                page.parts()?;
+            }
             Ok(page)
         }
     }

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::PRODUCER_WINDOW;
+use ringwood_core::limits::{LARGE_PLAIN_SIZE_MAX, PRODUCER_WINDOW};
 use ringwood_core::log::block::batch::{
     self as kafka, APPEND_TIME, CODEC_MASK, NO_TIMESTAMP, TRANSACTIONAL,
 };
@@ -21,7 +21,7 @@ use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason};
 use ringwood_net::clock;
 use ringwood_net::security::Right;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
 use crate::access::User;
@@ -105,15 +105,38 @@ fn widen(sequence: u32, near: u64) -> u64 {
     periods * SEQUENCE_PERIOD + u64::from(sequence)
 }
 
-/// Checks every record of a batch. Returns its append, and the memory that this holds.
+/// Checks every record of a batch. Returns its append, and the memory that this holds. A large batch
+/// would hold up the thread's other connections, so another thread checks it.
+async fn check(
+    broker: &Broker,
+    batch: &kafka::Batch,
+    rules: Rules,
+    now: i64,
+) -> Result<(Batch, usize), Error> {
+    let level = broker.topology().level;
+    if batch.bytes().len() <= kafka::SIZE_MAX {
+        match batch.strict_plain(kafka::PLAIN_SIZE_MAX) {
+            Err(kafka::BatchError::TooLarge) => {}
+            plain => return to_append(batch, &plain?, &rules, level, now),
+        }
+    }
+    let (batch, _slot) = (batch.clone(), broker.memory.large_checks.acquire().await);
+    let checked = spawn_blocking(move || {
+        let plain = batch.strict_plain(LARGE_PLAIN_SIZE_MAX)?;
+        to_append(&batch, &plain, &rules, level, now)
+    });
+    checked.await.map_err(|_| Code::RequestTimedOut)?
+}
+
 fn to_append(
     batch: &kafka::Batch,
+    plain: &[u8],
     rules: &Rules,
     level: Level,
     now: i64,
 ) -> Result<(Batch, usize), Error> {
     let (mut max_time, mut count, mut is_numbered, mut checked) = (NO_TIMESTAMP, 0, true, Ok(()));
-    batch.visit(&batch.strict_plain()?, |record| {
+    let totals = batch.visit(plain, |record| {
         max_time = max_time.max(record.timestamp.unwrap_or(NO_TIMESTAMP));
         is_numbered &= record.offset_delta == count;
         count += 1;
@@ -125,6 +148,14 @@ fn to_append(
         }
     })?;
     checked?;
+    if totals.size > LARGE_PLAIN_SIZE_MAX {
+        return Err(kafka::BatchError::TooLarge.into());
+    }
+    if totals.is_large && level < Level::V3 {
+        let cause = "until `ringwood cluster upgrade`, a batch holds 1 MiB as it is sent and 8 MiB after \
+            decompression, and a record 1 MiB with a key and headers of 64 KiB each";
+        return Err(Error::new(Code::MessageTooLarge, cause));
+    }
     // Kafka lets the flag pass only where it checks the producer's timestamps.
     if batch.attributes() & APPEND_TIME != 0 && (rules.has_append_times || max_time == NO_TIMESTAMP)
     {
@@ -137,7 +168,8 @@ fn to_append(
             true => batch.to_payload(attributes | APPEND_TIME, now),
             false => batch.to_payload(attributes, max_time),
         };
-        return Ok((Batch::encoded(payload, batch.count()), batch.bytes().len()));
+        let append = Batch::encoded(payload, batch.count()).large(totals.is_large);
+        return Ok((append, batch.bytes().len()));
     }
     if !is_numbered && batch.attributes() & CODEC_MASK != 0 {
         let cause = "the offset deltas of a compressed batch must count from 0";
@@ -259,8 +291,9 @@ impl Producer {
         let now = SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |it| it.as_millis() as i64);
-        let (mut append, size) = to_append(&batch, rules, broker.topology().level, now)?;
-        let charge = pool.charge(&owner, size);
+        let mut charge = pool.charge(&owner, size);
+        let (mut append, size) = check(broker, &batch, *rules, now).await?;
+        charge.set(size);
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
             // A producer that the log does not know may start at any sequence, as in Kafka. Only
@@ -443,6 +476,9 @@ fn error_of(error: AppendError) -> Error {
                 "until `ringwood cluster upgrade`, a batch holds at most 1 MiB after decompression";
             return Error::new(Code::MessageTooLarge, cause);
         }
+        AppendError::KeyTooLarge
+        | AppendError::HeadersTooLarge
+        | AppendError::NotCommitted(NotCommittedReason::RecordTooLarge) => Code::MessageTooLarge,
         // The log cannot tell a fenced producer from one that has not added the partition.
         AppendError::StaleEpoch { .. } | AppendError::NoTransaction => Code::InvalidProducerEpoch,
         AppendError::InTransaction => Code::InvalidTxnState,

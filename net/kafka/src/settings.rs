@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ringwood_core::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
+use ringwood_core::log::block::batch::SIZE_MAX;
 use ringwood_core::topology::{Compaction, Log, Retention};
 use ringwood_net::client::Message;
 use ringwood_net::client::admin::LogOptions;
@@ -25,7 +27,8 @@ const LAG_MIN_MS: &str = "min.compaction.lag.ms";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-/// Kafka's default limit for a batch, which is also the largest that a log takes.
+const MESSAGE_BYTES: &str = "max.message.bytes";
+/// Kafka's default limit for a batch.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_048_588;
 const NEVER: &str = "9223372036854775807";
 const VALUE_SIZE_MAX: usize = 1024;
@@ -82,7 +85,11 @@ const ALL: &[(&str, Option<&str>, Kind)] = &[
         Some("2147483639"),
         Int(1, 2_147_483_639),
     ),
-    ("max.message.bytes", Some("1048588"), Int(0, i32::MAX)),
+    (
+        MESSAGE_BYTES,
+        Some("1048588"),
+        Int(0, LARGE_RECORD_SIZE_MAX as i32),
+    ),
     ("message.downconversion.enable", None, Boolean),
     ("message.format.version", None, Text),
     ("message.timestamp.after.max.ms", Some(NEVER), Long(0)),
@@ -210,16 +217,23 @@ pub(crate) fn with_defaults(
 
 /// The settings of the topic whose first partition this is.
 pub(crate) fn of(log: &Log) -> Settings {
-    reconcile(&log.settings, log.retention, log.compaction)
+    reconcile(
+        &log.settings,
+        log.retention,
+        log.compaction,
+        log.record_size_max,
+    )
 }
 
-/// Corrects stored settings where a log's retention or compaction differs from them.
+/// Corrects stored settings where a log's retention, compaction or size limit differs from them.
 pub(crate) fn reconcile(
     settings: &Settings,
     retention: Option<Retention>,
     compaction: Compaction,
+    record_size_max: Option<u64>,
 ) -> Settings {
     let (mut settings, limits) = (settings.clone(), retention.unwrap_or_default());
+    settings.extend(record_size_max.map(|it| (MESSAGE_BYTES.into(), it.to_string())));
     let stored = policy(&settings);
     let compacts = compaction.is_on();
     let deletes = limits != Retention::default()
@@ -341,6 +355,11 @@ pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
     if let Some(bytes) = changed(RETENTION_BYTES) {
         options = options.retain_size(bytes);
     }
+    if let Some(bytes) = changed(MESSAGE_BYTES) {
+        // Release 0.1.2 stored any value.
+        let raised = bytes.filter(|it| *it > BATCH_SIZE_MAX as u64);
+        options = options.max_record_size(raised.map(|it| it.min(LARGE_RECORD_SIZE_MAX as u64)));
+    }
     if let Some(millis) = changed("segment.ms") {
         options = options.segment_time(millis.map(Duration::from_millis));
     }
@@ -370,9 +389,11 @@ pub(crate) fn is_retention(name: &str) -> bool {
 }
 
 /// The settings that apply to each batch.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
     size_max: Option<u64>,
+    /// The limit of the log, for native records.
+    record_size_max: Option<u64>,
     pub(crate) has_append_times: bool,
     pub(crate) is_uncompressed: bool,
     needs_keys: bool,
@@ -383,10 +404,15 @@ pub struct Rules {
 
 impl Rules {
     /// The arguments are those of the topic's first partition.
-    pub(crate) fn new(settings: &Settings, compaction: Compaction) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        compaction: Compaction,
+        record_size_max: Option<u64>,
+    ) -> Self {
         let difference = number(settings, "message.timestamp.difference.max.ms");
         Self {
-            size_max: number(settings, "max.message.bytes"),
+            size_max: record_size_max.or(number(settings, MESSAGE_BYTES)),
+            record_size_max,
             has_append_times: settings
                 .get("message.timestamp.type")
                 .is_some_and(|it| it == "LogAppendTime"),
@@ -401,7 +427,11 @@ impl Rules {
 
     /// Checks a native record as a batch of its own, and gives it the timestamp that is due.
     pub fn admit(&self, message: &mut Message, now: i64) -> Result<(), Error> {
-        self.check_size(message.size())?;
+        let log_max = self.record_size_max.unwrap_or(RECORD_SIZE_MAX as u64);
+        check_size(
+            message.size(),
+            log_max.min(self.size_max.unwrap_or(log_max)),
+        )?;
         self.check_record(message.key.is_some(), message.timestamp, now)?;
         let own = message.timestamp.filter(|_| !self.has_append_times);
         message.timestamp = own.or(Some(now));
@@ -410,13 +440,7 @@ impl Rules {
 
     /// Checks the size of a batch as it was sent.
     pub(crate) fn check_size(&self, size: usize) -> Result<(), Error> {
-        match self.size_max {
-            Some(max) if size as u64 > max => Err(Error::new(
-                Code::MessageTooLarge,
-                format!("the batch has {size} bytes, and the topic's max.message.bytes is {max}"),
-            )),
-            _ => Ok(()),
-        }
+        check_size(size, self.size_max.unwrap_or(SIZE_MAX as u64))
     }
 
     /// Checks a record as its producer sent it.
@@ -446,6 +470,15 @@ impl Rules {
         }
         Ok(())
     }
+}
+
+fn check_size(size: usize, max: u64) -> Result<(), Error> {
+    if size as u64 <= max {
+        return Ok(());
+    }
+    let cause =
+        format!("the batch has {size} bytes, and the topic's max.message.bytes allows {max}");
+    Err(Error::new(Code::MessageTooLarge, cause))
 }
 
 #[cfg(test)]

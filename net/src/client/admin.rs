@@ -31,7 +31,7 @@ pub use ringwood_core::catalog::{
     Overview, Plan, Refusal, Tolerance, Wait,
 };
 use ringwood_core::id::{GroupId, NodeId};
-use ringwood_core::topology::ReplicaSummary;
+use ringwood_core::topology::{Level, ReplicaSummary};
 
 use super::queue::Command;
 use super::reply::Reply;
@@ -158,8 +158,18 @@ impl Client {
         self.apply(&change).await.map(drop)
     }
 
+    /// Refuses a change of which an older node would apply only a part. A new cluster is at level 0 until
+    /// its catalog starts.
+    async fn check_level(&self, change: &Change) -> Result<(), CatalogError> {
+        if change.sets_record_size() && (1..Level::V3.0).contains(&self.overview().await?.level) {
+            return Err(Refusal::below_level(Level::V3, "records above 1 MiB").into());
+        }
+        Ok(())
+    }
+
     /// Checks a change and describes it, without making it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
+        self.check_level(change).await?;
         let request = Request::Plan(Some(change.clone().with_settings(<_>::default())));
         let mut plan: Plan = self.query(request).await?;
         if let Change::DeleteLogs(names) = change {
@@ -195,6 +205,7 @@ impl Client {
         change: &Change,
         if_version: Option<u64>,
     ) -> Result<Accepted, CatalogError> {
+        self.check_level(change).await?;
         let request = Request::Apply {
             id: 0,
             guard: None,

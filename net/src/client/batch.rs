@@ -10,7 +10,8 @@ use ringwood_core::frame::v2::append::Operation;
 use super::queue::Content;
 use super::{AppendError, Client, Message, Outcome, Pending};
 
-/// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB.
+/// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB. One with
+/// a larger record holds up to the log's [limit](super::admin::LogOptions::max_record_size).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Batch {
@@ -39,6 +40,13 @@ impl Batch {
             kafka: Some((payload, record_count)),
             ..Self::new(Vec::<Message>::new())
         }
+    }
+
+    /// With [`encoded`](Self::encoded): whether it is stored as a large append, which needs feature level 3.
+    #[doc(hidden)]
+    pub fn large(mut self, is_large: bool) -> Self {
+        self.options.conditions.is_large = is_large;
+        self
     }
 
     /// Commits only if the first record gets this offset.

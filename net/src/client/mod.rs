@@ -96,6 +96,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Handle {
     aborts: Mutex<AbortCache>,
+    joining: read::Joining,
     manifests: read::Manifests,
     shared: Arc<Shared>,
 }
@@ -117,6 +118,7 @@ impl Client {
         Self {
             handle: Arc::new(Handle {
                 aborts: <_>::default(),
+                joining: <_>::default(),
                 manifests: <_>::default(),
                 shared,
             }),

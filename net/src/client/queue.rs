@@ -19,7 +19,7 @@ use ringwood_core::frame::v2::Settings;
 use ringwood_core::frame::v2::append::Conditions;
 use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
-use ringwood_core::limits::APPEND_RECORD_COUNT_MAX;
+use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_FRAGMENT_SIZE};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 
@@ -38,6 +38,7 @@ pub(super) enum Content<'a> {
     Messages(&'a mut [Message]),
     /// The payload of a Kafka batch, and its number of records.
     Kafka(Bytes, u32),
+    Large(Records),
 }
 
 impl Content<'_> {
@@ -45,7 +46,21 @@ impl Content<'_> {
         match self {
             Self::Messages(messages) => messages.len(),
             Self::Kafka(_, count) => *count as usize,
+            Self::Large(records) => records.record_count() as usize,
         }
+    }
+
+    fn into_large(self) -> Self {
+        Self::Large(match self {
+            Self::Messages(messages) => {
+                let messages = messages.iter_mut().map(std::mem::take);
+                Records::large(messages.collect(), LARGE_FRAGMENT_SIZE)
+            }
+            Self::Kafka(payload, count) => {
+                Records::large_batch(payload, count, LARGE_FRAGMENT_SIZE)
+            }
+            Self::Large(records) => records,
+        })
     }
 }
 
@@ -53,6 +68,8 @@ impl Content<'_> {
 #[derive(Debug)]
 struct Filling {
     builder: RecordsBuilder,
+    /// In place of the builder's records.
+    large: Option<Records>,
     options: Options,
     count: u64,
     cost: usize,
@@ -130,6 +147,7 @@ impl LogQueue {
         if !batches.list.back().is_some_and(fits) {
             batches.list.push_back(Filling {
                 builder: RecordsBuilder::new(),
+                large: None,
                 options,
                 count: 0,
                 cost: 0,
@@ -145,6 +163,7 @@ impl LogQueue {
                 }
             }
             Content::Kafka(payload, count) => last.builder.push_batch(payload, count),
+            Content::Large(records) => last.large = Some(records),
         }
         let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
         last.count += count as u64;
@@ -165,10 +184,10 @@ impl LogQueue {
         drop(batches);
         let filled = filled?;
         let batch = Batch {
-            records: if filled.count > 0 {
-                filled.builder.finish()
-            } else {
-                Records::NONE
+            records: match filled.large {
+                Some(records) => records,
+                None if filled.count > 0 => filled.builder.finish(),
+                None => Records::NONE,
             },
             options: filled.options,
             since: filled.since,
@@ -296,11 +315,12 @@ impl Shared {
             }
             Content::Kafka(payload, _) => {
                 options.conditions.is_batch = true;
-                Ok(payload.len())
+                Ok((payload.len(), options.conditions.is_large))
             }
+            Content::Large(_) => unreachable!("it is made below"),
         };
-        let size = match checked {
-            Ok(size) => size,
+        let (size, is_large) = match checked {
+            Ok(checked) => checked,
             Err(error) => {
                 if let Some(queue) = queue.filter(|_| self.stops_on_failure) {
                     lock(&queue.batches).stopped_by = Some(error);
@@ -323,6 +343,13 @@ impl Shared {
                 Err(_) => return refused(NotCommittedReason::Stopping),
             },
         }
+        options.conditions.is_large = is_large;
+        // This computes checksums, so it must not hold the queue's lock.
+        let content = if is_large {
+            content.into_large()
+        } else {
+            content
+        };
         match queue.push(content, options, size, cost) {
             Ok((pending, must_notify)) => {
                 if must_notify {

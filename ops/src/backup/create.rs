@@ -3,14 +3,16 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
+use ringwood_core::client::Fragments;
 use ringwood_core::frame::sum::Sum;
 use ringwood_core::id::GroupId;
 use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::log::block::Block;
 use ringwood_core::topology::Log;
-use ringwood_net::client::{Client, FetchError, ReadRequest};
+use ringwood_net::client::{Client, FetchError, ReadMode, ReadRequest};
 use tokio::task::JoinHandle;
 
 use super::cut::{Cut, Cuts, FETCH_SIZE, Part, cut_all, cut_one};
@@ -21,7 +23,7 @@ use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 use crate::remote::connect;
 
-/// An object is closed before it would exceed this size. Small logs share one.
+/// An object is closed before it would exceed this size, unless it is empty. Small logs share one.
 const OBJECT_SIZE: usize = 8 << 20;
 const UPLOAD_COUNT_MAX: usize = 4;
 /// Progress is saved whenever the number of objects has doubled, and at least after this many.
@@ -283,7 +285,9 @@ impl Backup<'_> {
             }
             for block in blocks {
                 if from < part.end {
-                    self.push(&block).await.map_err(Stop::Store)?;
+                    self.make_room(&block).await.map_err(Stop::Store)?;
+                    self.push_fragments(&block).await.map_err(Stop::Fetch)?;
+                    self.push(&block);
                     from = block.header().next_offset().0;
                 }
             }
@@ -316,9 +320,10 @@ impl Backup<'_> {
         Ok(false)
     }
 
-    async fn push(&mut self, block: &Block<'_>) -> Result<(), Failure> {
-        let (header, bytes) = (block.header(), block.bytes());
-        if self.object.len() + bytes.len() > OBJECT_SIZE {
+    /// Closes the object unless the block fits. Fragments are in the object of their stub.
+    async fn make_room(&mut self, block: &Block<'_>) -> Result<(), Failure> {
+        let size = block.bytes().len() + Fragments::of(block).map_or(0, |it| it.body_size());
+        if !self.object.is_empty() && self.object.len() + size > OBJECT_SIZE {
             self.upload(UPLOAD_COUNT_MAX).await?;
             if self.object_count >= self.progress_due {
                 self.progress_due += self.object_count.min(PROGRESS_DISTANCE_MAX);
@@ -326,6 +331,26 @@ impl Backup<'_> {
                 self.manifest.make_child();
             }
         }
+        Ok(())
+    }
+
+    /// Adds all fragments of a stub, or none.
+    async fn push_fragments(&mut self, stub: &Block<'_>) -> Result<(), FetchError> {
+        let Some(mut fragments) = Fragments::of(stub) else {
+            return Ok(());
+        };
+        let replies =
+            (self.client).read_fragments(stub.header().group, &fragments, ReadMode::Committed);
+        let replies: Vec<_> = replies.try_collect().await?;
+        let blocks: Result<Vec<_>, _> = replies.iter().map(|it| fragments.check(it)).collect();
+        for block in blocks.map_err(FetchError::BadBlocks)? {
+            self.push(&block);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, block: &Block<'_>) {
+        let (header, bytes) = (block.header(), block.bytes());
         let (object, position) = (self.object_name(), self.object.len() as u64);
         let copy = self.manifest.logs.entry(header.group).or_default();
         let is_adjacent = |it: &Piece| it.object == object && it.position + it.size == position;
@@ -345,10 +370,10 @@ impl Backup<'_> {
         (piece.size, piece.sum) = (piece.size + bytes.len() as u64, sum.value());
         (copy.end, copy.last_sum) = (header.next_offset().0, header.sum);
         piece.end = copy.end;
-        self.object.reserve_exact(OBJECT_SIZE - self.object.len());
+        self.object
+            .reserve_exact(OBJECT_SIZE.saturating_sub(self.object.len()));
         self.object.extend_from_slice(bytes);
         self.copied_size += bytes.len() as u64;
-        Ok(())
     }
 
     fn object_name(&self) -> String {

@@ -11,7 +11,7 @@ use super::manifest::{self, LogCopy, Manifest, Piece};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
-/// Pieces that are read ahead. Each has up to 8 MiB.
+/// Pieces that are read ahead. Each has up to 8 MiB, or one large append.
 const READ_COUNT_MAX: usize = 3;
 /// Manifests that are read ahead.
 const MANIFEST_COUNT_MAX: usize = 8;

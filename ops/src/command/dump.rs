@@ -320,6 +320,16 @@ fn record_lines(at: u64, depth: usize, bytes: &[u8]) -> Vec<Line> {
     let Ok(block) = Block::check(bytes) else {
         return Vec::new();
     };
+    if let Some(bytes) = block.fragment() {
+        let line = Line::new(at, "fragment").with("size", bytes.len());
+        let line = line.with("bytes", bytes.escape_ascii().to_string());
+        return vec![Line { depth, ..line }];
+    }
+    if let Some(stub) = block.stub().filter(|it| it.fragment_count > 0) {
+        let line = Line::new(at, "stub").with("size", stub.body_size);
+        let line = line.with("fragments", stub.fragment_count);
+        return vec![Line { depth, ..line }];
+    }
     if block.header().kind != BlockKind::Records {
         return Vec::new();
     }

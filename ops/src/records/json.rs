@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, Bytes, BytesMut};
-use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_core::limits::LARGE_RECORD_SIZE_MAX;
 use ringwood_net::client::Message;
 use ringwood_net::text;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -15,7 +15,7 @@ use crate::cli::units::warn_once;
 const SCHEMA: &str = "ringwood.record/v1";
 
 /// Longest object accepted: a record whose every byte is a `\u0000` escape, and the other fields.
-const OBJECT_SIZE_MAX: usize = 6 * RECORD_SIZE_MAX + 1024;
+const OBJECT_SIZE_MAX: usize = 6 * LARGE_RECORD_SIZE_MAX + 1024;
 
 #[derive(Serialize)]
 struct Encoded<'a> {
@@ -114,9 +114,16 @@ pub(super) struct Objects {
     line_count: u64,
     /// The line on which the open array starts.
     array_line: Option<u64>,
+    /// The buffer's size when its first object was last found incomplete.
+    searched: usize,
 }
 
 impl Objects {
+    /// The line on which the last object ended.
+    pub(super) fn line(&self) -> u64 {
+        self.line_count + 1
+    }
+
     /// Removes the next record from `buffer`, if it is complete.
     pub(super) fn take(
         &mut self,
@@ -127,7 +134,7 @@ impl Objects {
             return Ok(None);
         };
         match message(fields).map_err(|why| LineError::Invalid(line, why))? {
-            record if record.size() > RECORD_SIZE_MAX => Err(LineError::TooLong(line)),
+            record if record.size() > LARGE_RECORD_SIZE_MAX => Err(LineError::TooLong(line)),
             record => Ok(Some(record)),
         }
     }
@@ -177,7 +184,8 @@ impl Objects {
             _ => return invalid("expected a JSON object, as 'read -o json' prints it"),
         }
         // The parser may take the start of a number for an invalid one.
-        let last_brace = buffer.iter().rposition(|byte| *byte == b'}');
+        let searched = std::mem::take(&mut self.searched);
+        let last_brace = memchr::memrchr(b'}', &buffer[searched..]).map(|at| searched + at);
         let size = if is_ended {
             buffer.len()
         } else {
@@ -193,7 +201,10 @@ impl Objects {
             Err(error) if !error.is_eof() => invalid(&explain(&error, line)),
             Err(_) if buffer.len() > OBJECT_SIZE_MAX => Err(LineError::TooLong(line)),
             Err(_) if is_ended => invalid("the input ends within the object"),
-            Err(_) => Ok(None),
+            Err(_) => {
+                self.searched = buffer.len();
+                Ok(None)
+            }
         }
     }
 

@@ -7,6 +7,7 @@ mod compaction;
 mod fetch;
 mod groups;
 mod isolation;
+mod large;
 mod memory;
 mod oracle;
 mod produce;

@@ -75,7 +75,7 @@ fn get(address: &str, path: &str) -> (u16, String) {
 }
 
 /// The JSON body of a GET request, or null if the request fails.
-fn get_json(address: &str, path: &str) -> Value {
+pub(crate) fn get_json(address: &str, path: &str) -> Value {
     serde_json::from_str(&get(address, path).1).unwrap_or_default()
 }
 

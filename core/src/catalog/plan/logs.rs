@@ -11,7 +11,7 @@ use crate::catalog::request::SUBJECT_SIZE;
 use crate::catalog::settings::{self, Settings};
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::GroupId;
-use crate::limits::{RECORD_SIZE_MAX, VOTER_COUNT_MAX};
+use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
 use crate::topology::{Compaction, Granularity, Level, Retention};
 
 /// Room in an entry for its id, summary and author.
@@ -84,6 +84,7 @@ impl Planner<'_> {
             granularity: Granularity::default().changed(granularity),
             settings,
             compaction,
+            record_size_max: self.record_size_change(options)?.flatten(),
         };
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -117,6 +118,22 @@ impl Planner<'_> {
         }
         // Below level 2 there is nothing to clear.
         Ok((change != unset && self.catalog.topology.level >= Level::V2).then_some(change))
+    }
+
+    /// `None` if the options leave the limit as it is.
+    fn record_size_change(&self, options: &LogOptions) -> Result<Option<Option<u64>>, Refusal> {
+        let Some(size) = options.record_size_max.filter(|it| *it != u64::MAX) else {
+            // Below level 3 there is nothing to clear.
+            let clears = self.catalog.topology.level >= Level::V3;
+            return Ok(options.record_size_max.filter(|_| clears).map(|_| None));
+        };
+        if !(RECORD_SIZE_MAX as u64..=LARGE_RECORD_SIZE_MAX as u64).contains(&size) {
+            let reason = format!("the size limit of records cannot be {size} bytes");
+            let fix = "give a size from 1 MiB to 24 MiB";
+            return Err(Refusal::new(Check::Invalid, reason, fix));
+        }
+        (self.catalog).require_level(Level::V3, "records above 1 MiB")?;
+        Ok(Some(Some(size)))
     }
 
     /// `None` if the options leave compaction as it is.
@@ -177,6 +194,11 @@ impl Planner<'_> {
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
         let compaction = self.compaction_change(options, &groups)?;
+        let record_size_max = self.record_size_change(options)?;
+        let record_size_max = record_size_max.map(|it| (it, groups.iter().copied().collect()));
+        if let Some((Some(size), _)) = record_size_max {
+            self.step(format!("accept records of up to {size} bytes"));
+        }
         let mut retention: Vec<(Retention, Vec<GroupId>)> = Vec::new();
         for group in &groups {
             let current = self.catalog.topology.logs[group]
@@ -201,6 +223,7 @@ impl Planner<'_> {
                 granularity,
                 settings,
                 compaction,
+                record_size_max,
             });
         };
         self.require_idle()?;
@@ -219,6 +242,7 @@ impl Planner<'_> {
             granularity,
             settings,
             compaction,
+            record_size_max,
         })
     }
 

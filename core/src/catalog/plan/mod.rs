@@ -457,7 +457,7 @@ impl Planner<'_> {
                 "run the new release on every node first",
             ));
         }
-        self.step("mark every data directory as format 4");
+        self.step("mark every data directory as format 5");
         if !topology.has_catalog() {
             self.step("start the catalog");
         }
@@ -467,7 +467,7 @@ impl Planner<'_> {
         ));
         self.plan
             .warnings
-            .push("releases 0.1.0 and 0.1.1 cannot open the data directories afterwards".into());
+            .push("releases before 0.1.3 cannot open the data directories afterwards".into());
         Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
     }
 }

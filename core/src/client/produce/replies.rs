@@ -89,6 +89,12 @@ impl Producer {
             }
             // The earlier attempt already counts as possibly stored. Wait for the current one's reply.
             _ if !is_current => Advice::None,
+            AppendResult::Continue(step) => {
+                (sealed.step, self.gap_count) = (step, 0);
+                // If it times out now, the log was too slow.
+                self.last_reason = Reason::Overloaded;
+                Advice::Serving
+            }
             // Any node may deny a request, whether or not it leads.
             AppendResult::Refused(AppendError::Denied) => {
                 self.refuse_with(position, AppendError::Denied, effects);
@@ -123,6 +129,7 @@ impl Producer {
                 retry_after,
                 ..
             } => {
+                let reason = sealed.explain(reason);
                 self.last_reason = reason;
                 self.on_refusal(now, position, reason, retry_after, effects)
             }

@@ -45,6 +45,8 @@ codes! {
         Abort = 7 "abort",
         /// Aborts it without a ticket, if the sequence is its first offset.
         ForceAbort = 8 "force_abort",
+        /// Stores the fragment of a large append whose number is in `offset_min`.
+        Fragment = 9 "fragment",
     }
 }
 
@@ -71,6 +73,9 @@ codes! {
         NoTransaction = 72 "no_transaction",
         /// The producer has an open transaction, and the append is not part of it.
         InTransaction = 73 "in_transaction",
+        /// A large append continues. The reply's offset is the number of the next fragment, counted from 1.
+        /// Any other number asks for the stub.
+        Continue = 74 "continue",
     }
 }
 
@@ -99,6 +104,8 @@ pub struct Conditions {
     pub is_batch: bool,
     /// The records belong to the producer's open transaction.
     pub is_transactional: bool,
+    /// The payload is the stub of a large append. It needs feature level 3.
+    pub is_large: bool,
 }
 
 impl Default for Conditions {
@@ -116,12 +123,13 @@ impl Conditions {
         has_attributes: false,
         is_batch: false,
         is_transactional: false,
+        is_large: false,
     };
 
     /// Whether the records of several submissions with these conditions may share an append.
     #[must_use]
     pub fn is_mergeable(&self) -> bool {
-        self.if_end.is_none() && !self.is_batch
+        self.if_end.is_none() && !self.is_batch && !self.is_large
     }
 
     /// Whether only nodes may send it. A shard trusts their listeners to have checked a batch.
@@ -138,10 +146,14 @@ impl Conditions {
         head.put_u64_le(self.token);
         head.put_u64_le(self.if_end.unwrap_or(0));
         head.put_u8(self.operation.code());
-        let flags = [self.if_end.is_some(), self.has_attributes, self.is_batch].map(u8::from);
-        head.put_u8(
-            flags[0] | flags[1] << 1 | flags[2] << 2 | u8::from(self.is_transactional) << 3,
-        );
+        let flags = [
+            self.if_end.is_some(),
+            self.has_attributes,
+            self.is_batch,
+            self.is_transactional,
+            self.is_large,
+        ];
+        head.put_u8((0..).zip(flags).map(|(bit, it)| u8::from(it) << bit).sum());
         head.put_bytes(0, 14);
         (header.body_size, header.body_sum) = (BODY_SIZE as u32, crc32c(&head[HEADER_SIZE..]));
         head[..HEADER_SIZE].copy_from_slice(&header.write_as(KIND));
@@ -162,8 +174,9 @@ impl Conditions {
             has_attributes: flags & 2 != 0,
             is_batch: flags & 4 != 0,
             is_transactional: flags & 8 != 0,
+            is_large: flags & 16 != 0,
         };
-        (flags < 16 && bytes == [0; 14]).then_some(conditions)
+        (flags < 32 && bytes == [0; 14]).then_some(conditions)
     }
 }
 
@@ -189,6 +202,7 @@ mod tests {
             has_attributes: true,
             is_batch: false,
             is_transactional: false,
+            is_large: false,
         };
         let mut bytes = BytesMut::new();
         FrameWriter::new(tag).write(

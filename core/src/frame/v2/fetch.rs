@@ -19,6 +19,8 @@ codes! {
         Uncommitted = 1 "uncommitted",
         /// The same, but it stops at the stable end, and waits there.
         Committed = 2 "committed",
+        /// It reads one fragment of a large append. Its offset is the index of that block.
+        Fragment = 3 "fragment",
     }
 }
 

@@ -20,13 +20,15 @@ use super::compression::decompress;
 use super::message::Message;
 use super::strict;
 use crate::frame::sum::crc32c;
-use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX, RECORD_SIZE_MAX};
+use crate::limits::{
+    APPEND_PAYLOAD_SIZE_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX, LARGE_BODY_SIZE_MAX, RECORD_SIZE_MAX,
+};
 
 /// Marks the size word of a batch.
 pub(super) const IS_BATCH: u32 = 1 << 30;
-/// The largest batch, as it is sent. Kafka's default limit is a little lower.
+/// The largest batch that needs no stub, as it is sent. Kafka's default limit is a little lower.
 pub const SIZE_MAX: usize = APPEND_PAYLOAD_SIZE_MAX - RECORD_PREFIX_SIZE;
-/// The most that a batch's records may take after decompression, and as native records.
+/// The most that such a batch's records take after decompression, and as native records.
 pub const PLAIN_SIZE_MAX: usize = 8 << 20;
 /// The bytes before the records.
 pub const HEADER_SIZE: usize = 61;
@@ -52,6 +54,8 @@ const LENGTH_END: usize = 12;
 const MAX_TIME_AT: usize = 35;
 /// What a header counts against [`HEADERS_SIZE_MAX`], beside its name and value.
 const HEADER_COST: usize = 8;
+/// Headers in a batch. Each takes 64 bytes of memory once it is decoded.
+const HEADER_COUNT_MAX: usize = PLAIN_SIZE_MAX / HEADER_COST;
 
 /// Why a batch's records cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,10 +64,8 @@ pub enum BatchError {
     UnknownCodec,
     /// The codec's error.
     Compression(String),
-    /// They exceed [`PLAIN_SIZE_MAX`].
+    /// They exceed the limit after decompression.
     TooLarge,
-    /// One exceeds the limits of a native record.
-    RecordTooLarge,
     /// They are not the number of well-formed records that the header states.
     Malformed,
 }
@@ -75,9 +77,8 @@ impl fmt::Display for BatchError {
             Self::Compression(cause) => {
                 return write!(f, "the batch cannot be decompressed: {cause}");
             }
-            Self::TooLarge => "a batch holds at most 8 MiB after decompression",
-            Self::RecordTooLarge => {
-                "a record holds at most 1 MiB, with a key and headers of 64 KiB each"
+            Self::TooLarge => {
+                "a batch holds at most 32 MiB after decompression, and 1,048,576 headers"
             }
             Self::Malformed => "the records are not exactly one well-formed batch",
         })
@@ -99,7 +100,16 @@ pub struct Producer {
     pub sequence: u32,
 }
 
-/// A record within the limits of a native one, in place.
+/// What a batch's records amount to.
+#[derive(Clone, Copy, Debug)]
+pub struct Totals {
+    /// Their bytes as native records.
+    pub size: usize,
+    /// The batch exceeds a block, or what release 0.1.2 decodes. It must be stored as a [large](super::large) append.
+    pub is_large: bool,
+}
+
+/// A record, in place.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// Its position in the batch, as the producer states it.
@@ -112,6 +122,10 @@ pub struct Record<'a> {
     pub has_overlong_field: bool,
     value: Option<&'a [u8]>,
     headers: &'a [u8],
+    header_count: usize,
+    /// Its bytes as a native record, and whether it is within the default limits of one.
+    size: usize,
+    fits: bool,
 }
 
 impl<B: AsRef<[u8]>> Batch<B> {
@@ -119,7 +133,7 @@ impl<B: AsRef<[u8]>> Batch<B> {
     pub fn parse(bytes: B) -> Option<Self> {
         let (size, it) = (bytes.as_ref().len(), Self(bytes));
         let int = |at| i32::from_be_bytes(it.field(at));
-        let is_valid = (HEADER_SIZE..=SIZE_MAX).contains(&size)
+        let is_valid = (HEADER_SIZE..=LARGE_BODY_SIZE_MAX).contains(&size)
             && it.bytes()[MAGIC_AT] == MAGIC
             && int(8) == (size - LENGTH_END) as i32
             && int(57) > 0
@@ -168,14 +182,17 @@ impl<B: AsRef<[u8]>> Batch<B> {
         })
     }
 
-    /// Like [`plain`](Self::plain), but refuses what Kafka's consumers cannot decompress.
-    pub fn strict_plain(&self) -> Result<Cow<'_, [u8]>, BatchError> {
-        strict::decompress(self.attributes() & CODEC_MASK, &self.bytes()[HEADER_SIZE..])
+    /// Like [`plain`](Self::plain), but refuses what Kafka's consumers cannot decompress, and what
+    /// expands beyond `size_max`.
+    pub fn strict_plain(&self, size_max: usize) -> Result<Cow<'_, [u8]>, BatchError> {
+        let codec = self.attributes() & CODEC_MASK;
+        strict::decompress(codec, &self.bytes()[HEADER_SIZE..], size_max)
     }
 
     /// The encoded records, decompressed.
     pub fn plain(&self) -> Result<Cow<'_, [u8]>, BatchError> {
-        decompress(self.attributes() & CODEC_MASK, &self.bytes()[HEADER_SIZE..])
+        let codec = self.attributes() & CODEC_MASK;
+        decompress(codec, &self.bytes()[HEADER_SIZE..], LARGE_BODY_SIZE_MAX)
     }
 
     /// Passes each record of [`plain`](Self::plain) to `visit`, without allocating.
@@ -183,21 +200,25 @@ impl<B: AsRef<[u8]>> Batch<B> {
         &self,
         mut plain: &'a [u8],
         mut visit: impl FnMut(Record<'a>),
-    ) -> Result<(), BatchError> {
+    ) -> Result<Totals, BatchError> {
         let base_time = i64::from_be_bytes(self.field(27));
         let append_time = (self.attributes() & APPEND_TIME != 0).then(|| self.max_timestamp());
-        let mut total = 0;
+        let mut fits = self.bytes().len() <= SIZE_MAX && plain.len() <= PLAIN_SIZE_MAX;
+        let (mut size, mut header_count) = (0, 0);
         for _ in 0..self.count() {
-            let (mut record, size) =
-                Record::parse(&mut plain, base_time).ok_or(BatchError::Malformed)?;
-            total += size.ok_or(BatchError::RecordTooLarge)?;
-            if total > PLAIN_SIZE_MAX {
+            let mut record = Record::parse(&mut plain, base_time).ok_or(BatchError::Malformed)?;
+            size += record.size;
+            header_count += record.header_count;
+            fits &= record.fits;
+            if header_count > HEADER_COUNT_MAX {
                 return Err(BatchError::TooLarge);
             }
             record.timestamp = append_time.or(record.timestamp);
             visit(record);
         }
-        plain.is_empty().then_some(()).ok_or(BatchError::Malformed)
+        let is_large = !fits || size > PLAIN_SIZE_MAX;
+        let totals = plain.is_empty().then_some(Totals { size, is_large });
+        totals.ok_or(BatchError::Malformed)
     }
 
     /// The payload of an append that stores this batch, with these two fields in its header.
@@ -273,9 +294,8 @@ pub fn write_prefix(offset: u64, mut batch: &mut [u8]) {
 }
 
 impl<'a> Record<'a> {
-    /// Also returns its size as a native record, if it is within the limits.
     #[inline]
-    fn parse(plain: &mut &'a [u8], base_time: i64) -> Option<(Self, Option<usize>)> {
+    fn parse(plain: &mut &'a [u8], base_time: i64) -> Option<Self> {
         let overlong = &mut false;
         let (_attributes, mut rest) = field(plain, overlong)??.split_first()?;
         let time = base_time.checked_add(varint(&mut rest)?)?;
@@ -305,8 +325,11 @@ impl<'a> Record<'a> {
             has_overlong_field: *overlong,
             value,
             headers,
+            header_count: count,
+            size,
+            fits,
         };
-        rest.is_empty().then_some((record, fits.then_some(size)))
+        rest.is_empty().then_some(record)
     }
 
     fn share(mut self, buffer: &Bytes) -> Message {

@@ -12,7 +12,7 @@ use super::{
     APPEND_HEADER_SIZE, AppendHeader, BLOCK_ALIGN, BLOCK_HEADER_SIZE, BlockError, BlockHeader,
     BlockKind, append_size, block_sum,
 };
-use super::{TIME_AT, check_payload};
+use super::{Allowed, TIME_AT, check_payload};
 use crate::frame::sum::Sum;
 use crate::id::{GroupId, Index, Offset, Term};
 use crate::limits::{BLOCK_APPEND_COUNT_MAX, BLOCK_SIZE_MAX};
@@ -50,6 +50,8 @@ pub struct BlockBuilder {
     pub(crate) allows_attributes: bool,
     /// Whether the next append may be a Kafka batch.
     pub(crate) allows_batch: bool,
+    /// Whether the next append may be a stub. It must be the only one.
+    pub(crate) allows_stub: bool,
 }
 
 impl BlockBuilder {
@@ -79,6 +81,7 @@ impl BlockBuilder {
             time_mark: 0,
             allows_attributes: false,
             allows_batch: false,
+            allows_stub: false,
         }
     }
 
@@ -170,12 +173,12 @@ impl BlockBuilder {
         }
         if self.start.kind == BlockKind::Records {
             // A matching checksum does not imply valid record framing.
-            let mark = check_payload(
-                header,
-                &run[start..],
-                self.allows_attributes,
-                self.allows_batch,
-            )?;
+            let allowed = Allowed {
+                attributes: self.allows_attributes,
+                batch: self.allows_batch,
+                stub: self.allows_stub,
+            };
+            let mark = check_payload(header, &run[start..], allowed)?;
             self.time_mark = self.time_mark.max(mark);
         }
         pad(run, BLOCK_ALIGN);

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::io::Read;
 
-use super::batch::{BatchError, PLAIN_SIZE_MAX};
+use super::batch::BatchError;
 
 /// Java's snappy framing: this magic, two version numbers, and blocks with a length each.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -13,38 +13,40 @@ pub(super) fn corrupt(error: impl ToString) -> BatchError {
     BatchError::Compression(error.to_string())
 }
 
-pub(super) fn decompress(codec: u16, bytes: &[u8]) -> Result<Cow<'_, [u8]>, BatchError> {
+pub(super) fn decompress(
+    codec: u16,
+    bytes: &[u8],
+    size_max: usize,
+) -> Result<Cow<'_, [u8]>, BatchError> {
     let plain = match codec {
         0 => return Ok(bytes.into()),
-        1 => read(flate2::bufread::MultiGzDecoder::new(bytes)),
-        2 => snappy(bytes),
-        3 => read(lz4_flex::frame::FrameDecoder::new(bytes)),
-        4 => {
-            zrip_decode::decompress_with_limit(bytes, PLAIN_SIZE_MAX).map_err(|error| match error {
-                zrip_core::error::DecompressError::OutputTooSmall => BatchError::TooLarge,
-                _ => corrupt(error),
-            })
-        }
+        1 => read(flate2::bufread::MultiGzDecoder::new(bytes), size_max),
+        2 => snappy(bytes, size_max),
+        3 => read(lz4_flex::frame::FrameDecoder::new(bytes), size_max),
+        4 => zrip_decode::decompress_with_limit(bytes, size_max).map_err(|error| match error {
+            zrip_core::error::DecompressError::OutputTooSmall => BatchError::TooLarge,
+            _ => corrupt(error),
+        }),
         _ => Err(BatchError::UnknownCodec),
     };
     plain.map(Cow::Owned)
 }
 
-fn read(decoder: impl Read) -> Result<Vec<u8>, BatchError> {
+fn read(decoder: impl Read, size_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut plain = Vec::new();
-    let mut decoder = decoder.take(PLAIN_SIZE_MAX as u64 + 1);
+    let mut decoder = decoder.take(size_max as u64 + 1);
     match decoder.read_to_end(&mut plain).map_err(corrupt)? {
-        ..=PLAIN_SIZE_MAX => Ok(plain),
+        size if size <= size_max => Ok(plain),
         _ => Err(BatchError::TooLarge),
     }
 }
 
-fn snappy(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn snappy(bytes: &[u8], size_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut plain = Vec::new();
     for block in snappy_blocks(bytes)? {
         let start = plain.len();
         let end = start + snap::raw::decompress_len(block).map_err(corrupt)?;
-        if end > PLAIN_SIZE_MAX {
+        if end > size_max {
             return Err(BatchError::TooLarge);
         }
         plain.resize(end, 0);

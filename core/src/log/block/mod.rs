@@ -25,16 +25,17 @@ mod compression;
 pub mod expand;
 pub(super) mod fields;
 pub(super) mod item;
+#[doc(hidden)]
+pub mod large;
 pub(crate) mod message;
 mod payload;
+mod plain;
 pub(crate) mod scattered;
 mod strict;
 
 use std::fmt;
 
-use bytes::BytesMut;
-
-use payload::check_payload;
+use payload::{Allowed, check_payload};
 pub use payload::{Records, records, write_record};
 
 use self::fields::{all_zero, put_u32, put_u64, round_up, u32_at, u64_at};
@@ -423,9 +424,14 @@ impl<'a> Block<'a> {
                 return Err(BlockError::PayloadSum);
             }
             if header.kind == BlockKind::Records {
-                // Both attributes and batches set the time mark.
+                // Attributes, batches and stubs all set the time mark.
                 let has_time = block.time_mark() > 0;
-                check_payload(&append.header, append.payload, has_time, has_time)?;
+                let allowed = Allowed {
+                    attributes: has_time,
+                    batch: has_time,
+                    stub: has_time && header.append_count == 1,
+                };
+                check_payload(&append.header, append.payload, allowed)?;
             }
         }
         // A trim cannot pass the end of the log.
@@ -478,49 +484,6 @@ impl<'a> Block<'a> {
     /// and until the log has a record with attributes.
     pub(crate) fn time_mark(&self) -> u32 {
         u32_at(self.bytes, TIME_AT)
-    }
-
-    /// Appends a copy without attributes, which clients of 0.1.0 can read. Its checksum differs.
-    pub(crate) fn write_plain(&self, out: &mut BytesMut) {
-        if self.time_mark() == 0 {
-            return out.extend_from_slice(self.bytes);
-        }
-        out.reserve(self.bytes.len());
-        let BlockHeader {
-            group,
-            kind,
-            index,
-            term,
-            first_offset,
-            previous_sum,
-            commit,
-            ..
-        } = self.header;
-        let start = builder::BlockStart {
-            group,
-            kind,
-            index,
-            term,
-            first_offset,
-            previous_sum,
-            commit,
-        };
-        let (mut builder, mut payload) = (builder::BlockBuilder::begin(out, start), Vec::new());
-        for append in self.appends() {
-            payload.clear();
-            append
-                .values()
-                .for_each(|value| write_record(&mut payload, value));
-            let header = AppendHeader {
-                payload_sum: crc32c(&payload),
-                payload_size: payload.len() as u32,
-                ..append.header
-            };
-            builder
-                .push(out, &header, [&payload[..]].into_iter())
-                .expect("the values are valid records");
-        }
-        builder.finish(out).expect("the block has an append");
     }
 
     /// Appends a copy that has another place in a chain, and returns the copy.
@@ -589,6 +552,7 @@ impl<'a> Block<'a> {
 
     /// The values of its records in order, each with its offset. Those in a stored Kafka batch are left
     /// out, because they may be compressed; [`Fetched::records`](crate::client::Fetched::records) has them.
+    /// So are those of a large append.
     pub fn records(&self) -> impl Iterator<Item = (Offset, &'a [u8])> + use<'a> {
         let records =
             |append: Append<'a>| (append.first_offset.0..).map(Offset).zip(append.values());

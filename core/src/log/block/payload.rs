@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::batch::Batch;
 use super::fields::u32_at;
+use super::large::Stub;
 use super::message::{HAS_ATTRIBUTES, Message, MessageRef, time_mark};
 use super::{Append, AppendHeader, BlockError, RECORD_PREFIX_SIZE};
 use crate::limits::RECORD_SIZE_MAX;
@@ -20,24 +21,39 @@ pub struct Records<'a> {
 /// # Errors
 /// [`BlockError::RecordSize`], [`BlockError::Framing`] or [`BlockError::RecordCount`].
 pub fn records(payload: &[u8], record_count: u32) -> Result<Records<'_>, BlockError> {
-    check_records(payload, record_count, false)?;
+    check_records(payload, record_count, false, RECORD_SIZE_MAX)?;
     Ok(Records {
         rest: payload,
         left: record_count,
     })
 }
 
+/// What a payload may hold besides plain records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowed {
+    pub(super) attributes: bool,
+    pub(super) batch: bool,
+    pub(super) stub: bool,
+}
+
 /// Validates a payload. Returns its highest time mark, or 0 if no record has attributes.
 pub(super) fn check_payload(
     header: &AppendHeader,
     payload: &[u8],
-    allows_attributes: bool,
-    allows_batch: bool,
+    allowed: Allowed,
 ) -> Result<u32, BlockError> {
-    match Batch::of_payload(payload).filter(|_| allows_batch) {
+    if let Some(stub) = Stub::of_payload(payload).filter(|_| allowed.stub) {
+        return Ok(stub.time_mark);
+    }
+    match Batch::of_payload(payload).filter(|_| allowed.batch) {
         Some(batch) if batch.count() == header.record_count => Ok(time_mark(batch.max_timestamp())),
         Some(_) => Err(BlockError::RecordCount),
-        None => check_records(payload, header.record_count, allows_attributes),
+        None => check_records(
+            payload,
+            header.record_count,
+            allowed.attributes,
+            RECORD_SIZE_MAX,
+        ),
     }
 }
 
@@ -45,6 +61,7 @@ fn check_records(
     payload: &[u8],
     record_count: u32,
     allows_attributes: bool,
+    size_max: usize,
 ) -> Result<u32, BlockError> {
     let mask = if allows_attributes {
         !HAS_ATTRIBUTES
@@ -58,7 +75,7 @@ fn check_records(
         }
         let prefix = u32_at(rest, 0);
         let size = (prefix & mask) as usize;
-        if size > RECORD_SIZE_MAX {
+        if size > size_max {
             return Err(BlockError::RecordSize);
         }
         let Some(next) = rest.get(RECORD_PREFIX_SIZE + size..) else {
@@ -124,9 +141,14 @@ impl<'a> Append<'a> {
 
     /// Its native records.
     pub(super) fn values(self) -> Records<'a> {
+        let is_native = self.batch().is_none() && self.stub().is_none();
         Records {
             rest: self.payload,
-            left: self.batch().map_or(self.header.record_count, |_| 0),
+            left: if is_native {
+                self.header.record_count
+            } else {
+                0
+            },
         }
     }
 
@@ -136,10 +158,26 @@ impl<'a> Append<'a> {
         std::iter::from_fn(move || records.next_message())
     }
 
-    /// A copy of its records, whether they are native or in a batch.
+    /// The records in this stub's body. A leader never sees a whole body, so it may be malformed. Its
+    /// records are then null, so that later offsets hold.
+    pub(crate) fn messages_in(self, body: &Bytes) -> Vec<Message> {
+        let left = self.header.record_count;
+        if let Some(batch) = self.batch_in(body) {
+            return batch.messages();
+        } else if check_records(body, left, true, body.len()).is_err() {
+            return vec![Message::default(); left as usize];
+        }
+        let mut records = Records { rest: body, left };
+        std::iter::from_fn(|| Some(records.next_message()?.share(body))).collect()
+    }
+
+    /// A copy of its records, whether they are native or in a batch. Those in fragments are left out.
     #[doc(hidden)]
     #[must_use]
     pub fn to_messages(self) -> Vec<Message> {
+        if let Some(body) = self.inline_body() {
+            return self.messages_in(&Bytes::copy_from_slice(body));
+        }
         let payload = Bytes::copy_from_slice(self.payload);
         let copy = Append {
             payload: &payload,

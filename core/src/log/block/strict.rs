@@ -10,7 +10,7 @@ use flate2::{Crc, Decompress, FlushDecompress, Status};
 use zrip_core::frame::header::parse_frame_header;
 use zrip_decode::streaming::FrameDecoder;
 
-use super::batch::{BatchError, PLAIN_SIZE_MAX};
+use super::batch::BatchError;
 use super::compression::{self, snappy_blocks};
 
 type Checked<T = ()> = Result<T, &'static str>;
@@ -26,13 +26,17 @@ const LZ4_STORED: u32 = 1 << 31;
 /// The default limit of libzstd's streaming decoder.
 const ZSTD_WINDOW_SIZE_MAX: u64 = 1 << 27;
 
-pub(super) fn decompress(codec: u16, bytes: &[u8]) -> Result<Cow<'_, [u8]>, BatchError> {
+pub(super) fn decompress(
+    codec: u16,
+    bytes: &[u8],
+    size_max: usize,
+) -> Result<Cow<'_, [u8]>, BatchError> {
     if codec == 1
-        && let Some(plain) = gzip(bytes)
+        && let Some(plain) = gzip(bytes, size_max)
     {
         return Ok(plain.into());
     }
-    let plain = compression::decompress(codec, bytes)?;
+    let plain = compression::decompress(codec, bytes, size_max)?;
     let checked = match codec {
         1 => Err("it is not exactly one valid gzip member"),
         2 => snappy(&snappy_blocks(bytes)?),
@@ -54,13 +58,13 @@ fn require(condition: bool, cause: &'static str) -> Checked {
 
 /// librdkafka reads only the first member. The decoder notices a match that starts before the data only
 /// if it gets the whole output at once.
-fn gzip(bytes: &[u8]) -> Option<Vec<u8>> {
+fn gzip(bytes: &[u8], size_max: usize) -> Option<Vec<u8>> {
     let body = flate2::bufread::GzDecoder::new(bytes);
     body.header()?;
     let (body, trailer) = body.into_inner().split_last_chunk::<8>()?;
     let mut trailer = &trailer[..];
     let (checksum, size) = (trailer.get_u32_le(), trailer.get_u32_le() as usize);
-    let mut plain = (size <= PLAIN_SIZE_MAX).then(|| vec![0; size])?;
+    let mut plain = (size <= size_max).then(|| vec![0; size])?;
     let (mut decoder, mut crc) = (Decompress::new(false), Crc::new());
     let status = decoder
         .decompress(body, &mut plain, FlushDecompress::Finish)

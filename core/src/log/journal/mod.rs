@@ -270,7 +270,7 @@ impl Journal {
         };
         self.make_block_room(size, BlockOrigin::First)?;
         let in_reserve =
-            start.kind != BlockKind::Records && !(no_op && bugs::is_on(Bug::NoOpNotRetried));
+            start.kind.is_control(size) && !(no_op && bugs::is_on(Bug::NoOpNotRetried));
         let class = match in_reserve {
             true => SpaceClass::Votes,
             false => SpaceClass::Blocks,
@@ -383,9 +383,9 @@ impl Journal {
     fn make_copy_room(&mut self, header: &BlockHeader) -> Option<()> {
         assert!(self.block.is_none(), "the open block is finished first");
         self.make_block_room(header.size as usize, BlockOrigin::First)?;
-        let class = match header.kind {
+        let class = match header.kind.is_control(header.size as usize) {
             // The caller has checked `takes_priority`, before Raft truncated anything.
-            BlockKind::Records if self.priority_group != Some(header.group) => SpaceClass::Copies,
+            false if self.priority_group != Some(header.group) => SpaceClass::Copies,
             _ => SpaceClass::Votes,
         };
         self.has_room(class).then_some(())

@@ -185,7 +185,9 @@ impl Rebuild {
             Some(sum) => self.count_with(sum),
             None => {
                 let others = self.verified.iter().skip(1);
-                let others = others.take_while(|bytes| header_of(bytes).next_offset() > start);
+                let others = others.take_while(|bytes| {
+                    Block::check(bytes).is_ok_and(|block| !block.is_trimmed(start))
+                });
                 Some(1 + others.count())
             }
         };

@@ -19,9 +19,15 @@ use crate::limits::{
 const VERSION: u8 = 2;
 /// The same, with transactions after the time.
 const VERSION_TRANSACTIONS: u8 = 3;
-pub(super) const VERSIONS: [u8; 2] = [VERSION, VERSION_TRANSACTIONS];
+/// The end of large appends, and then all of one of the other versions.
+const VERSION_LARGE: u8 = 4;
+pub(super) const VERSIONS: [u8; 3] = [VERSION, VERSION_TRANSACTIONS, VERSION_LARGE];
 
 pub(super) fn encode(table: &ProducerTable, out: &mut BytesMut) {
+    if table.state.large_end > Offset(0) {
+        out.put_u8(VERSION_LARGE);
+        put_number(out, table.state.large_end.0);
+    }
     let transactions = Some(&table.state.transactions).filter(|it| !it.is_unused());
     out.put_u8(transactions.map_or(VERSION, |_| VERSION_TRANSACTIONS));
     put_number(out, table.state.fence);
@@ -81,11 +87,16 @@ fn decode_transactions(bytes: &mut &[u8]) -> Option<Transactions> {
 
 /// All appends are committed, so they are attributed to the table's own `index` and `term`.
 pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<ProducerTable> {
-    let version = bytes.try_get_u8().ok()?;
+    let (mut version, mut large_end) = (bytes.try_get_u8().ok()?, Offset(0));
+    if version == VERSION_LARGE {
+        large_end = Offset(number(bytes).filter(|it| *it > 0)?);
+        version = bytes.try_get_u8().ok()?;
+    }
     let (fence, time) = (number(bytes)?, number(bytes)?);
     let transactions = match version {
         VERSION => Transactions::default(),
-        _ => decode_transactions(bytes)?,
+        VERSION_TRANSACTIONS => decode_transactions(bytes)?,
+        _ => return None,
     };
     let members = match Index(number(bytes)?) {
         Index(0) => None,
@@ -100,6 +111,7 @@ pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Prod
             fence,
             time,
             transactions,
+            large_end,
         },
         evicted_below: Some(Offset(number(bytes)?)),
         count_max: LOG_PRODUCER_COUNT_MAX,

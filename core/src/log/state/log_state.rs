@@ -31,6 +31,8 @@ pub(crate) struct LogState {
     /// The time mark of the last block with records.
     pub(crate) time: u32,
     pub(crate) transactions: Transactions,
+    /// Every stub and fragment has a first offset below this.
+    pub(crate) large_end: Offset,
 }
 
 /// The members that a configuration block has set.
@@ -58,6 +60,8 @@ pub(crate) enum Change {
         end: Offset,
     },
     Transaction(Box<Step>),
+    /// From the header of a stub's or a fragment's block: its first offset and time mark.
+    Large(Offset, u32),
 }
 
 impl LogState {
@@ -67,6 +71,10 @@ impl LogState {
             Change::Fence(token) => self.fence = self.fence.max(*token),
             Change::Time(mark) => self.time = self.time.max(*mark),
             Change::EndEpoch { .. } => {}
+            Change::Large(offset, mark) => {
+                self.large_end = Offset(offset.0.saturating_add(1));
+                self.time = self.time.max(*mark);
+            }
             Change::Transaction(step) => {
                 // A marker has attributes but no timestamp.
                 self.time = self.time.max(matches!(**step, Step::End(_)).into());
@@ -129,6 +137,9 @@ impl Change {
     /// A configuration block with an invalid payload changes nothing, on any replica.
     pub(crate) fn of(block: &Block<'_>) -> Option<Self> {
         let header = block.header();
+        if block.stub().is_some() || block.fragment().is_some() {
+            return Some(Self::Large(header.first_offset, block.time_mark()));
+        }
         if header.kind != BlockKind::Configuration {
             if block.time_mark() == 0 {
                 return None;
@@ -188,7 +199,7 @@ impl Change {
                 }
                 Step::End(_) => unreachable!("a marker is a record"),
             },
-            Self::Time(_) => unreachable!("the time is in block headers"),
+            Self::Time(_) | Self::Large(..) => unreachable!("it is in block headers"),
         }
         out
     }

@@ -9,6 +9,10 @@ pub struct Counters {
     pub appended_records: u64,
     /// Their payload.
     pub appended_bytes: u64,
+    /// Large appends that this node accepted as leader.
+    pub large_appends: u64,
+    /// The fragments that it stored for them, including those of uploads that did not finish.
+    pub fragments: u64,
     /// Appends acknowledged as committed.
     pub appends_committed: u64,
     /// Appends refused, for any reason.

@@ -31,6 +31,17 @@ impl Found {
         self.slices.iter().map(Bytes::len).sum()
     }
 
+    /// The blocks, and the memory that they keep allocated. It copies them if they are slices of the write
+    /// arenas, or would keep much more than they fill. Adds the bytes that it copies to `copied_size`.
+    pub(crate) fn into_owned(self, copied_size: &mut u64) -> (InlineVec<Bytes>, usize) {
+        let size = self.size();
+        if self.memory_size <= size + size / 2 {
+            return (self.slices, self.memory_size);
+        }
+        *copied_size += size as u64;
+        (InlineVec::from_iter([join(&self.slices)]), size)
+    }
+
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.last.0 + 1 - self.first.0).expect("the count fits")
     }

@@ -24,19 +24,13 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    /// Copies the blocks if they are slices of the write arenas, or would keep much more memory allocated
-    /// than they fill. Adds the bytes that it copies to `copied_size`.
+    /// See [`Found::into_owned`].
     pub(super) fn new(found: Found, copied_size: &mut u64) -> Self {
         let size = found.size();
         let mut headers = trusted_blocks(&found.slices).map(|block| *block.header());
         let first = headers.next().expect("a block was found");
         let last = headers.last().unwrap_or(first);
-        let (slices, memory_size) = if found.memory_size <= size + size / 2 {
-            (found.slices, found.memory_size)
-        } else {
-            *copied_size += size as u64;
-            (InlineVec::from_iter([join(&found.slices)]), size)
-        };
+        let (slices, memory_size) = found.into_owned(copied_size);
         Self {
             first: first.index,
             last: last.index,

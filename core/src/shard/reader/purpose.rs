@@ -17,6 +17,8 @@ pub(crate) enum Purpose {
     Query(BlockQuery),
     /// To compare a checksum with a peer's.
     Compare(ChecksumReport),
+    /// For a client that reads a large append.
+    Fragment(FetchRequest),
 }
 
 /// Why bytes of a segment are read without being parsed.

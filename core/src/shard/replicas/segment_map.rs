@@ -158,11 +158,6 @@ impl SegmentMap {
         known.map_or(self.first_number(), |file| file.header.segment)
     }
 
-    /// Whether the first segment can be deleted.
-    pub(crate) fn is_above_first(&self, start: Offset) -> bool {
-        self.number_at(start) > self.first_number()
-    }
-
     pub(crate) fn release_below(&mut self, number: u32) {
         while let Some(file) = self.files.front()
             && file.header.segment < number
@@ -505,7 +500,6 @@ mod tests {
         let mut map = map(4);
         for (start, number) in [(0, 0), (15, 0), (16, 1), (47, 2), (48, 3), (999, 3)] {
             assert_eq!(map.number_at(Offset(start)), number, "{start}");
-            assert_eq!(map.is_above_first(Offset(start)), number > 0, "{start}");
         }
         map.put_index(0, vec![point(0, 4)]);
         map.learn(point(1, 3));

@@ -11,7 +11,7 @@ use crate::id::{GroupId, Index, NodeId, Term};
 use crate::log::Entry;
 use crate::log::Journal;
 use crate::log::block::scattered::ScatteredBlock;
-use crate::log::block::{Block, BlockError, BlockHeader, BlockKind};
+use crate::log::block::{Block, BlockError, BlockHeader};
 use crate::raft::{AppendRequest, BlockId, Outbox, Raft};
 use crate::shard::common::{Slot, check_blocks};
 use crate::shard::transfer::Incoming;
@@ -83,7 +83,8 @@ impl Replication<'_> {
         // With a full journal, Raft sees only blocks that are already here, or it could truncate
         // without storing a replacement. It must see those, because commits are what frees space.
         let in_reserve = blocks.first().map(B::header).is_some_and(|first| {
-            first.kind != BlockKind::Records || self.replicas.journal.takes_priority(first.group)
+            first.kind.is_control(first.size as usize)
+                || self.replicas.journal.takes_priority(first.group)
         });
         let ahead = self.replication.space_queue.ahead_of(now, slot);
         let count = if in_reserve || self.replicas.journal.takes_copies(ahead) {

@@ -138,7 +138,8 @@ impl Requests<'_> {
         let is_step = conditions.operation.is_step();
         let is_control =
             is_step || matches!(conditions.operation, Operation::Fence | Operation::EndEpoch);
-        let checked = match conditions.is_batch {
+        let is_fragment = conditions.operation == Operation::Fragment;
+        let checked = match conditions.is_batch || conditions.is_large || is_fragment {
             true => header.check_limits(),
             false => header.judge(),
         };
@@ -184,7 +185,13 @@ impl Requests<'_> {
             request,
             ..Ack::default()
         };
+        if is_control {
+            self.check_no_upload(slot)?;
+        }
         match is_control {
+            false if is_fragment => {
+                self.put_fragment(slot, &header, body.offset_min.to_native(), frame, ack)
+            }
             true if is_step => self.transact(slot, &header, conditions, ack),
             true => self.control(slot, &header, conditions, ack),
             false => self.deduplicate(
@@ -350,7 +357,23 @@ impl Requests<'_> {
             self.reply_if_leader(slot, ack, Confirmed::Refusal(reason));
             return Ok(());
         }
+        if conditions.is_large {
+            return self.put_large(slot, header, conditions, frame, ack);
+        }
+        self.check_no_upload(slot)?;
         self.apply_conditions(slot, conditions)?;
+        self.store_append(slot, header, conditions, frame, ack)
+    }
+
+    /// Copies an append that has passed all conditions.
+    pub(super) fn store_append(
+        &mut self,
+        slot: Slot,
+        header: &AppendHeader,
+        conditions: &Conditions,
+        frame: &Frame<'_>,
+        ack: Ack,
+    ) -> Result<(), AppendRefusal> {
         // The backlog can change only after the open block is closed.
         let is_open = self.replicas.open_slot() == Some(slot);
         if !is_open && self.storage().is_backed_up(slot) {
@@ -378,6 +401,7 @@ impl Requests<'_> {
         block.time_mark = self.replicas.groups[slot].producers().state().time;
         block.allows_attributes = conditions.has_attributes;
         block.allows_batch = conditions.is_batch;
+        block.allows_stub = conditions.is_large;
         let first_offset = block.next_offset();
         let chunks = frame.payload().chunks();
         if self.replicas.journal.push_append(header, chunks).is_err() {
@@ -388,10 +412,14 @@ impl Requests<'_> {
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index().next();
         group.on_append_proposed(index, header, first_offset);
-        if (conditions.has_attributes || conditions.is_batch)
+        if (conditions.has_attributes || conditions.is_batch || conditions.is_large)
             && let Some(block) = self.replicas.journal.open_block()
         {
-            group.on_state_changed(index, Change::Time(block.time_mark));
+            let change = match conditions.is_large {
+                true => Change::Large(first_offset, block.time_mark),
+                false => Change::Time(block.time_mark),
+            };
+            group.on_state_changed(index, change);
         }
         self.requests.logs[slot].acks.push_back(Ack {
             index,

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::fragments::cut_at_large;
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
@@ -59,7 +60,10 @@ fn stability(group: &Group, request: &FetchRequest) -> Option<Stability> {
 }
 
 fn wants_stability(group: &Group, request: &FetchRequest) -> bool {
-    request.isolation != Isolation::None && !group.producers().state().transactions.is_unused()
+    matches!(
+        request.isolation,
+        Isolation::Uncommitted | Isolation::Committed
+    ) && !group.producers().state().transactions.is_unused()
 }
 
 /// The offset at which a fetch stops and waits.
@@ -162,6 +166,12 @@ impl Requests<'_> {
             self.reply_fetch(slot, &request, FetchOutcome::Damaged);
             return;
         }
+        if request.isolation == Isolation::Fragment {
+            return match is_busy {
+                true => self.reply_fetch(slot, &request, FetchOutcome::Busy),
+                false => self.fetch_fragment(slot, request),
+            };
+        }
         let end = readable_end(group, &request);
         if request.from < group.trims().start() {
             self.reply_fetch(slot, &request, FetchOutcome::Trimmed);
@@ -238,7 +248,15 @@ impl Requests<'_> {
         }
     }
 
-    fn reply_blocks(&mut self, slot: Slot, request: &FetchRequest, mut payload: InlineVec<Bytes>) {
+    pub(super) fn reply_blocks(
+        &mut self,
+        slot: Slot,
+        request: &FetchRequest,
+        mut payload: InlineVec<Bytes>,
+    ) {
+        if request.from < self.replicas.groups[slot].producers().state().large_end {
+            cut_at_large(&mut payload);
+        }
         let reply = DeferredReply {
             connection: request.connection,
             ok: self.fetch_reply(slot, request, FetchOutcome::Ok),
@@ -273,7 +291,12 @@ impl Requests<'_> {
         self.cx.effects.push(effect);
     }
 
-    fn reply_fetch(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {
+    pub(super) fn reply_fetch(
+        &mut self,
+        slot: Slot,
+        request: &FetchRequest,
+        outcome: FetchOutcome,
+    ) {
         let reply = self.fetch_reply(slot, request, outcome);
         let stability =
             stability(&self.replicas.groups[slot], request).filter(|_| outcome == FetchOutcome::Ok);

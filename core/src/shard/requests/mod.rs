@@ -8,10 +8,12 @@ mod capacity;
 mod conditions;
 mod expiry;
 mod fetch;
+mod fragments;
 mod readmission;
 mod retries;
 mod transactions;
 mod trim;
+mod upload;
 
 pub(super) use absent::RequestKind;
 
@@ -31,6 +33,7 @@ pub use fetch::DeferredReply;
 use readmission::Readmissions;
 use retries::{Ack, Retries};
 use trim::TrimWait;
+use upload::Uploads;
 
 /// The delay that a busy shard suggests before a retry.
 const RETRY_AFTER_US: u32 = 5_000;
@@ -49,6 +52,7 @@ struct Waiters {
     /// Replies to appends that wait for a quorum, by read id.
     confirming: BTreeMap<u64, (Ack, Confirmed)>,
     trimming: Vec<TrimWait>,
+    uploads: Uploads,
     expiry: Expiry,
     /// The last block without records that this leader wrote for a client.
     control: Index,
@@ -156,6 +160,7 @@ impl Requests<'_> {
 
     pub(super) fn on_committed(&mut self, slot: Slot, index: Index, term: Term) {
         self.acknowledge(slot, index, term);
+        self.continue_upload(slot);
         self.settle_trims(slot, index);
         let start = self.replicas.groups[slot].trims().start();
         if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start {
@@ -166,6 +171,7 @@ impl Requests<'_> {
 
     pub(super) fn on_stepped_down(&mut self, slot: Slot, leader: Option<NodeId>) {
         self.abandon_acks(slot, leader);
+        self.abandon_upload(slot);
         self.abandon_trims(slot);
         self.wake_waiting(slot);
     }
@@ -182,6 +188,7 @@ impl Requests<'_> {
             }
             log.acks.retain(|ack| ack.connection != connection);
             log.retried.forget_connection(connection);
+            log.uploads.forget_connection(connection);
             log.confirming
                 .retain(|_, (ack, _)| ack.connection != connection);
             log.trimming.retain(|wait| !wait.is_of(connection));

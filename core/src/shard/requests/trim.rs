@@ -62,7 +62,11 @@ impl Requests<'_> {
     }
 
     /// Proposes a trim and returns its index; `None` if the log already starts there or later.
-    fn trim(&mut self, slot: Slot, before: Offset) -> Result<Option<Index>, TrimOutcome> {
+    pub(super) fn trim(
+        &mut self,
+        slot: Slot,
+        before: Offset,
+    ) -> Result<Option<Index>, TrimOutcome> {
         let group = &self.replicas.groups[slot];
         match group.raft().can_propose() {
             Ok(()) => {}
@@ -192,8 +196,7 @@ impl Requests<'_> {
             }
             let group = &self.replicas.groups[slot];
             if kept > group.trims().latest() && group.raft().is_leader() {
-                // A refused trim is retried in the next round.
-                let _ = self.trim(slot, kept);
+                self.trim_between_uploads(slot, kept);
             }
         }
     }

@@ -59,7 +59,7 @@ impl Storage<'_> {
         let group = &mut self.replicas.groups[slot];
         let base = group.tail().base_at(through);
         let base = base.expect("the tail keeps the block until this checkpoint");
-        let first_segment = group.segments().number_at(group.trims().start());
+        let first_segment = group.first_needed_segment();
         let mut checkpoint = Checkpoint {
             group: group.id(),
             index: base.index,

@@ -33,7 +33,7 @@ impl Storage<'_> {
         let group = &self.replicas.groups[slot];
         if let Some(base) = self.storage.writers[slot].discardable(group) {
             self.discard_segments(slot, base);
-        } else if group.segments().is_above_first(group.trims().start()) {
+        } else if group.has_trimmed_segment() {
             self.drop_trimmed_segments(slot);
         }
         match &self.storage.writers[slot].stage {

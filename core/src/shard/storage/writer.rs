@@ -127,9 +127,7 @@ impl Writer {
 
     /// Whether there is no work until the log grows or `evict_below` passes its blocks.
     pub(crate) fn is_idle(&self, group: &Group, shape: &Shape, evict_below: Lsn) -> bool {
-        if group.segments().is_above_first(group.trims().start())
-            || self.discardable(group).is_some()
-        {
+        if group.has_trimmed_segment() || self.discardable(group).is_some() {
             return false;
         }
         let is_small =
@@ -148,7 +146,7 @@ impl Writer {
 
     /// The last block that can be dropped together with all segments, if they can be dropped now.
     pub(super) fn discardable(&self, group: &Group) -> Option<Base> {
-        let (start, tail) = (group.trims().start(), group.tail());
+        let (start, tail) = (group.stored_start()?, group.tail());
         if start == Offset(0) || !self.may_be_dropped() {
             return None;
         }

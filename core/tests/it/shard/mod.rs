@@ -15,6 +15,7 @@ mod granularity;
 mod journal_fixture;
 mod journal_repair;
 mod journal_sharing;
+mod large;
 mod loop_stall;
 mod lost_last_block;
 mod members;

@@ -55,7 +55,12 @@ impl Topic<'_> {
     #[must_use]
     pub fn settings(&self) -> Settings {
         let first = self.partitions[0];
-        settings::reconcile(&first.settings, first.retention, first.compaction)
+        settings::reconcile(
+            &first.settings,
+            first.retention,
+            first.compaction,
+            first.max_record_size,
+        )
     }
 
     /// The same with the defaults of the others.
@@ -69,6 +74,6 @@ impl Topic<'_> {
     #[must_use]
     pub fn rules(&self) -> Rules {
         let first = self.partitions[0];
-        Rules::new(&first.settings, first.compaction)
+        Rules::new(&first.settings, first.compaction, first.max_record_size)
     }
 }

@@ -2,10 +2,10 @@
 
 use bytes::{BufMut, Bytes};
 use ringwood_core::client::Part;
-use ringwood_core::limits::APPEND_RECORD_COUNT_MAX;
+use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::{
     APPEND_TIME, ATTRIBUTES_AT, Batch, BatchError, CODEC_MASK, CONTROL, HEADER_SIZE, MAGIC,
-    MAGIC_AT, NO_TIMESTAMP, SIZE_MAX, TRANSACTIONAL, seal,
+    MAGIC_AT, NO_TIMESTAMP, TRANSACTIONAL, seal,
 };
 use ringwood_core::log::transactions::Marker;
 use ringwood_net::client::{Message, StoredMessage};
@@ -41,7 +41,7 @@ impl From<BatchError> for Error {
     fn from(error: BatchError) -> Self {
         let code = match error {
             BatchError::UnknownCodec => Code::UnsupportedCompressionType,
-            BatchError::TooLarge | BatchError::RecordTooLarge => Code::MessageTooLarge,
+            BatchError::TooLarge => Code::MessageTooLarge,
             BatchError::Compression(_) | BatchError::Malformed => Code::InvalidRecord,
         };
         Self::new(code, error)
@@ -56,10 +56,10 @@ pub(crate) fn check(bytes: Bytes, allows_zstd: bool) -> Result<Batch, Error> {
             "the message formats before Kafka 0.11 are not supported",
         ));
     }
-    if bytes.len() > SIZE_MAX {
+    if bytes.len() > LARGE_RECORD_SIZE_MAX {
         return Err(Error::new(
             Code::MessageTooLarge,
-            format!("a batch has at most {SIZE_MAX} bytes, after compression"),
+            format!("a batch has at most {LARGE_RECORD_SIZE_MAX} bytes, after compression"),
         ));
     }
     let batch = Batch::parse(bytes).ok_or(BatchError::Malformed)?;

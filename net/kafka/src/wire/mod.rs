@@ -15,7 +15,7 @@ use bytes::Bytes;
 pub(crate) use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Encodable, StrBytes};
-use ringwood_core::log::block::batch::Batch;
+use ringwood_core::log::block::batch::{Batch, PLAIN_SIZE_MAX};
 use ringwood_net::client::FetchError;
 
 /// The source of a setting that has its default value.
@@ -112,7 +112,8 @@ pub fn decode_for_fuzzing(bytes: &[u8]) -> usize {
         }),
         batch::check(bytes.clone(), true).is_ok_and(|it| it.try_messages().is_ok()),
         // A fuzzer cannot guess a checksum.
-        Batch::parse(bytes).is_some_and(|it| it.strict_plain().is_ok() & it.try_messages().is_ok()),
+        Batch::parse(bytes)
+            .is_some_and(|it| it.strict_plain(PLAIN_SIZE_MAX).is_ok() & it.try_messages().is_ok()),
     ]
     .into_iter()
     .filter(|it| *it)

@@ -1,5 +1,6 @@
 use std::io::Write;
 
+use ringwood_core::limits::LARGE_PLAIN_SIZE_MAX;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, seal};
 use ringwood_net::client::Message;
 
@@ -8,7 +9,7 @@ use super::*;
 
 fn decode(bytes: Bytes) -> Result<Vec<Message>, Error> {
     let batch = batch::check(bytes, true)?;
-    let strict = batch.strict_plain()?;
+    let strict = batch.strict_plain(LARGE_PLAIN_SIZE_MAX)?;
     assert_eq!(batch.plain(), Ok(strict));
     Ok(batch.try_messages()?)
 }
@@ -107,15 +108,14 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
 
 #[test]
 fn sizes_are_limited_after_decompression() {
-    let messages = vec![Message::new(vec![0; 1_000_000]); 9];
+    let messages = vec![Message::new(vec![0; 1_000_000]); 34];
     for codec in 0..6 {
         let code = |count| {
             decode(packed(&messages[..count], codec).into())
                 .err()
                 .map(|it| it.0)
         };
-        assert_eq!(code(9), Some(Code::MessageTooLarge));
-        assert_eq!(code(2), (codec == 0).then_some(Code::MessageTooLarge));
+        assert_eq!((code(9), code(34)), (None, Some(Code::MessageTooLarge)));
     }
     // Snappy starts with its plain size.
     let mut claim = packed(&[Message::new("some bytes")], 2);

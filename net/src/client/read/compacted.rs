@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use ringwood_core::client::Isolation;
+use ringwood_core::client::{Fragments, Isolation};
 use ringwood_core::compaction::{self, Append, Error, Extent, Logs, Offsets};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::Block;
@@ -133,6 +133,7 @@ impl Logs for Compacted {
             ..ReadRequest::new(from, size)
         };
         let page = self.client.read_isolated(self.main, request).await;
+        let page = self.client.complete(page.map_err(failed)?).await;
         let (messages, next) = page.and_then(|it| it.decode()).map_err(failed)?;
         Ok(compaction::Page { messages, next })
     }
@@ -141,10 +142,10 @@ impl Logs for Compacted {
         let read = (self.client).read_stored(self.main, ReadRequest::new(from, size));
         let page = read.await.map_err(failed)?;
         let extent = |block: &Block<'_>| {
-            let it = block.header();
+            let (it, fragments) = (block.header(), Fragments::of(block));
             Extent {
                 offsets: it.first_offset.0..it.next_offset().0,
-                size: it.size.into(),
+                size: u64::from(it.size) + fragments.map_or(0, |it| it.body_size() as u64),
                 sum: it.sum,
             }
         };
@@ -163,6 +164,7 @@ impl Logs for Compacted {
     async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
         let read = (self.client).read_stored(self.kept, ReadRequest::new(from, size));
         let page = read.await.map_err(failed)?;
+        let page = self.client.complete(page).await.map_err(failed)?;
         *lock(&self.kept_end) = Some(page.bounds.end);
         Append::of_parts(page.parts().map_err(failed)?.to_vec()).ok_or(Error::Malformed)
     }
@@ -170,10 +172,12 @@ impl Logs for Compacted {
     async fn append_kept(&self, at: u64, append: Append) -> Outcome<()> {
         let batch = match append {
             Append::Plain(records) => Batch::new(*records),
-            Append::Compressed(it) => Batch::encoded(
-                it.to_payload(it.attributes(), it.max_timestamp()),
-                it.count(),
-            ),
+            Append::Batch(it) => {
+                let totals = it.plain().and_then(|plain| it.visit(&plain, |_| {}));
+                let payload = it.to_payload(it.attributes(), it.max_timestamp());
+                Batch::encoded(payload, it.count())
+                    .large(totals.map_err(|_| Error::Malformed)?.is_large)
+            }
         };
         // A fencing token is for the main log.
         let client = self.client.with_token(0);

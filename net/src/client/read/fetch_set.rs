@@ -116,7 +116,10 @@ impl Position {
                 mode: ReadMode::Committed,
                 ..ReadRequest::new(self.from, size_max)
             };
-            let ask = || PendingPage::new(client.read_confirmed(log, id, request));
+            let ask = || {
+                let (read, client) = (client.read_confirmed(log, id, request), client.clone());
+                PendingPage::new(async move { client.complete(read.await?).await })
+            };
             let page = ready!(Pin::new(self.pending.get_or_insert_with(ask)).poll(cx));
             self.pending = None;
             let read = Messages::of(page?)?;

@@ -72,6 +72,17 @@ impl Client {
         &self,
         log: &str,
         id: GroupId,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
+        let (client, read) = (self.clone(), self.read_incomplete(log, id, request));
+        async move { client.complete(read.await?).await }
+    }
+
+    /// The same, but it reads no fragments of the main log.
+    pub(super) fn read_incomplete(
+        &self,
+        log: &str,
+        id: GroupId,
         mut request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
         let (client, log) = (self.clone(), log.to_owned());
@@ -98,6 +109,10 @@ impl Client {
                 }
                 let read = main.take();
                 let result = (read.unwrap_or_else(|| client.read_isolated(id, request))).await;
+                let result = result.map(|mut page| {
+                    page.origin = page.fragments().map(|_| Box::new((log.clone(), request)));
+                    page
+                });
                 // Compaction may have been turned on while the request was under way.
                 let Some(logs) = client.compacted(&log, id) else {
                     return result;
@@ -114,7 +129,7 @@ impl Client {
     }
 
     /// Like [`read_page`](Self::read_page), but a majority confirms that an offset is past the end. A new
-    /// leader may not know the committed end yet.
+    /// leader may not know the committed end yet. The caller decides whether to [complete](Self::complete) the page.
     #[doc(hidden)]
     pub fn read_confirmed(
         &self,
@@ -122,14 +137,14 @@ impl Client {
         id: GroupId,
         mut request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
-        let first = self.read_page(log, id, request);
+        let first = self.read_incomplete(log, id, request);
         let (client, log) = (self.clone(), log.to_owned());
         async move {
             match first.await {
                 Err(FetchError::BeyondEnd { .. }) => request.mode = ReadMode::Linearizable,
                 result => return result,
             }
-            Box::pin(client.read_page(&log, id, request)).await
+            Box::pin(client.read_incomplete(&log, id, request)).await
         }
     }
 

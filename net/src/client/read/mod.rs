@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `page` | one request and its reply, which is validated and decoded on demand |
 //! | `bounds` | a log's start, stable end and end; the only requests past the end |
+//! | `body` | fetches the fragments of a large append |
 //! | `aborts` | finds the aborted transactions of a page |
 //! | `kept` | continues in the kept log where a compacted log is trimmed, and caches its manifest |
 //! | `compacted` | the requests to both logs that compaction makes |
@@ -13,6 +14,7 @@
 //! | `values`, `fetch_set` | the public reads of [`Client`](super::Client) |
 
 mod aborts;
+mod body;
 mod bounds;
 mod compacted;
 mod cursor;
@@ -26,6 +28,7 @@ mod search;
 mod tests;
 mod values;
 
+pub(super) use self::body::Joining;
 pub use self::bounds::{Bounds, Ends};
 pub(crate) use self::compacted::Cause;
 pub use self::cursor::Cursor;

@@ -7,9 +7,10 @@ use std::sync::{Mutex, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ringwood_core::client::{
-    BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Hidden, Isolation, Outline, Part,
+    BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Fragments, Hidden, Isolation, Outline, Part,
 };
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::block::Block;
@@ -58,6 +59,9 @@ pub struct Page {
     /// With [`Isolation::Committed`]: the markers of the aborted transactions that overlap the records.
     pub aborted: Vec<Marker>,
     pub(super) log: GroupId,
+    pub(super) mode: ReadMode,
+    /// If fragments are missing: the log's name, and the request to repeat if they are trimmed meanwhile.
+    pub(super) origin: Option<Box<(String, ReadRequest)>>,
     /// The requested offset, or a later one if compaction has left no record between the two.
     pub(super) from: u64,
     /// `None` unless the log has had a transaction, and the request has an isolation level.
@@ -128,13 +132,12 @@ impl Decode for Record {
 }
 
 impl Client {
-    /// Sends a request to one log at once. It ignores kept logs, and hides no aborted records.
-    #[doc(hidden)]
-    pub fn read_stored(
+    /// Sends a request at once.
+    pub(super) fn fetch_blocks(
         &self,
         log: GroupId,
         request: ReadRequest,
-    ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
+    ) -> impl Future<Output = Result<FetchedBlocks, FetchError>> + Send + use<> {
         #[cfg(test)]
         super::tests::count(|it| it.requests += 1);
         let (answer, result) = oneshot::channel();
@@ -149,8 +152,19 @@ impl Client {
             isolation: request.isolation,
             answer,
         });
+        async move { Ok(result.await.map_err(|_| FetchError::Closed)??) }
+    }
+
+    /// Sends a request to one log at once. It ignores kept logs, hides no aborted records, and reads no fragments.
+    #[doc(hidden)]
+    pub fn read_stored(
+        &self,
+        log: GroupId,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
+        let reply = self.fetch_blocks(log, request);
         async move {
-            let mut reply = result.await.map_err(|_| FetchError::Closed)??;
+            let mut reply = reply.await?;
             let stability = reply.take_stability(request.isolation);
             let (start, end) = (reply.first_offset.0, reply.end_offset.0);
             // A trim can pass the start of an open transaction.
@@ -162,6 +176,7 @@ impl Client {
             };
             Ok(Page {
                 stability,
+                mode: request.mode,
                 reply: Some(reply),
                 ..Page::empty(log, request.from, bounds)
             })
@@ -184,6 +199,8 @@ impl Page {
             bounds,
             aborted: Vec::new(),
             log,
+            mode: ReadMode::Committed,
+            origin: None,
             from,
             stability: None,
             hidden: Hidden::default(),
@@ -209,7 +226,19 @@ impl Page {
     /// The bytes of the reply, which any slice of it keeps in memory.
     #[must_use]
     pub fn reply_size(&self) -> usize {
-        self.reply.as_ref().map_or(0, FetchedBlocks::size)
+        let size = |it: &FetchedBlocks| it.size() + it.body.as_ref().map_or(0, Bytes::len);
+        self.reply.as_ref().map_or(0, size)
+    }
+
+    /// Set if it holds the stub of a large append, whose records need [`Client::complete`].
+    #[must_use]
+    pub fn fragments(&self) -> Option<Fragments> {
+        self.reply.as_ref()?.fragments()
+    }
+
+    pub(super) fn set_body(&mut self, body: Bytes) {
+        self.reply.as_mut().expect("it has a stub").body = Some(body);
+        self.parts = OnceLock::new();
     }
 
     /// Passes the reply to a method that validates it. Kept records have none.
@@ -242,7 +271,9 @@ impl Page {
     pub(super) fn outline(&mut self) -> Result<Outline, FetchError> {
         let found = self.validate(FetchedBlocks::outlined_parts);
         let (outline, parts) = found.map_err(FetchError::BadBlocks)?;
-        self.parts = Ok(parts).into();
+        if let Some(parts) = parts {
+            self.parts = Ok(parts).into();
+        }
         Ok(outline)
     }
 

@@ -70,6 +70,11 @@ impl Client {
                 }
                 continue;
             }
+            let page = match self.complete(page).await {
+                // The next read finds the new start.
+                Err(FetchError::Trimmed { .. }) => continue,
+                page => page?,
+            };
             let (messages, _) = page.decode::<StoredMessage>()?;
             if let Some(found) = messages
                 .iter()

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use ringwood_core::id::NodeId;
+use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ Examples:
         #[arg(value_parser = parse_log_name)]
         name: String,
     },
-    /// Change the retention, the compaction or the number of replicas of logs
+    /// Change the retention, the compaction, the record size limit or the number of replicas of logs
     Alter(Settings),
     /// Delete logs and all their records
     Delete {
@@ -63,6 +64,9 @@ pub(crate) struct Settings {
     /// Delete the oldest segments beyond this size (10GB, 512MiB), or 'off'
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_optional(text, parse_size))]
     retain_size: Option<Limit<u64>>,
+    /// Accept records of up to this size, 1MiB to 24MiB [default for a new log: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    max_record_size: Option<u64>,
     /// Keep only the latest record of each key; --compact=off stops that
     #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on",
         hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
@@ -124,6 +128,8 @@ impl Settings {
             .replicas
             .into_iter()
             .fold(self.compaction(), LogOptions::replicas);
+        let options =
+            (self.max_record_size).map_or(options, |it| options.max_record_size(Some(it)));
         let options = self
             .retain_for
             .into_iter()
@@ -209,6 +215,10 @@ pub(super) fn replica_count(log: &LogView) -> String {
     }
 }
 
+fn record_size_max(log: &LogView) -> u64 {
+    log.max_record_size.unwrap_or(RECORD_SIZE_MAX as u64)
+}
+
 /// Null unless the log is compacted.
 fn compaction_json(log: &LogView) -> Value {
     let it = log.compaction;
@@ -268,7 +278,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
             replica_count(log),
             nodes,
         ]);
-        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "size_bytes": log.size.map(Wide), "retention": retention, "compaction": compaction_json(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "size_bytes": log.size.map(Wide), "retention": retention, "compaction": compaction_json(log), "max_record_size_bytes": record_size_max(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
     }
     print(
         global,
@@ -310,12 +320,16 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         ]);
     }
     let text = format!(
-        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
         size(log.size_bytes),
         log.size_bytes.map_or("", |_| " on one replica"),
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
         placed.and_then(compaction_line).unwrap_or_default(),
+        (placed.and_then(|it| it.max_record_size)).map_or_else(String::new, |it| format!(
+            "max record size: {}\n",
+            show_size(it)
+        )),
         placed.map_or("-".into(), replica_count),
         log.leader.as_deref().unwrap_or("none"),
         number(log.term),
@@ -326,6 +340,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     let mut document = json!(log);
     document["schema"] = "ringwood.log/v1".into();
     document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
+    document["max_record_size_bytes"] = json!(placed.map(record_size_max));
     document["compaction"] = placed.map_or(Value::Null, compaction_json);
     print(global, &document, &text)
 }

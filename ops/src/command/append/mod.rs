@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use ringwood_core::limits::RECORD_SIZE_MAX;
-use ringwood_core::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX};
+use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_net::client::{AppendError, Durability, FetchError, Message};
 use ringwood_net::client::{Client, Outcome, Pending};
 use tokio::io::Stdin;
@@ -95,12 +94,12 @@ impl Args {
             return Err(Failure::new(Exit::Usage, "--skip is greater than --count")
                 .fix("give the --count of the run that you resume"));
         }
-        if self.size > RECORD_SIZE_MAX as u64 {
+        if self.size > LARGE_RECORD_SIZE_MAX as u64 {
             let size = show_size(self.size);
             return Err(
                 Failure::new(Exit::Usage, format!("a record of {size} is too large")).fix(format!(
                     "use a --size of at most {}",
-                    show_size(RECORD_SIZE_MAX as u64)
+                    show_size(LARGE_RECORD_SIZE_MAX as u64)
                 )),
             );
         }
@@ -130,6 +129,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         options: &args.options,
         log: &args.log,
         source,
+        size_max: RECORD_SIZE_MAX as u64,
         pending: VecDeque::new(),
         tally: Tally::new(args.skip),
         ending: None,
@@ -245,6 +245,8 @@ struct Appender<'a> {
     log: &'a str,
     options: &'a Options,
     source: Source,
+    /// The log's limit for a record, as far as it is known.
+    size_max: u64,
     /// In input order, which is also completion order.
     pending: VecDeque<Pending>,
     tally: Tally,
@@ -287,10 +289,28 @@ impl Appender<'_> {
         }
     }
 
+    /// Refuses a line above the log's limit, so that the error names it. Only a large one costs a request.
+    async fn take_ready(&mut self) -> Result<Ready, LineError> {
+        let ready = self.source.take_ready()?;
+        if let (Ready::Record(record), Source::Lines(lines)) = (&ready, &self.source)
+            && record.size() as u64 > self.size_max
+            && let Ok(overview) = self.client.overview().await
+        {
+            let log = overview.logs.iter().find(|it| it.name == self.log);
+            self.size_max = log
+                .and_then(|it| it.max_record_size)
+                .unwrap_or(self.size_max);
+            if record.size() as u64 > self.size_max {
+                return Err(LineError::AboveLimit(lines.line(), self.size_max));
+            }
+        }
+        Ok(ready)
+    }
+
     /// Enqueues the buffered records. Returns true if more input is needed.
     async fn feed(&mut self, stop: &mut Stop) -> bool {
         while self.ending.is_none() && self.pending.len() < PENDING_COUNT_MAX {
-            match self.source.take_ready() {
+            match self.take_ready().await {
                 Ok(Ready::Record(record)) => tokio::select! {
                     biased;
                     // Waits while the client's queue is full.
@@ -345,8 +365,8 @@ impl Appender<'_> {
     /// Reads the source to its end, or until the batch is certain to be refused as too large.
     async fn read_batch(&mut self) -> Result<Vec<Message>, LineError> {
         let (mut messages, mut size) = (Vec::new(), 0);
-        while size <= APPEND_PAYLOAD_SIZE_MAX && messages.len() <= APPEND_RECORD_COUNT_MAX {
-            match self.source.take_ready()? {
+        while size <= LARGE_RECORD_SIZE_MAX && messages.len() <= APPEND_RECORD_COUNT_MAX {
+            match self.take_ready().await? {
                 Ready::Record(message) => {
                     size += message.size();
                     messages.push(self.options.add_attributes(message));
@@ -408,15 +428,18 @@ async fn next_outcome(pending: &mut VecDeque<Pending>) -> (Outcome, Option<Appen
 }
 
 pub(crate) fn source_failure(error: &LineError, resume: &str) -> Failure {
+    let too_long = |line, limit| {
+        let limit = show_size(limit);
+        Failure::new(
+            Exit::Refused,
+            format!("line {line} exceeds the record size limit of {limit}"),
+        )
+    };
     match error {
-        LineError::TooLong(line) => {
-            let limit = show_size(RECORD_SIZE_MAX as u64);
-            Failure::new(
-                Exit::Refused,
-                format!("line {line} exceeds the record size limit of {limit}"),
-            )
-            .fix(format!("split the record; {resume}"))
-        }
+        LineError::TooLong(line) => too_long(line, LARGE_RECORD_SIZE_MAX as u64).fix(format!("split the record; {resume}")),
+        LineError::AboveLimit(line, limit) => too_long(line, *limit).fix(format!(
+            "split the record, or raise the limit with 'ringwood log alter --max-record-size'; {resume}"
+        )),
         LineError::Invalid(line, why) => {
             Failure::new(Exit::Refused, format!("line {line} is not a record: {why}"))
                 .fix(format!("correct the line; {resume}"))

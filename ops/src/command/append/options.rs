@@ -11,7 +11,7 @@ pub(super) struct Options {
     /// Fencing token; the log then refuses appends with a lower token or none
     #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) fence: Option<u64>,
-    /// Store all records at adjacent offsets, or none; at most 1 MiB
+    /// Store all records at adjacent offsets, or none; at most 1 MiB, unless a record is larger
     #[arg(long)]
     atomic: bool,
     /// Append only if the log ends at OFFSET; implies --atomic

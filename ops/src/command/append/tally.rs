@@ -168,7 +168,7 @@ impl Tally {
             NotCommittedReason::RecordTooLarge => (
                 Exit::Refused,
                 "a record is too large".into(),
-                "split the record",
+                "split the record, or raise the limit with 'ringwood log alter --max-record-size'",
             ),
             NotCommittedReason::DiskFull => (
                 Exit::Refused,

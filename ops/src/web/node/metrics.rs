@@ -115,6 +115,8 @@ impl Scrape {
     fn traffic(&self, out: &mut Writer<'_>) -> fmt::Result {
         out.counter("appended_records", "Records accepted as leader, without retries.", self.sum(|it| it.counters.appended_records))?;
         out.counter("appended_bytes", "Payload accepted as leader, without retries.", self.sum(|it| it.counters.appended_bytes))?;
+        out.counter("large_appends", "Appends accepted as leader that exceed a block or the default limits of a record.", self.sum(|it| it.counters.large_appends))?;
+        out.counter("large_append_fragments", "Blocks stored as leader for those appends, also for attempts that did not finish.", self.sum(|it| it.counters.fragments))?;
         out.counters("appends", "Replies to append requests, each a batch of records.", "outcome", [
             ("committed", self.sum(|it| it.counters.appends_committed)),
             ("refused", self.sum(|it| it.counters.appends_refused)),

@@ -180,7 +180,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     eventually("the old node is refused", || {
         fs::read_to_string(&log)
             .unwrap()
-            .contains("speaks wire version 3")
+            .contains("speaks wire version 4")
     });
     drop(stale);
     served.push(nodes.serve(CURRENT, 2, "--spin never"));

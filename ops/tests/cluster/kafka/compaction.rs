@@ -32,7 +32,7 @@ pub(super) fn consume(raw: &mut Raw, mut next: i64, size_max: i32) -> Vec<i64> {
     }
 }
 
-fn offset_at(raw: &mut Raw, time: i64) -> i64 {
+pub(super) fn offset_at(raw: &mut Raw, time: i64) -> i64 {
     let partition = ListOffsetsPartition::default().with_timestamp(time);
     let topic = ListOffsetsTopic::default().with_name(text("t"));
     let request = ListOffsetsRequest::default().with_replica_id((-1).into());

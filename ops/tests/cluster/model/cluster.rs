@@ -25,6 +25,7 @@ impl Cluster {
     pub(super) fn start(mix: &mut Mix, brokers: &[String]) -> Self {
         let old = mix.upgrade.then(|| release("0.1.2")).flatten();
         mix.upgrade = old.is_some();
+        mix.large &= !mix.upgrade;
         let args = format!("--logs fenced --shards {}", mix.shards);
         let init = || Fleet::init_with(&old.clone().unwrap_or_else(binary), NODES.len(), &args);
         let size = (300 + 256 * u64::from(mix.shards)) << 20;

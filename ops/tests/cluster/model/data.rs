@@ -7,6 +7,8 @@ use fastrand::Rng;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, seal};
 
 const BATCH_SIZE_MAX: usize = 700_000;
+/// The limit of topics that take large records.
+pub(super) const LARGE_SIZE_MAX: usize = 4 << 20;
 
 pub(super) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.usize(..choices.len())]
@@ -83,14 +85,16 @@ impl Shape {
     }
 
     /// Draws a batch, and sometimes changes the shape.
-    pub(super) fn batch(&mut self, rng: &mut Rng) -> Vec<Record> {
+    pub(super) fn batch(&mut self, rng: &mut Rng, allows_large: bool) -> Vec<Record> {
         if rng.u8(..10) == 0 {
             *self = Self::draw(rng);
         }
         let (mut records, mut total) = (Vec::new(), 0);
         let count = rng.usize(1..=self.count_max);
+        let mut large = (allows_large && rng.u8(..40) == 0).then_some(LARGE_SIZE_MAX - 100_000);
         while records.len() < count && total < BATCH_SIZE_MAX {
             let size = [self.size, self.rare_size][usize::from(rng.u8(..20) == 0)];
+            let size = large.take().unwrap_or(size);
             let size = Some(rng.usize(size / 2..=size));
             let size = size.filter(|_| rng.u8(..100) >= self.tombstone_percent);
             let record = Record {
@@ -107,7 +111,7 @@ impl Shape {
 }
 
 /// Compresses the records of an encoded batch.
-pub(super) fn compress(batch: &[u8], codec: u8) -> Bytes {
+pub(crate) fn compress(batch: &[u8], codec: u8) -> Bytes {
     let (header, plain) = batch.split_at(HEADER_SIZE);
     let records = match codec {
         0 => plain.to_vec(),

@@ -6,7 +6,7 @@
 mod audit;
 mod cluster;
 mod consumers;
-mod data;
+pub(crate) mod data;
 mod kafka;
 mod native;
 mod operator;
@@ -54,6 +54,8 @@ struct Mix {
     member_changes: bool,
     /// The nodes start with release 0.1.2.
     upgrade: bool,
+    /// Some records span several blocks.
+    large: bool,
     kills: bool,
     pauses: bool,
     full_disks: bool,
@@ -109,6 +111,7 @@ impl Mix {
             kills: odds(70),
             pauses: odds(50),
             full_disks: odds(30),
+            large: odds(70),
         }
     }
 }

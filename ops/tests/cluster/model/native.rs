@@ -129,7 +129,7 @@ pub(super) fn write(world: &World, mut rng: Rng) {
         if rng.u8(..12) == 0 {
             log = pick(&mut rng, &LOGS);
         }
-        rest_after(&session.append(world, log, shape.batch(&mut rng)));
+        rest_after(&session.append(world, log, shape.batch(&mut rng, world.mix.large)));
     }
 }
 

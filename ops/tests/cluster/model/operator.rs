@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, binary};
-use super::data::{Record, pick};
+use super::data::{LARGE_SIZE_MAX, Record, pick};
 use super::native::Session;
 use super::reference::{Log, Reference};
 use super::settings::Settings;
@@ -100,8 +100,13 @@ impl<'a> Operator<'a> {
             "-c segment.bytes={} -c segment.ms=1000",
             pick(&mut self.rng, &[50_000, 1 << 20])
         );
+        let size_max = if self.world.mix.large {
+            LARGE_SIZE_MAX
+        } else {
+            1_048_588
+        };
         self.run(&format!(
-            "topic create {topic} -p {count} --if-not-exists {flags} {segments}"
+            "topic create {topic} -p {count} --if-not-exists {flags} {segments} -c max.message.bytes={size_max}"
         ));
     }
 

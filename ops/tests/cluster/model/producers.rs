@@ -254,7 +254,7 @@ pub(super) fn produce(world: &World, mut rng: Rng) {
         if rng.u8(..12) == 0 {
             log = pick(&mut rng, &LOGS);
         }
-        match producer.send(log, shape.batch(&mut rng), shape.codec) {
+        match producer.send(log, shape.batch(&mut rng, world.mix.large), shape.codec) {
             Ok(batch) => rest_after(&batch),
             Err(Restart) => producer.restart(),
         }
@@ -300,7 +300,7 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
             2.. if at == 2 && rng.bool() => Ok(()),
             _ => {
                 let log = pick(&mut rng, &LOGS);
-                let sent = producer.send(log, shape.batch(&mut rng), shape.codec);
+                let sent = producer.send(log, shape.batch(&mut rng, world.mix.large), shape.codec);
                 sent.map(|it| rest_after(&it))
             }
         };

@@ -35,8 +35,7 @@ impl NewStart {
 
     /// Replays a trimmed block. Returns false for the first block to keep.
     pub(super) fn pass(&mut self, block: &Block<'_>) -> bool {
-        let header = block.header();
-        if header.next_offset() > self.start || header.index == self.last {
+        if !block.is_trimmed(self.start) || block.header().index == self.last {
             return false;
         }
         self.lead_in.pass(block);

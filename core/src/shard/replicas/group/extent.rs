@@ -61,6 +61,26 @@ impl Group {
         first.is_some_and(|first| first.header.first_offset > self.trims.start())
     }
 
+    /// The offset from which blocks must stay. A large append at the log's start may have fragments before
+    /// the block and the segment that hold that offset, but none before the previous record.
+    /// `None` if there is no such record, so that all blocks stay.
+    pub(crate) fn stored_start(&self) -> Option<Offset> {
+        let start = self.trims.start();
+        let may_have_fragments = start < self.producers().state().large_end;
+        start.0.checked_sub(may_have_fragments.into()).map(Offset)
+    }
+
+    /// The first segment that must stay.
+    pub(crate) fn first_needed_segment(&self) -> u32 {
+        let needed = self.stored_start().map(|it| self.segments.number_at(it));
+        needed.unwrap_or_else(|| self.segments.first_number())
+    }
+
+    /// Whether the first segment can be deleted.
+    pub(crate) fn has_trimmed_segment(&self) -> bool {
+        self.first_needed_segment() > self.segments.first_number()
+    }
+
     /// Whether a rebuild may drop trimmed blocks: this is the first segment, and older ones are
     /// deleted.
     pub(crate) fn may_move_start(&self, number: u32) -> bool {

@@ -15,7 +15,7 @@ final class Scenarios {
         var running = new ArrayList<CompletableFuture<List<String>>>();
         for (Suite suite : List.of(new Produce(broker), new Fetch(broker), new Topics(broker), new Settings(broker),
                 new Groups(broker), new Membership(broker), new Transactions(broker), new Compaction(broker),
-                new Cluster(broker), new Monitors(broker))) {
+                new Large(broker), new Cluster(broker), new Monitors(broker))) {
             running.add(CompletableFuture.supplyAsync(suite::run, task -> new Thread(task).start()));
         }
         running.forEach(lines -> lines.join().forEach(out::println));

@@ -1,0 +1,319 @@
+//! Large appends: each is whole or absent and stored once, and a trim leaves the fragments that it needs.
+
+use std::collections::BTreeMap;
+
+use ringwood_core::client::{
+    AppendError, AskError, FetchRequest, FetchedBlocks, Isolation, Message, Options, Records,
+    Sequencing,
+};
+use ringwood_core::frame::client::ScrubRequest;
+use ringwood_core::frame::code::{NotCommittedReason, ReadMode};
+use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::id::{GroupId, Nanos, Offset};
+use ringwood_core::shard::Shape;
+use ringwood_core::topology::{Level, Retention};
+
+use crate::support::remote::Remote;
+use crate::support::{Cluster, File};
+
+const LONG: Nanos = Nanos::from_millis(20_000);
+/// Four make a segment.
+const FRAGMENT_SIZE: usize = 20_000;
+const SIZE_MAX: usize = 200_000;
+
+/// Every fragment differs, and shows the record's id.
+fn value(id: u64, size: usize) -> Vec<u8> {
+    let words = (0..size.div_ceil(8) as u64).flat_map(|at| (id | at << 32).to_le_bytes());
+    words.take(size).collect()
+}
+
+fn records(id: u64, size: usize) -> Records {
+    match size {
+        ..1000 => Records::one(value(id, size).into()).unwrap(),
+        _ => Records::large(vec![Message::new(value(id, size))], FRAGMENT_SIZE),
+    }
+}
+
+struct Log {
+    cluster: Cluster,
+    group: GroupId,
+    reader: Remote,
+    token: u64,
+}
+
+impl Log {
+    /// It is on the first three of four nodes.
+    fn new(seed: u64) -> Self {
+        let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
+        cluster.publish(|topology| topology.level = Level::V3);
+        let group = cluster.create(&[0, 1, 2]);
+        cluster.alter(group, |log, _| log.record_size_max = Some(SIZE_MAX as u64));
+        Self {
+            cluster,
+            group,
+            reader: Remote::new(99, LONG),
+            token: 0,
+        }
+    }
+
+    fn append(&mut self, id: u64, size: usize) -> Result<u64, AppendError> {
+        let (mut remote, now) = (Remote::new(100 + id, LONG), self.cluster.now);
+        remote.submit(now, self.group, 0, records(id, size), Options::default());
+        self.cluster.until("the result", |cluster| {
+            remote.turn(cluster);
+            !remote.results.is_empty()
+        });
+        remote.results[&0]
+    }
+
+    fn fetch(&mut self, from: u64, isolation: Isolation) -> Result<FetchedBlocks, AskError> {
+        let request = FetchRequest {
+            from: Offset(from),
+            size_max: 1 << 20,
+            wait: Nanos(0),
+            mode: ReadMode::Linearizable,
+        };
+        self.token += 1;
+        let (reader, token) = (&mut self.reader, self.token);
+        reader.fetch(self.cluster.now, self.group, token, request, isolation);
+        self.cluster.until("the blocks", |cluster| {
+            reader.turn(cluster);
+            reader.fetches.contains_key(&token)
+        });
+        reader.fetches.remove(&token).unwrap().map(Into::into)
+    }
+
+    /// The id and size of each record from `from` on, by offset. Each must be whole.
+    fn read(&mut self, mut from: u64) -> Result<BTreeMap<u64, (u64, usize)>, AskError> {
+        let mut found = BTreeMap::new();
+        // A node that has restarted does not close the test's connections.
+        self.reader.disconnect(self.cluster.now);
+        loop {
+            let mut fetched = self.fetch(from, Isolation::None)?;
+            if let Some(mut fragments) = fetched.fragments() {
+                assert!(fetched.records(self.group, Offset(from)).is_err());
+                let mut body = Vec::new();
+                for index in fragments.indexes.clone() {
+                    let reply = self.fetch(index, Isolation::Fragment)?;
+                    body.extend(fragments.check(&reply).unwrap().fragment().unwrap());
+                }
+                fetched.body = Some(body.into());
+            }
+            for it in fetched.records(self.group, Offset(from)).unwrap() {
+                let id = u64::from_le_bytes(*it.bytes.first_chunk().unwrap());
+                assert!(it.bytes == value(id, it.bytes.len()), "offset {from}");
+                found.insert(it.offset.0, (id, it.bytes.len()));
+                from = it.offset.0 + 1;
+            }
+            if from == fetched.end_offset.0 {
+                return Ok(found);
+            }
+        }
+    }
+
+    fn start(&mut self) -> u64 {
+        match self.read(0) {
+            Err(AskError::Trimmed { first_offset }) => first_offset.0,
+            result => result.map(|_| 0).unwrap(),
+        }
+    }
+
+    fn move_to(&mut self, nodes: &[usize]) {
+        self.cluster.retarget(self.group, nodes);
+        self.cluster.settle();
+    }
+
+    fn segment_count(&self, node: usize) -> usize {
+        self.cluster.nodes[node].disk.segments(self.group).len()
+    }
+}
+
+#[test]
+fn a_record_above_the_logs_limit_is_refused_before_any_fragment_is_stored() {
+    let mut log = Log::new(1);
+    let too_large = Err(AppendError::NotCommitted(
+        NotCommittedReason::RecordTooLarge,
+    ));
+    assert_eq!(log.append(0, SIZE_MAX + 1), too_large);
+    let leader = log.cluster.leader(log.group);
+    assert_eq!(log.cluster.nodes[leader].observe().counters.fragments, 0);
+    assert_eq!(log.append(1, SIZE_MAX), Ok(0));
+    log.cluster
+        .alter(log.group, |log, _| log.record_size_max = None);
+    log.cluster.settle();
+    assert_eq!(log.append(2, SIZE_MAX), too_large);
+    assert_eq!(log.read(0), Ok([(0, (1, SIZE_MAX))].into()));
+}
+
+#[test]
+fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
+    let mut log = Log::new(2);
+    let sizes = [150_000, 100, 90_000, 200_000, 5_000, 130_000, 130_000, 100];
+    for (id, size) in (0..).zip(sizes) {
+        assert_eq!(log.append(id, size), Ok(id));
+    }
+    let mut expected = log.read(0).unwrap();
+    assert_eq!(expected.len(), sizes.len());
+    log.move_to(&[0]);
+    let segment_count = log.segment_count(0);
+    for start in 1..sizes.len() as u64 {
+        let node = start as usize % 2;
+        log.move_to(&[0, 1]);
+        log.cluster.trim(log.group, start);
+        log.cluster.run(200);
+        // The rebuilt segment starts at the first block that the log needs.
+        let first = log.cluster.nodes[node].disk.segments(log.group)[0];
+        let file = log.cluster.nodes[node]
+            .disk
+            .file_mut(File::Segment(log.group, first));
+        // Both copies of its head, and its first blocks.
+        file[..20_000].fill(0xAA);
+        let rebuild_count = log.cluster.nodes[node].disk.rebuild_count;
+        log.cluster.restart(node);
+        log.cluster.until("the rebuild", |it| {
+            it.nodes[node].request(|request| ScrubRequest { request }, &[]);
+            it.run(200);
+            it.nodes[node].disk.rebuild_count > rebuild_count
+        });
+        log.move_to(&[node]);
+        expected.remove(&(start - 1));
+        assert_eq!(log.read(start).as_ref(), Ok(&expected), "from {start}");
+    }
+    assert!(log.segment_count(1) <= 2 && segment_count > 6);
+}
+
+#[test]
+fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly() {
+    let mut log = Log::new(3);
+    for id in 0..20 {
+        assert_eq!(log.append(id, 100), Ok(id));
+        log.cluster.run(500);
+    }
+    let retention = Retention {
+        bytes: None,
+        seconds: Some(8),
+    };
+    log.cluster
+        .alter(log.group, |log, _| log.retention = Some(retention));
+    for id in 20..36 {
+        assert_eq!(log.append(id, 100), Ok(id));
+        log.cluster.run(500);
+    }
+    // Records now expire every second, and the upload takes four.
+    let (mut slow, start) = (Remote::new(1, LONG), log.start());
+    let leader = log.cluster.leader(log.group);
+    for (id, turn_count) in [(36, 400), (37, 10)] {
+        slow.submit(
+            log.cluster.now,
+            log.group,
+            id,
+            records(id, SIZE_MAX),
+            Options::default(),
+        );
+        for turn in 0..turn_count {
+            slow.turn(&mut log.cluster);
+            log.cluster.run(if turn < 30 { 130 } else { 1 });
+            if slow.results.contains_key(&id) {
+                break;
+            }
+        }
+        if id == 36 {
+            assert_eq!(slow.results[&id], Ok(id));
+            assert_eq!(log.cluster.nodes[leader].observe().counters.fragments, 11);
+            assert!(log.start() >= start + 4);
+        }
+    }
+    let before = log.cluster.now;
+    assert_eq!(log.append(38, 100), Ok(37));
+    let waited = log.cluster.now.since(before);
+    assert!((Nanos::from_millis(500)..Nanos::from_millis(1_200)).contains(&waited));
+}
+
+#[test]
+fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
+    let seed_count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(3);
+    let (mut large_count, mut unknown_count) = (0, 0);
+    for seed in 0..seed_count {
+        println!("seed {seed}");
+        let mut log = Log::new(seed);
+        let group = log.group;
+        // The first writer gives up early. The last numbers its own batches, as a Kafka listener does.
+        let timeouts = [Nanos::from_millis(150), LONG, LONG];
+        let mut writers = [0, 1, 2].map(|at| Remote::new(1 + at as u64, timeouts[at]));
+        let (mut sent, mut counts) = (Vec::new(), [0; 3]);
+        for turn in 0.. {
+            let cluster = &mut log.cluster;
+            let (at, node) = (cluster.below(3), cluster.below(4));
+            let is_idle = |at: usize| writers[at].results.len() == counts[at];
+            match cluster.below(1000) {
+                _ if turn >= 4_000 && (0..3).all(is_idle) => break,
+                _ if turn >= 4_000 => cluster.control_only = None,
+                0..3 => {
+                    cluster.restart(node);
+                    writers.iter_mut().for_each(|it| it.disconnect(cluster.now));
+                }
+                3 => cluster.control_only = Some(node),
+                4..9 => cluster.control_only = None,
+                9 => cluster.retarget(group, &Vec::from_iter((0..4).filter(|it| *it != node))),
+                10..18 => {
+                    let acked = writers[1].results.values().flatten().max();
+                    cluster.nodes[node].send_trim(group.0, acked.map_or(0, |it| it / 2));
+                }
+                18 => writers[at].disconnect(cluster.now),
+                19..30 => writers[at].deliver_late(cluster),
+                30..200 if counts[at] < writers[at].results.len() + 3 => {
+                    let size_max = [900, 30_000, SIZE_MAX - 8][cluster.below(3)];
+                    let (id, size) = (sent.len() as u64, 8 + cluster.below(size_max));
+                    let mut options = Options::default();
+                    if at == 2 {
+                        options.conditions.operation = Operation::Sequenced;
+                        options.sequencing = Sequencing {
+                            producer: 7,
+                            epoch: 0,
+                            sequence: counts[at] as u64,
+                        };
+                    }
+                    writers[at].submit(cluster.now, group, id, records(id, size), options);
+                    sent.push((at, size));
+                    counts[at] += 1;
+                }
+                _ => {}
+            }
+            writers.iter_mut().for_each(|it| it.turn(cluster));
+            cluster.run(1);
+        }
+        writers
+            .iter_mut()
+            .for_each(|it| it.deliver_late(&mut log.cluster));
+        log.cluster.run(500);
+        log.move_to(&[seed as usize % 4]);
+        let start = log.start();
+        let stored = log.read(start).unwrap();
+        let mut last_ids = [None; 3];
+        for (offset, (id, size)) in &stored {
+            let (at, sent_size) = sent[*id as usize];
+            assert_eq!(*size, sent_size);
+            assert!(last_ids[at].replace(id) < Some(id), "{id} is out of order");
+            match writers[at].results[id] {
+                Ok(acked) => assert_eq!(acked, *offset),
+                Err(error) => assert!(error.may_be_stored(), "{id}: {error}"),
+            }
+            large_count += usize::from(*size > FRAGMENT_SIZE);
+        }
+        for (at, writer) in writers.iter().enumerate() {
+            for (id, result) in &writer.results {
+                assert!(result.is_ok() || at == 0, "{id}: {result:?}");
+                unknown_count += usize::from(result.is_err());
+                if let Ok(offset) = result
+                    && *offset >= start
+                {
+                    assert_eq!(stored[offset].0, *id);
+                }
+            }
+        }
+    }
+    assert!(
+        large_count > 30 && unknown_count > 0,
+        "{large_count} {unknown_count}"
+    );
+}

@@ -1,0 +1,101 @@
+//! Fetches the fragments of a large append, whose stub a page holds.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use ringwood_core::client::{FetchedBlocks, Fragments, Isolation};
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::FETCH_SIZE_MAX;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::{Page, ReadRequest};
+use crate::client::{Client, FetchError, ReadMode};
+
+/// Fragments in flight for one body. A node queues 8 MiB for a client.
+const PARALLEL_COUNT_MAX: usize = 4;
+/// The bytes of the bodies that a client joins at a time.
+const JOINING_SIZE_MAX: usize = 48 << 20;
+
+/// One permit per byte of that limit.
+#[derive(Debug)]
+pub(in crate::client) struct Joining(Semaphore);
+
+impl Default for Joining {
+    fn default() -> Self {
+        Self(Semaphore::new(JOINING_SIZE_MAX))
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Adds the body to a page that [lacks one](Page::fragments).
+    pub async fn complete(&self, mut page: Page) -> Result<Page, FetchError> {
+        while let Some(fragments) = page.fragments() {
+            // A task frees its permits also if the caller stops polling. It ends when the set is dropped.
+            let (client, log, mode, mut task) = (self.clone(), page.log, page.mode, JoinSet::new());
+            task.spawn(async move { client.join(log, fragments, mode).await });
+            let joined = task.join_next().await.and_then(Result::ok);
+            match (joined.ok_or(FetchError::Closed)?, page.origin.take()) {
+                // Compaction may have moved the record to the kept log meanwhile.
+                (Err(FetchError::Trimmed { .. }), Some(origin)) => {
+                    page = Box::pin(self.read_incomplete(&origin.0, log, origin.1)).await?;
+                }
+                (body, _) => page.set_body(body?),
+            }
+        }
+        Ok(page)
+    }
+
+    async fn join(
+        &self,
+        log: GroupId,
+        mut fragments: Fragments,
+        mode: ReadMode,
+    ) -> Result<Bytes, FetchError> {
+        let size = fragments.body_size();
+        let _permits = self.handle.joining.0.acquire_many(size as u32).await;
+        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, mode));
+        let mut body = Vec::with_capacity(size);
+        while let Some(reply) = replies.try_next().await? {
+            let block = fragments.check(&reply).map_err(FetchError::BadBlocks)?;
+            body.extend_from_slice(block.fragment().unwrap_or_default());
+        }
+        Ok(body.into())
+    }
+
+    /// The replies for [`Fragments::check`], in order. `mode` is that of the read that found the stub.
+    pub fn read_fragments(
+        &self,
+        log: GroupId,
+        fragments: &Fragments,
+        mode: ReadMode,
+    ) -> impl Stream<Item = Result<FetchedBlocks, FetchError>> + Send + use<> {
+        let (client, offset) = (self.clone(), fragments.offset.0);
+        // A replica that lacks the fragments of an untrimmed record must not make its reader skip it.
+        let explain = move |error| match error {
+            FetchError::Trimmed { first_offset } if first_offset <= offset => FetchError::Damaged,
+            error => error,
+        };
+        let read = move |index| {
+            let client = client.clone();
+            async move {
+                let mut request = ReadRequest::new(index, FETCH_SIZE_MAX);
+                request.isolation = Isolation::Fragment;
+                request.mode = match mode {
+                    ReadMode::AnyReplica => mode,
+                    _ => ReadMode::Committed,
+                };
+                match client.fetch_blocks(log, request).await {
+                    // That replica, or a new leader, does not know yet that the block is committed.
+                    Err(FetchError::BeyondEnd { .. }) => request.mode = ReadMode::Linearizable,
+                    result => return result,
+                }
+                client.fetch_blocks(log, request).await
+            }
+        };
+        stream::iter(fragments.indexes.clone())
+            .map(read)
+            .buffered(PARALLEL_COUNT_MAX)
+            .map_err(explain)
+    }
+}
