@@ -171,17 +171,17 @@ pub struct Log {
     /// Its kept log, once compaction has been turned on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<GroupId>,
-    /// The restores that it has been through, oldest first.
+    /// The restores and recoveries that may have cut it, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestorePoint>,
 }
 
-/// Where a restore has cut a log. Readers of the earlier cluster may know other records from there on.
+/// Where a restore or recovery has cut a log. Earlier readers may know other records from there on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePoint {
-    /// Kafka's leader epoch from then on. It is 0 before the first restore.
+    /// The epoch of Kafka batches from then on. It is 0 before the first restore.
     pub epoch: i32,
-    /// The log's end in the backup.
+    /// The log's end in the backup, or on the forced replica.
     pub offset: u64,
 }
 
@@ -295,6 +295,9 @@ pub struct Settled {
     pub index: Index,
     /// The block's term.
     pub term: Term,
+    /// Where a forced log continues; otherwise 0. It needs [`Topology::has_leader_epochs`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub offset: u64,
 }
 
 /// What a shard tells the catalog. The node keeps a report until the catalog has it.
@@ -395,6 +398,18 @@ impl Topology {
     #[must_use]
     pub fn has_catalog(&self) -> bool {
         self.level >= Level::V1
+    }
+
+    /// Whether elections and recoveries change Kafka's leader epochs.
+    #[must_use]
+    pub fn has_leader_epochs(&self) -> bool {
+        self.level >= Level::V3
+    }
+
+    /// Whether the cluster is restored, and its first catalog entry has yet to decide the new epoch.
+    #[must_use]
+    pub fn awaits_epoch(&self) -> bool {
+        self.revision == 1 && (self.logs.get(&CATALOG)).is_some_and(|it| !it.restores.is_empty())
     }
 
     /// The logs of which this shard of this node keeps a replica.

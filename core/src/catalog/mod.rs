@@ -14,6 +14,7 @@ mod count;
 mod dead;
 mod disk;
 mod entry;
+mod epochs;
 mod expiry;
 mod follower;
 mod health;
@@ -197,6 +198,13 @@ impl Catalog {
         self.members.get(&node).map_or("", |member| &member.rack)
     }
 
+    /// The racks of the nodes that have one.
+    #[must_use]
+    pub fn racks(&self) -> BTreeMap<NodeId, String> {
+        let members = self.members.iter().filter(|(_, it)| !it.rack.is_empty());
+        members.map(|(id, it)| (*id, it.rack.clone())).collect()
+    }
+
     /// Whether the operator has set the node's address.
     #[must_use]
     pub fn has_set_address(&self, node: NodeId) -> bool {
@@ -237,7 +245,7 @@ impl Catalog {
         }
     }
 
-    /// Applies the next entry. A refused entry changes nothing.
+    /// Applies the next entry. A refused action changes nothing.
     pub fn apply(&mut self, entry: Entry) -> Result<Outcome, Refusal> {
         let Entry {
             id,
@@ -250,6 +258,7 @@ impl Catalog {
         if era != self.era() || self.topology.has_catalog() == is_first {
             return Err(Refusal::outdated());
         }
+        self.date_restore(time);
         let execute = |catalog: &mut Self, action| catalog.execute(id, time, by, action);
         if let Action::Request {
             seen,
@@ -518,7 +527,10 @@ impl Catalog {
             let voters = nodes.resolve(places)?;
             let is_valid = shard.0 < self.topology.shard_count
                 && voters.iter().all(|node| self.takes_replicas(*node));
-            is_valid.then(|| Log::new(name, *shard, voters))
+            is_valid.then(|| Log {
+                restores: self.restores_of_new_log(),
+                ..Log::new(name, *shard, voters)
+            })
         };
         logs.iter()
             .map(|log| check(log).ok_or_else(Refusal::outdated))

@@ -183,7 +183,8 @@ impl Catalog {
             if self.awaits_settled(group, settled) {
                 self.moves.remove(&group);
                 let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("it was moving"));
-                (log.holders, log.settled, log.is_forced) = (log.voters.clone(), settled, false);
+                (log.holders, log.settled) = (log.voters.clone(), settled);
+                log.end_force();
                 self.topology.revision += 1;
             }
         }

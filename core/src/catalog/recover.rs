@@ -67,10 +67,11 @@ impl Catalog {
             revision: self.recovered_from,
             ..Recovery::default()
         };
+        let epoch = self.next_epoch(time);
         for group in self.topology.logs.keys().copied().collect::<Vec<_>>() {
             // A kept log is deleted with its main log.
             if self.topology.logs.contains_key(&group) {
-                self.recover_log(group, &kept, &mut recovery);
+                self.recover_log(group, &kept, epoch, &mut recovery);
             }
         }
         recovery.intact.retain(|name| main_name(name).is_none());
@@ -92,7 +93,13 @@ impl Catalog {
         Ok(recovery)
     }
 
-    fn recover_log(&mut self, group: GroupId, kept: &[NodeId], recovery: &mut Recovery) {
+    fn recover_log(
+        &mut self,
+        group: GroupId,
+        kept: &[NodeId],
+        epoch: i32,
+        recovery: &mut Recovery,
+    ) {
         let log = Arc::clone(&self.topology.logs[&group]);
         let origin = self.origin_of(group).to_vec();
         let surviving = |set: &[NodeId]| -> Vec<NodeId> {
@@ -128,6 +135,9 @@ impl Catalog {
         (log.holders, log.voters, log.is_forced) =
             (surviving(&log.holders), voters.clone(), is_forced);
         self.begin_move(group, voters);
+        if is_forced {
+            self.start_epoch(group, epoch);
+        }
     }
 
     /// Whether this state comes from a recovery, and has no position in the log yet.

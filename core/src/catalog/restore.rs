@@ -7,10 +7,7 @@ use super::Catalog;
 use super::recover::GROUP_GAP;
 use crate::id::{GroupId, ShardId, UnixSeconds};
 use crate::placement::Placement;
-use crate::topology::{Level, Log, RestorePoint, Topology, Voter};
-
-/// Epochs count the seconds from 2020 to the backup, so that restores of different backups differ.
-const EPOCH_ORIGIN: u64 = 1_577_836_800;
+use crate::topology::{CATALOG, Level, Log, RestorePoint, Topology, Voter};
 
 impl Catalog {
     /// Has this catalog's logs, settings, users and revocations, on other nodes. No lease is held. The logs
@@ -40,7 +37,8 @@ impl Catalog {
         new.policy = Arc::clone(&self.policy);
         let revoked = &mut Arc::make_mut(&mut new.policy).removed_nodes;
         revoked.retain(|name| nodes.iter().all(|it| it.name != *name));
-        let epoch = i32::try_from(time.0.saturating_sub(EPOCH_ORIGIN)).unwrap_or(0);
+        let epoch = self.next_epoch(time);
+        new.start_epoch(CATALOG, epoch);
         new.leases = self.leases.restored();
         new.record(time, summary);
         for (at, (group, wanted)) in self.wanted_counts().enumerate() {
@@ -52,11 +50,8 @@ impl Catalog {
                 let Some(group) = group else { continue };
                 let old = &self.topology.logs[&group];
                 let mut restores = old.restores.clone();
-                let last = restores.last().map_or(0, |it| it.epoch);
-                restores.extend(ends.get(&group).map(|&offset| RestorePoint {
-                    epoch: epoch.max(last.saturating_add(1)),
-                    offset,
-                }));
+                let offset = ends.get(&group).copied().unwrap_or(0);
+                restores.push(RestorePoint { epoch, offset });
                 let log = Log {
                     name: old.name.clone(),
                     retention: old.retention,

@@ -1,3 +1,4 @@
+mod epochs;
 mod placement;
 mod topics;
 

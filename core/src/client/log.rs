@@ -99,11 +99,7 @@ impl Log {
         } else if let Some(leader) = leader {
             cx.session.want(now, leader, shard, cx.effects);
         }
-        let any = if self.requests.wants_any() {
-            cx.session.all_open(shard)
-        } else {
-            Vec::new()
-        };
+        let any = self.any_replicas(now, cx);
         let requests = &mut self.requests;
         requests.send(now, self.group, connection, &any, cx.rpc, cx.effects);
         if self.requests.needs_all_nodes() {
@@ -135,6 +131,23 @@ impl Log {
 
     fn needs_leader(&self) -> bool {
         !self.producer.is_idle() || !self.direct.is_idle() || self.requests.wants_leader()
+    }
+
+    /// The connections for the requests that any replica may serve.
+    fn any_replicas(&self, now: Nanos, cx: &mut Context<'_>) -> Vec<ConnectionId> {
+        if !self.requests.wants_any() {
+            return Vec::new();
+        }
+        let shard = cx.session.shard_of(self.group);
+        if let Some(node) = cx.session.preferred
+            && !self.requests.needs_all_nodes()
+        {
+            match cx.session.open(node, shard) {
+                Some(connection) => return vec![connection],
+                None => cx.session.want(now, node, shard, cx.effects),
+            }
+        }
+        cx.session.all_open(shard)
     }
 
     /// Whether to probe other nodes, to find the leader or to get any connection.

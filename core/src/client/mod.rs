@@ -149,6 +149,12 @@ impl Client {
         self.rpc.uses_leases = true;
     }
 
+    /// Sends the fetches that any replica may serve to this node, while it is connected.
+    #[doc(hidden)]
+    pub fn prefer_node(&mut self, node: NodeId) {
+        self.session.preferred = Some(node);
+    }
+
     /// Accepts only a cluster of this name. Call it before the first step.
     #[doc(hidden)]
     pub fn require_cluster(&mut self, name: String) {

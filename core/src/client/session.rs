@@ -133,6 +133,8 @@ pub(super) struct Session {
     settings: BTreeMap<NodeId, Settings>,
     freshness: metadata::Freshness,
     choice: choice::Choice,
+    /// The node for fetches that any replica may serve.
+    pub(super) preferred: Option<NodeId>,
     next_connection: u64,
     jitter: Jitter,
 }
@@ -158,6 +160,7 @@ impl Session {
             settings: BTreeMap::new(),
             freshness: metadata::Freshness::default(),
             choice: choice::Choice::new(timeout),
+            preferred: None,
             next_connection: 1,
             jitter,
         }

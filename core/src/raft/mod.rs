@@ -59,6 +59,8 @@ pub use progress::{Progress, State as ProgressState};
 #[doc(hidden)]
 pub use scope::ConfigurationReport;
 pub use timer::Timeouts;
+#[doc(hidden)]
+pub use unsure::FORGOTTEN_TERM_COUNT;
 pub use unsure::Report;
 
 use candidate::{VoteReply, VoteRequest, Votes};

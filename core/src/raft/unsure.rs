@@ -36,7 +36,7 @@ use crate::id::{Index, Nanos, NodeId, Term};
 use crate::log::{Doubt, HardState, Tail};
 
 /// Terms skipped after an accepted loss: more than a quorum can have forgotten.
-pub(super) const FORGOTTEN_TERM_COUNT: u64 = 1 << 20;
+pub const FORGOTTEN_TERM_COUNT: u64 = 1 << 20;
 
 /// Added to the request number when the rounds restart. Even, and without a small multiple near
 /// zero, so the result does not collide with the numbers of another start.

@@ -40,13 +40,15 @@ const KAFKA: &[&str] = &[
     "produce",
     "offsets",
     "fetch",
-    "catalog epochs",
+    "leaders",
+    "catalog epochs racks",
     "topic",
     "names",
-    "access scram settings survey tails",
+    "access scram settings stalls survey tails",
+    "follower",
     "memory partition wire",
     // The crate root's state and constants. A method of `Broker` belongs to the module that defines it.
-    "Broker Common lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
+    "Broker Common Counters lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
 ];
 const BENCH: &[&str] = &[
     "html",

@@ -22,6 +22,7 @@ use crate::fetch::Fetcher;
 use crate::login::{Login, Reply};
 use crate::memory::{Charge, ELEMENT_SIZE, Owner};
 use crate::produce::{Producer, Submitted};
+use crate::stalls::Announced;
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
@@ -272,14 +273,19 @@ impl Connection<'_> {
         mut queued: mpsc::Receiver<Box<Queued<'_>>>,
         mut disconnected: oneshot::Receiver<()>,
     ) -> Option<()> {
-        let mut fetcher = Fetcher::default();
+        let (mut fetcher, mut announced) = (Fetcher::default(), None);
         loop {
+            let next = tokio::select! {
+                biased;
+                next = timeout(IDLE_TIMEOUT, queued.recv()) => next.ok()??,
+                true = Announced::has_stalled(announced.take()) => return None,
+            };
             let Queued {
                 header,
                 work,
                 owner,
                 memory,
-            } = *timeout(IDLE_TIMEOUT, queued.recv()).await.ok()??;
+            } = *next;
             let budget = &self.broker.memory;
             let mut charge = budget.replies.charge(&owner, 0);
             let (mut is_last, mut _window) = (false, Vec::new());
@@ -320,6 +326,7 @@ impl Connection<'_> {
                         charge.set(size + body.element_count() * ELEMENT_SIZE);
                     }
                     drop((body, memory));
+                    announced = Announced::on_query(self.broker, &query);
                     let answer = self.answer(&header, query, &user, &mut fetcher, &mut charge);
                     tokio::select! {
                         biased;

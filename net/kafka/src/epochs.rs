@@ -1,12 +1,17 @@
 //! Leader epochs (KIP-320). Readers see only committed records, so an election takes none away from them.
-//! A restore does, and so only a restore starts an epoch. A consumer that finds a new one asks where its
-//! own ended, and goes back there.
+//! A restore or a recovery does, and so only those change the epoch in batches and offsets.
+//!
+//! A partition's leader epoch is that epoch plus its elections. A consumer that finds a new one asks where
+//! the epoch of its last record ended, and goes back there.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use kafka_protocol::messages::OffsetForLeaderEpochResponse;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
-use ringwood_core::id::GroupId;
+use ringwood_core::raft::FORGOTTEN_TERM_COUNT;
 use ringwood_core::topology::{Log, RestorePoint, Topology};
 use ringwood_net::security::Right;
 
@@ -16,47 +21,71 @@ use crate::partition::Partition;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
 
-pub(crate) fn current(restores: &[RestorePoint]) -> i32 {
+/// A forced replica skips far more terms than the others can have used. Epochs skip only this many, so
+/// that they stay below that of a later restore.
+const FORGOTTEN_EPOCH_COUNT: u64 = 256;
+
+/// The epoch in batches and offsets.
+pub(crate) fn of_records(restores: &[RestorePoint]) -> i32 {
     restores.last().map_or(0, |it| it.epoch)
 }
 
-/// Returns the current epoch, unless the client knows another. That of a cluster which was restored from a
-/// later backup is higher, and just as outdated.
-pub(crate) fn check(restores: &[RestorePoint], known: i32) -> Result<i32, Code> {
-    let is_current = known < 0 || restores.is_empty() || known == current(restores);
-    is_current
-        .then(|| current(restores))
-        .ok_or(Code::FencedLeaderEpoch)
+/// The leader epoch in this term. `None` until the catalog knows the epoch and offset of a restore or recovery.
+pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<i32> {
+    let (skips, rest) = (term / FORGOTTEN_TERM_COUNT, term % FORGOTTEN_TERM_COUNT);
+    let elections = match topology.has_leader_epochs() {
+        true => (skips * FORGOTTEN_EPOCH_COUNT + rest).saturating_sub(1),
+        false => 0,
+    };
+    let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
+    let elections = elections.try_into().unwrap_or(i32::MAX);
+    (!is_open).then(|| of_records(&log.restores).saturating_add(elections))
 }
 
 /// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if
 /// they are up to date.
-pub(crate) fn end_of(restores: &[RestorePoint], epoch: i32) -> Option<(i32, u64)> {
-    let (earlier, later) = restores.split_at(restores.partition_point(|it| it.epoch <= epoch));
-    let known = current(earlier);
-    if known == epoch || restores.is_empty() {
-        return later.first().map(|it| (known, it.offset));
+fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u64)> {
+    if epoch < 0 || restores.is_empty() || (of_records(restores)..=current).contains(&epoch) {
+        return None;
     }
-    // The reader comes from a restore of another backup, which may have ended anywhere in that epoch.
-    Some((known, earlier.last().map_or(0, |it| it.offset)))
-}
-
-/// A log that was created in a restored cluster starts in that cluster's epoch: the lost cluster may have
-/// had a log of the same name. The oldest log has been through all restores.
-pub(crate) fn restores(topology: &Topology, log: &Log) -> Vec<RestorePoint> {
-    let oldest = topology.logs.range(GroupId(1)..).next();
-    let all = oldest.map_or(&[][..], |(_, it)| &it.restores);
-    let first = log.restores.first().map_or(i32::MAX, |it| it.epoch);
-    let creation = all.iter().rfind(|it| it.epoch < first);
-    let creation = creation.map(|it| RestorePoint { offset: 0, ..*it });
-    creation.iter().chain(&log.restores).copied().collect()
+    let count = restores.partition_point(|it| it.epoch <= epoch);
+    let known = of_records(&restores[..count]);
+    // A reader of an unknown epoch comes from another restore, which may have ended anywhere in the one before.
+    let cuts = &restores[count.saturating_sub((known != epoch).into())..];
+    let end = cuts.iter().map(|it| it.offset).min()?;
+    Some((known, if count == 0 && known != epoch { 0 } else { end }))
 }
 
 impl Broker {
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
         let (topology, group) = (self.topology(), self.client.log_id(log));
         let log = group.and_then(|it| topology.logs.get(&it));
-        log.map_or(Vec::new(), |it| restores(&topology, it))
+        log.map_or(Vec::new(), |it| it.restores.clone())
+    }
+
+    /// Checks the leader epoch that a client knows, and then finds where `epoch` has ended, as [`end_of`] does.
+    ///
+    /// Only a log that has been cut refuses another leader epoch: the client may come from before the cut. It
+    /// first waits for a survey that is as new as the request, which began at `asked_at`.
+    pub(crate) async fn check_epochs(
+        &self,
+        log: &Log,
+        (known, epoch): (i32, i32),
+        asked_at: Instant,
+    ) -> Result<Option<(i32, u64)>, Code> {
+        if log.restores.is_empty() || known < 0 && epoch < 0 {
+            return Ok(None);
+        }
+        let in_term = |term| leader_epoch(&self.topology(), log, term);
+        let mut current = (self.survey.leader(&log.name)).and_then(|(_, term)| in_term(term));
+        if current.is_none_or(|it| known >= 0 && known != it) {
+            current = in_term(self.survey.term_since(&log.name, asked_at).await);
+        }
+        match current.ok_or(Code::NotLeaderOrFollower)? {
+            current if known > current => Err(Code::UnknownLeaderEpoch),
+            current if (0..current).contains(&known) => Err(Code::FencedLeaderEpoch),
+            current => Ok(end_of(&log.restores, current, epoch)),
+        }
     }
 
     pub(crate) async fn epoch_ends(
@@ -64,20 +93,20 @@ impl Broker {
         user: &User,
         topics: ByPartition<(i32, i32)>,
     ) -> OffsetForLeaderEpochResponse {
+        let asked_at = Instant::now();
         let find = async |log: &str, (known, epoch)| {
-            let restores = self.restores(log);
-            let current = check(&restores, known)?;
             let partition = Partition::find(&self.client, log).map_err(code_of)?;
+            let log = self.log_of_group(partition.id).await;
+            let log = log.ok_or(Code::NotLeaderOrFollower)?;
+            let cut = self.check_epochs(&log, (known, epoch), asked_at).await?;
             let end = partition.end().await.map_err(code_of)?;
-            let found = match end_of(&restores, epoch) {
-                // Below the start, a consumer would reset its position, by default to the end.
-                Some((epoch, offset)) => {
-                    let start = partition.start().await.map_err(code_of)?;
-                    (epoch, offset.max(start))
-                }
-                None => (current, end),
+            let Some((epoch, offset)) = cut else {
+                return Ok((epoch >= 0).then_some((epoch, end)));
             };
-            Ok(Some(found).filter(|_| epoch >= 0))
+            self.counters.rewinds.fetch_add(1, Ordering::Relaxed);
+            // Below the start, a consumer would reset its position, by default to the end.
+            let start = partition.start().await.map_err(code_of)?;
+            Ok(Some((epoch, offset.max(start))))
         };
         let mut response = OffsetForLeaderEpochResponse::default();
         for (name, partitions) in topics {
@@ -101,20 +130,29 @@ impl Broker {
 mod tests {
     use super::*;
 
+    fn points<const N: usize>(points: [(i32, u64); N]) -> [RestorePoint; N] {
+        points.map(|(epoch, offset)| RestorePoint { epoch, offset })
+    }
+
     #[test]
     fn a_reader_goes_back_to_the_first_restore_that_it_has_missed() {
-        let restores = [(10, 100), (20, 200)].map(|(epoch, offset)| RestorePoint { epoch, offset });
-        assert_eq!(
-            [0, 10, 15, 20, 25].map(|epoch| end_of(&restores, epoch)),
-            [
-                Some((0, 100)),
-                Some((10, 200)),
-                Some((10, 100)),
-                None,
-                Some((20, 200))
-            ]
-        );
-        assert_eq!(end_of(&restores, 5), Some((0, 0)));
-        assert_eq!([0, 5].map(|epoch| end_of(&[], epoch)), [None; 2]);
+        let restores = points([(10, 100), (20, 200)]);
+        for (epoch, end) in [
+            (0, Some((0, 100))),
+            (5, Some((0, 0))),
+            (10, Some((10, 200))),
+            (15, Some((10, 100))),
+            (20, None),
+            (22, None),
+            (25, Some((20, 200))),
+        ] {
+            assert_eq!(end_of(&restores, 22, epoch), end, "{epoch}");
+        }
+        assert_eq!([0, 5].map(|epoch| end_of(&[], 0, epoch)), [None; 2]);
+    }
+
+    #[test]
+    fn a_recovery_can_cut_below_an_earlier_one() {
+        assert_eq!(end_of(&points([(10, 100), (20, 50)]), 20, 0), Some((0, 50)));
     }
 }

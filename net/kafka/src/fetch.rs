@@ -12,7 +12,7 @@ use kafka_protocol::messages::fetch_response::{
     AbortedTransaction, FetchableTopicResponse, PartitionData,
 };
 use ringwood_core::client::{Fragments, Isolation, Part};
-use ringwood_core::id::GroupId;
+use ringwood_core::id::{GroupId, NodeId};
 use ringwood_net::client::{FetchError, Page};
 use ringwood_net::security::Right;
 use tokio::sync::mpsc;
@@ -21,8 +21,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::User;
 use crate::memory::Charge;
 use crate::names::log_name;
-use crate::partition::Partition;
-use crate::tails::Offsets;
+use crate::partition::{Partition, request};
+use crate::racks::Replica;
+use crate::survey::{View, broker_id};
+use crate::tails::{Offsets, Source};
 use crate::wire::request::{Fetch, Position};
 use crate::wire::slices::Slices;
 use crate::wire::{Code, batch, code_of, text};
@@ -50,8 +52,11 @@ pub(crate) struct Fetcher {
 struct Entry {
     log: String,
     group: GroupId,
-    /// The consumer has read records that a restore has removed: the epoch and offset to go back to.
+    /// The consumer has read records that the log has lost: the epoch and offset to go back to.
     divergence: Option<(i32, u64)>,
+    /// The leader and its epoch, for a consumer that knows an older one.
+    leader: Option<(NodeId, i32)>,
+    replica: Replica,
     next: u64,
     size_max: usize,
     format: batch::Format,
@@ -65,6 +70,10 @@ struct Entry {
 /// A response in the making.
 struct Response<'a> {
     broker: &'a Broker,
+    request: &'a Fetch,
+    asked_at: Instant,
+    /// See [`Broker::replica_in`].
+    view: Option<View>,
     isolation: Isolation,
     /// In the order of the request.
     partitions: Vec<Entry>,
@@ -91,10 +100,14 @@ impl Fetcher {
             let code = Code::FetchSessionIdNotFound.code();
             return (FetchResponse::default().with_error_code(code), Vec::new());
         }
-        let deadline = Instant::now() + request.wait.min(WAIT_MAX);
+        let asked_at = Instant::now();
+        let deadline = asked_at + request.wait.min(WAIT_MAX);
         broker.memory.records.admit(&user.owner).await;
         let mut response = Response {
             broker,
+            request: &request,
+            asked_at,
+            view: None,
             isolation: match request.is_committed_only {
                 true => Isolation::Committed,
                 false => Isolation::Uncommitted,
@@ -111,9 +124,7 @@ impl Fetcher {
         for (topic, partitions) in &request.topics {
             let name = broker.resolve(topic).await;
             let name = name.and_then(|name| user.check_topic(Right::Read, &name).map(|()| name));
-            response
-                .add_topic(&name, partitions, request.reads_zstd)
-                .await;
+            response.add_topic(&name, partitions).await;
             names.push(name);
         }
         let first = response
@@ -126,6 +137,7 @@ impl Fetcher {
         self.resume_at = response.left_out;
 
         let (mut partitions, mut records) = (response.partitions.into_iter(), Vec::new());
+        let mut leaders = BTreeSet::new();
         let topics = request
             .topics
             .iter()
@@ -137,6 +149,7 @@ impl Fetcher {
                     .and_then(|name| user.check_topic(Right::Read, &name).err());
                 let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
                     let mut it = denied.map_or(it, Entry::failed);
+                    leaders.extend(it.leader.map(|(node, _)| node));
                     records.push(std::mem::take(&mut it.records));
                     it.into_data().with_partition_index(*index)
                 });
@@ -146,11 +159,14 @@ impl Fetcher {
                     .with_topic_id(id)
                     .with_partitions(partitions.collect())
             });
-        let response = FetchResponse::default().with_responses(topics.collect());
+        let mut response = FetchResponse::default().with_responses(topics.collect());
+        for node in leaders {
+            broker.add_endpoint(&mut response, node);
+        }
         let copied: usize = records.iter().map(|it| it.copied.len()).sum();
         let shared: usize = records.iter().map(Slices::shared_size).sum();
-        (broker.fetched.copied).fetch_add(copied as u64, Ordering::Relaxed);
-        (broker.fetched.shared).fetch_add(shared as u64, Ordering::Relaxed);
+        (broker.counters.copied).fetch_add(copied as u64, Ordering::Relaxed);
+        (broker.counters.shared).fetch_add(shared as u64, Ordering::Relaxed);
         (response, records)
     }
 }
@@ -165,6 +181,14 @@ impl Entry {
 
     fn is_readable(&self) -> bool {
         self.error.is_none() && self.divergence.is_none()
+    }
+
+    fn source(&self, isolation: Isolation) -> Source {
+        Source {
+            log: self.group,
+            isolation,
+            is_local: self.replica == Replica::Own,
+        }
     }
 
     /// A new leader may report an earlier end than the consumer has reached.
@@ -189,6 +213,13 @@ impl Entry {
             let it = &mut data.diverging_epoch;
             (it.epoch, it.end_offset) = (epoch, end.cast_signed());
         }
+        if let Some((node, epoch)) = self.leader {
+            let it = &mut data.current_leader;
+            (it.leader_id, it.leader_epoch) = (broker_id(node), epoch);
+        }
+        if let Replica::Other(node) = self.replica {
+            data.preferred_read_replica = broker_id(node);
+        }
         data.with_error_code(self.error.map_or(0, |it| it.code()))
             .with_high_watermark(offset(self.offsets.map(|it| it.end)))
             .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
@@ -198,12 +229,7 @@ impl Entry {
 }
 
 impl Response<'_> {
-    async fn add_topic(
-        &mut self,
-        name: &Result<String, Code>,
-        wanted: &[(i32, Position)],
-        reads_zstd: bool,
-    ) {
+    async fn add_topic(&mut self, name: &Result<String, Code>, wanted: &[(i32, Position)]) {
         let (broker, mut format) = (self.broker, batch::Format::default());
         if let Ok(name) = name {
             broker
@@ -213,39 +239,62 @@ impl Response<'_> {
             format = batch::Format {
                 has_append_times: rules.has_append_times,
                 is_uncompressed: rules.is_uncompressed,
-                reads_zstd,
+                reads_zstd: self.request.reads_zstd,
                 ..format
             };
         }
         for &(index, position) in wanted {
-            let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
-                let log = log_name(name, index);
-                let next = u64::try_from(position.offset).map_err(|_| Code::OffsetOutOfRange);
-                let restores = broker.restores(&log);
-                let divergence =
-                    epochs::end_of(&restores, position.fetched_epoch).filter(|(_, end)| {
-                        position.fetched_epoch >= 0 && next.is_ok_and(|it| it > *end)
-                    });
-                Ok(Entry {
-                    group: broker
-                        .client
-                        .log_id(&log)
-                        .ok_or(Code::UnknownTopicOrPartition)?,
-                    format: batch::Format {
-                        leader_epoch: epochs::check(&restores, position.leader_epoch)?,
-                        ..format
-                    },
-                    divergence,
-                    log,
-                    next: next?,
-                    size_max: position.size_max,
-                    ..Entry::default()
-                })
-            });
+            let partition = match name {
+                Ok(name) => self.entry(log_name(name, index), position, format).await,
+                Err(code) => Err(*code),
+            };
             let partition = partition.unwrap_or_else(Entry::failed);
-            self.is_final |= !partition.is_readable();
+            self.is_final |=
+                !partition.is_readable() || matches!(partition.replica, Replica::Other(_));
             self.partitions.push(partition);
         }
+    }
+
+    /// Checks the consumer's epochs, and chooses the replica.
+    async fn entry(
+        &mut self,
+        log: String,
+        position: Position,
+        format: batch::Format,
+    ) -> Result<Entry, Code> {
+        let (broker, known) = (self.broker, position.leader_epoch);
+        let group = (broker.client.log_id(&log)).ok_or(Code::UnknownTopicOrPartition)?;
+        let mut it = Entry {
+            group,
+            log,
+            format,
+            size_max: position.size_max,
+            ..Entry::default()
+        };
+        let log = broker.log_of_group(group).await;
+        let mut cut = Ok(None);
+        if let Some(log) = &log {
+            let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
+            cut = broker.check_epochs(log, epochs, asked_at).await;
+            it.format.leader_epoch = epochs::of_records(&log.restores);
+        }
+        if self.request.follows_leaders && known >= 0 {
+            it.leader = broker.other_leader(&it.log).filter(|it| it.1 > known);
+        }
+        if it.leader.is_some() {
+            (broker.counters.leader_hints).fetch_add(1, Ordering::Relaxed);
+            it.error = Some(Code::FencedLeaderEpoch);
+            return Ok(it);
+        }
+        let cut = cut?;
+        it.next = u64::try_from(position.offset).map_err(|_| Code::OffsetOutOfRange)?;
+        it.divergence = cut.filter(|(_, end)| it.next > *end);
+        if it.divergence.is_some() {
+            broker.counters.rewinds.fetch_add(1, Ordering::Relaxed);
+        } else if let Some(log) = log.filter(|_| !self.request.rack.is_empty()) {
+            it.replica = (broker.replica_in(&self.request.rack, &log, &mut self.view)).await;
+        }
+        Ok(it)
     }
 
     /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes.
@@ -259,7 +308,7 @@ impl Response<'_> {
         let mut unread = Vec::new();
         for &at in &watched {
             let it = &mut self.partitions[at];
-            match tails.offsets((it.group, self.isolation), it.next) {
+            match tails.offsets(it.source(self.isolation), it.next) {
                 Some(offsets) if will_wait => it.set_offsets(offsets),
                 _ => unread.push(at),
             }
@@ -273,7 +322,7 @@ impl Response<'_> {
             // A partition without a poll to wait for is read again, which starts one.
             let subscribe = |at: &mut usize| {
                 let it = &self.partitions[*at];
-                tails.subscribe((it.group, self.isolation), it.next, &waiter, *at)
+                tails.subscribe(it.source(self.isolation), it.next, &waiter, *at)
             };
             watched.extract_if(.., subscribe).for_each(drop);
             unread = watched.clone();
@@ -312,13 +361,13 @@ impl Response<'_> {
                 };
                 let Some(slot) = slot else { break };
                 let it = &self.partitions[at];
-                // A response that is nearly full needs only the partition's end.
+                // A response that is nearly full, or names another replica, needs only the partition's end.
                 let partition = Partition::new(&broker.client, &it.log, it.group);
-                let read = if self.size > self.room() {
+                let read = if self.size > self.room() || matches!(it.replica, Replica::Other(_)) {
                     Either::Left(partition.recent_ends().map_ok(Either::Left))
                 } else {
-                    let read =
-                        partition.read(it.next, it.size_max.min(self.room()), self.isolation);
+                    let request = request(it.next, it.size_max.min(self.room()), self.isolation);
+                    let read = (broker.tails).read(&it.log, it.source(self.isolation), request);
                     Either::Right(read.map_ok(Either::Right))
                 };
                 reads.push_back((at, timeout_at(Instant::now() + READ_TIMEOUT, read), slot));
@@ -351,6 +400,9 @@ impl Response<'_> {
                 }
                 Ok(Either::Right(page)) => self.add(at, &page),
                 Ok(Either::Left(ends)) => {
+                    if it.replica == Replica::Own {
+                        broker.tails.follower.on_end(it.group, ends.end);
+                    }
                     it.set_offsets(Offsets {
                         first: None,
                         stable_end: ends.stable_end,
@@ -405,7 +457,7 @@ impl Response<'_> {
         } else if it.next >= offsets.readable_end(self.isolation) {
             self.broker
                 .tails
-                .follow(&it.log, (it.group, self.isolation), offsets);
+                .follow(&it.log, it.source(self.isolation), offsets);
         }
     }
 

@@ -17,13 +17,15 @@
 //! | `wire` | bounded decoding of requests and record batches; Fetch responses as slices |
 //! | `threads`, `route` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
+//! | `stalls` | wakes a producer that waits for a former coordinator |
 //! | `memory` | the memory budget |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `partition` | the bounds, reads, appends and transaction steps of a partition's log |
 //! | `produce`, `fetch`, `tails`, `offsets` | records |
 //! | `offsets_topic` | `__consumer_offsets`, for monitors |
-//! | `epochs` | how consumers learn of a restore |
+//! | `epochs`, `leaders` | how clients learn of lost records, and of a new leader |
+//! | `racks`, `follower` | which replica a consumer reads, and reads from this node's |
 //! | `topic` | the rules for topics that the command line shares |
 //! | `topics`, `settings`, `configs`, `replicas`, `catalog` | administration |
 //! | `group` | consumer groups, their offsets, and transactions |
@@ -35,7 +37,9 @@ mod connection;
 mod dispatch;
 mod epochs;
 mod fetch;
+mod follower;
 mod group;
+mod leaders;
 mod login;
 mod memory;
 mod metadata;
@@ -44,10 +48,12 @@ mod offsets;
 mod offsets_topic;
 mod partition;
 mod produce;
+mod racks;
 mod replicas;
 mod route;
 mod scram;
 mod settings;
+mod stalls;
 mod survey;
 mod tails;
 mod threads;
@@ -57,7 +63,7 @@ mod topics;
 mod wire;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::atomic::AtomicU64;
@@ -122,20 +128,29 @@ struct Settings {
 #[derive(Debug)]
 pub struct Listener {
     advertised: String,
-    fetched: Arc<FetchedBytes>,
+    counters: Arc<Counters>,
     _threads: threads::Threads,
 }
 
-/// Counts the bytes of records in Fetch responses.
+/// The listener's metrics.
 #[doc(hidden)]
 #[derive(Debug, Default)]
-pub struct FetchedBytes {
-    /// Those that the listener has copied or encoded.
+pub struct Counters {
+    /// The bytes of records in Fetch responses that the listener has copied or encoded.
     pub copied: AtomicU64,
     /// Those that it has passed on as slices of what it had read.
     pub shared: AtomicU64,
     /// Those of `__consumer_offsets`.
     pub viewed: AtomicU64,
+    /// The bytes that it has read from this node's followers.
+    pub follower_bytes: AtomicU64,
+    /// The partitions for which it has sent a client to the leader, and to a replica in its rack.
+    pub leader_hints: AtomicU64,
+    pub rack_hints: AtomicU64,
+    /// How often it has told a consumer where a restore or recovery has cut a partition.
+    pub rewinds: AtomicU64,
+    /// The connections that it has closed to wake a transactional producer.
+    pub stalled_offsets: AtomicU64,
 }
 
 /// What all threads share.
@@ -145,6 +160,7 @@ struct Common {
     settings: Settings,
     security: Security,
     topology: watch::Receiver<Arc<Topology>>,
+    racks: watch::Receiver<BTreeMap<NodeId, String>>,
     notifier: Notifier,
     /// The causes that were logged recently, and when.
     reported: Mutex<BTreeMap<String, Instant>>,
@@ -154,7 +170,9 @@ struct Common {
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<offsets::Starts>,
-    fetched: Arc<FetchedBytes>,
+    /// The producers whose offsets are awaited; at most one for each connection.
+    announced: Mutex<BTreeSet<i64>>,
+    counters: Arc<Counters>,
 }
 
 /// What the connections of one thread share.
@@ -186,13 +204,13 @@ impl Broker {
         first_thread: Option<mpsc::UnboundedSender<route::Job>>,
     ) -> Self {
         Self {
+            tails: tails::Tails::new(&client, &common.counters),
             common,
             cluster: client.cluster().id,
             first_thread,
             survey: survey::Survey::default(),
             refresh_failed_at: Cell::new(None),
             deletions_seen: Cell::new(0),
-            tails: tails::Tails::new(&client),
             coordinator: group::Coordinator::default(),
             client,
         }
@@ -250,8 +268,8 @@ impl Listener {
 
     #[doc(hidden)]
     #[must_use]
-    pub fn fetched_bytes(&self) -> Arc<FetchedBytes> {
-        Arc::clone(&self.fetched)
+    pub fn counters(&self) -> Arc<Counters> {
+        Arc::clone(&self.counters)
     }
 }
 
@@ -307,6 +325,7 @@ impl ListenerBuilder {
         let client = node
             .client_builder()
             .spins(false)
+            .prefer_node(node.id())
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
         let common = Common {
@@ -315,18 +334,20 @@ impl ListenerBuilder {
             settings,
             security: node.security(),
             topology: node.watch_topology(),
+            racks: node.watch_racks(),
             notifier: node.notifier(),
             reported: Mutex::default(),
             memory: memory::Budget::default(),
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
-            fetched: Arc::default(),
+            announced: Mutex::default(),
+            counters: Arc::default(),
         };
         Ok(Listener {
             advertised,
-            fetched: Arc::clone(&common.fetched),
-            _threads: threads::Threads::start(node.shard_count(), socket, common, &client)?,
+            counters: Arc::clone(&common.counters),
+            _threads: threads::Threads::start(node, socket, common, &client)?,
         })
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
@@ -14,19 +15,19 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::NodeId;
-use ringwood_core::topology::Log;
-use ringwood_net::client::ReplicaState;
+use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::security::Right;
 
 use crate::access::User;
-use crate::names::{check_topic, check_vacant, log_name};
-use crate::survey::{View, broker_id, is_up, lacks_quorum};
+use crate::names::{check_topic, check_vacant, log_name, partition_of};
+use crate::survey::{View, broker_id, is_in_sync, is_up, lacks_quorum};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
 use crate::{Broker, epochs};
 
 const NO_BROKER: BrokerId = BrokerId(-1);
+const ELECTION_WAIT: Duration = Duration::from_millis(150);
 
 impl Broker {
     fn cluster_id(&self) -> StrBytes {
@@ -42,7 +43,7 @@ impl Broker {
         let asked: Option<BTreeSet<TopicRef>> = request.topics.map(BTreeSet::from_iter);
         let names = asked.iter().flatten().map(|topic| topic.fields().0);
         self.create_missing(user, names, request.may_create).await;
-        let view = self.view().await;
+        let view = self.view_after_elections(asked.as_ref()).await;
         let all = || {
             let logs = self.client.cluster().logs.into_iter();
             logs.filter_map(|log| Some(log.name.strip_suffix("-0")?.to_owned()))
@@ -55,6 +56,7 @@ impl Broker {
                 .with_node_id(broker_id(*node))
                 .with_host(text(host))
                 .with_port((*port).into())
+                .with_rack(self.rack_of(*node).map(Into::into))
         });
         let mut response = MetadataResponse::default()
             .with_brokers(brokers.collect())
@@ -77,6 +79,30 @@ impl Broker {
             response.topics.push(found);
         }
         response
+    }
+
+    /// Waits briefly for the elections in these topics. A client that is told no new leader backs off for longer.
+    async fn view_after_elections(&self, topics: Option<&BTreeSet<TopicRef>>) -> View {
+        let (began_at, mut view) = (Instant::now(), self.view().await);
+        let is_asked = |log: &Log| {
+            let is_among = |topics: &BTreeSet<_>, name: &str| {
+                topics.contains(&TopicRef::Name(name.into()))
+                    || topics.contains(&TopicRef::Id(self.topic_id(name)))
+            };
+            partition_of(&log.name)
+                .is_some_and(|(name, _)| topics.is_none_or(|it| is_among(it, name)))
+        };
+        let is_electing = |view: &View, log: &Log| {
+            (view.status.logs.get(&log.name)).is_some_and(|it| it.leader.is_none())
+                && !lacks_quorum(&view.status, log)
+                && is_asked(log)
+        };
+        while began_at.elapsed() < ELECTION_WAIT
+            && (self.topology().logs.values()).any(|log| is_electing(&view, log))
+        {
+            view = self.view().await;
+        }
+        view
     }
 
     /// Learns of the topics that are unknown, and creates those that do not exist if that is allowed.
@@ -131,8 +157,7 @@ impl Broker {
             .with_topic_id(self.topic_id(&name));
         for index in 0..self.logs_of(&name)?.len() as i32 {
             let log = self.partition(&name, index).await?;
-            let epoch = epochs::current(&epochs::restores(&self.topology(), &log));
-            let partition = view.partition(self.node, &log).with_leader_epoch(epoch);
+            let partition = view.partition(self.node, &self.topology(), &log);
             topic.partitions.push(partition.with_partition_index(index));
         }
         if wants_operations {
@@ -162,6 +187,7 @@ impl Broker {
                 .with_broker_id(broker_id(*node))
                 .with_host(text(host))
                 .with_port((*port).into())
+                .with_rack(self.rack_of(*node).map(Into::into))
         });
         response
             .with_cluster_id(self.cluster_id())
@@ -217,7 +243,12 @@ impl View {
 
     /// During an election, or if the leader has no listener, another broker stands in. It holds the
     /// request until there is a leader, which is quicker than a client's retry.
-    pub(crate) fn partition(&self, own: NodeId, log: &Log) -> MetadataResponsePartition {
+    pub(crate) fn partition(
+        &self,
+        own: NodeId,
+        topology: &Topology,
+        log: &Log,
+    ) -> MetadataResponsePartition {
         let state = self.status.logs.get(&log.name);
         let leader = state.and_then(|it| it.leader);
         // Kafka calls the first replica the preferred leader.
@@ -232,21 +263,13 @@ impl View {
                 .collect()
         };
         let is_online = |node| is_up(&self.status, node);
-        // A replica that has not reported yet belongs to a new log.
-        let is_in_sync = |node| {
-            let state = state.and_then(|it| it.replicas.get(&node));
-            is_online(node)
-                && log.voters.contains(&node)
-                && matches!(
-                    state,
-                    None | Some(ReplicaState::Leader | ReplicaState::Follower)
-                )
-        };
+        let epoch = epochs::leader_epoch(topology, log, state.map_or(0, |it| it.term));
         let partition = MetadataResponsePartition::default()
             .with_replica_nodes(select(&|_| true))
-            .with_isr_nodes(select(&is_in_sync))
+            .with_leader_epoch(epoch.unwrap_or(-1))
+            .with_isr_nodes(select(&|node| is_in_sync(&self.status, log, node)))
             .with_offline_replicas(select(&|node| !is_online(node)));
-        if is_online(own) && lacks_quorum(&self.status, log) {
+        if epoch.is_none() || is_online(own) && lacks_quorum(&self.status, log) {
             let error = Code::LeaderNotAvailable.code();
             return partition.with_error_code(error).with_leader_id(NO_BROKER);
         }

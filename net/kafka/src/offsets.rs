@@ -65,7 +65,8 @@ impl Broker {
                 if let Ok(Some((offset, time))) = found {
                     (it.offset, it.timestamp) = (offset.cast_signed(), time.unwrap_or(-1));
                     if has_epochs {
-                        it.leader_epoch = epochs::current(&self.restores(&log_name(&name, index)));
+                        it.leader_epoch =
+                            epochs::of_records(&self.restores(&log_name(&name, index)));
                     }
                 }
                 it.with_partition_index(index)

@@ -28,7 +28,7 @@ use crate::group::view::{self, STRIDE};
 use crate::memory::Charge;
 use crate::names::OFFSETS_TOPIC;
 use crate::offsets::{EARLIEST, EARLIEST_LOCAL, HIGHEST_TIMESTAMP, LATEST};
-use crate::partition::Partition;
+use crate::partition::{Partition, request};
 use crate::wire::request::{ByPartition, Fetch, Metadata, TopicRef};
 use crate::wire::slices::Slices;
 use crate::wire::{Code, batch, code, code_of, text};
@@ -87,7 +87,10 @@ impl Broker {
         if let Some(log) = log
             && let Some(log) = self.log_of_group(log).await
         {
-            let partition = self.view().await.partition(self.node, &log);
+            let partition = self
+                .view()
+                .await
+                .partition(self.node, &self.topology(), &log);
             let mut topic = MetadataResponseTopic::default()
                 .with_name(Some(text(OFFSETS_TOPIC)))
                 .with_topic_id(self.topic_id(OFFSETS_TOPIC))
@@ -192,7 +195,7 @@ impl Broker {
         let _slot = self.memory.reads.acquire().await;
         let (partition, mut at) = (Partition::new(&self.client, LOG, log), from / STRIDE);
         let page = loop {
-            let read = partition.read(at, READ_SIZE, Isolation::None);
+            let read = partition.read(request(at, READ_SIZE, Isolation::None));
             match self.unless_leaderless(LOG, read).await {
                 Some(Err(FetchError::Trimmed { first_offset })) => at = first_offset,
                 page => break page.unwrap_or(Err(FetchError::TimedOut)).map_err(code_of)?,
@@ -262,7 +265,7 @@ impl Broker {
             request.wait = Duration::ZERO;
         }
         request.size_max = request.size_max.saturating_sub(size);
-        (self.fetched.viewed).fetch_add(size as u64, Ordering::Relaxed);
+        (self.counters.viewed).fetch_add(size as u64, Ordering::Relaxed);
         let (mut response, mut records) = fetcher.fetch(self, user, request, memory).await;
         records.append(&mut all_records);
         memory.set(records.iter().map(Slices::memory_size).sum());

@@ -54,7 +54,7 @@ impl<'a> Partition<'a> {
 
     /// A lower bound of the start, in one request. `end` is a recent end, where a read finds few records.
     pub(crate) async fn recent_start(self, end: u64) -> Result<u64, FetchError> {
-        match self.read(end, 1, Isolation::None).await {
+        match self.read(request(end, 1, Isolation::None)).await {
             Err(FetchError::Trimmed { first_offset }) => Ok(first_offset),
             page => Ok(page?.bounds.start),
         }
@@ -64,54 +64,23 @@ impl<'a> Partition<'a> {
     /// The page's parts are valid, unless it lacks [fragments](Page::fragments).
     pub(crate) fn read(
         self,
-        from: u64,
-        size_max: usize,
-        isolation: Isolation,
+        request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
-        self.request(from, size_max, isolation, Duration::ZERO)
+        validated(self.client.read_confirmed(self.log, self.id, request))
+    }
+
+    /// The same from this node's replica, however old that is.
+    pub(crate) fn read_replica(
+        self,
+        mut request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
+        request.mode = ReadMode::AnyReplica;
+        validated(self.client.read_incomplete(self.log, self.id, request))
     }
 
     /// Reads the fragments that a page lacks. Its parts are then valid.
     pub(crate) async fn complete(self, page: Page) -> Result<Page, FetchError> {
-        let page = self.client.complete(page).await?;
-        page.parts()?;
-        Ok(page)
-    }
-
-    /// A read that waits for records. The page's parts are valid.
-    pub(crate) async fn poll(
-        self,
-        from: u64,
-        size_max: usize,
-        isolation: Isolation,
-        wait: Duration,
-    ) -> Result<Page, FetchError> {
-        self.complete(self.request(from, size_max, isolation, wait).await?)
-            .await
-    }
-
-    fn request(
-        self,
-        from: u64,
-        size_max: usize,
-        isolation: Isolation,
-        wait: Duration,
-    ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
-        let request = ReadRequest {
-            from,
-            size_max: size_max.min(FETCH_SIZE_MAX as usize) as u32,
-            wait,
-            mode: ReadMode::Committed,
-            isolation,
-        };
-        let read = self.client.read_confirmed(self.log, self.id, request);
-        async move {
-            let page = read.await?;
-            if page.fragments().is_none() {
-                page.parts()?;
-            }
-            Ok(page)
-        }
+        validated(self.client.complete(page)).await
     }
 
     /// The first offset whose record has at least this timestamp.
@@ -141,6 +110,27 @@ impl<'a> Partition<'a> {
             next => next.map(Some),
         }
     }
+}
+
+/// A read from the leader that does not wait.
+pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadRequest {
+    ReadRequest {
+        from,
+        size_max: size_max.min(FETCH_SIZE_MAX as usize) as u32,
+        wait: Duration::ZERO,
+        mode: ReadMode::Committed,
+        isolation,
+    }
+}
+
+async fn validated(
+    read: impl Future<Output = Result<Page, FetchError>>,
+) -> Result<Page, FetchError> {
+    let page = read.await?;
+    if page.fragments().is_none() {
+        page.parts()?;
+    }
+    Ok(page)
 }
 
 /// Takes a step of a producer's transaction. The coordinator stores logs by id, so this needs no name.

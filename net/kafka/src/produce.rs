@@ -25,6 +25,7 @@ use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
 use crate::access::User;
+use crate::leaders::Hint;
 use crate::memory::{Charge, Owner, Pool};
 use crate::names::log_name;
 use crate::partition::Partition;
@@ -51,6 +52,8 @@ pub(crate) struct Producer {
     may_transact: bool,
     /// That request's version has the codec.
     allows_zstd: bool,
+    /// Its reply can name another leader.
+    follows_leaders: bool,
     /// By log, producer id and epoch.
     streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
@@ -63,6 +66,8 @@ struct Stream {
     window: Arc<Semaphore>,
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
+    /// `None` if the stream lasts for only one batch.
+    hint: Option<Cell<Hint>>,
     _memory: Charge,
 }
 
@@ -87,6 +92,7 @@ struct InFlight {
 /// A request whose batches are on their way.
 pub(crate) struct Submitted {
     pub(crate) wants_reply: bool,
+    follows_leaders: bool,
     /// To be held until the reply is sent.
     pub(crate) window: Vec<OwnedSemaphorePermit>,
     topics: ByPartition<Result<InFlight, Error>, TopicRef>,
@@ -194,6 +200,7 @@ impl Producer {
             owner: Owner::Anonymous,
             may_transact: false,
             allows_zstd: false,
+            follows_leaders: false,
             streams: BTreeMap::new(),
         }
     }
@@ -206,10 +213,12 @@ impl Producer {
     ) -> Submitted {
         self.owner.clone_from(&user.owner);
         self.allows_zstd = request.allows_zstd;
+        self.follows_leaders = request.follows_leaders;
         self.may_transact = (request.transactional_id)
             .is_some_and(|id| user.check_transactional_id(Right::Append, &id).is_ok());
         let mut submitted = Submitted {
             wants_reply: request.acks != 0,
+            follows_leaders: request.follows_leaders,
             window: Vec::new(),
             topics: Vec::new(),
         };
@@ -264,6 +273,12 @@ impl Producer {
         let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
         let admit = timeout(APPEND_TIMEOUT, async {
+            // Only an idempotent producer is sure to send the batch again, and in order.
+            let hint = stream.as_ref().and_then(|it| it.0.hint.as_ref());
+            if self.follows_leaders && hint.is_some_and(|it| broker.redirects(log, it)) {
+                let cause = "another broker leads the partition";
+                return Err(Error::new(Code::NotLeaderOrFollower, cause));
+            }
             let position = match &stream {
                 Some((stream, producer)) => Some(stream.admit(partition, *producer, window).await?),
                 None => None,
@@ -336,6 +351,7 @@ impl Producer {
             near: Cell::new(None),
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
+            hint: has_room.then(Cell::default),
             _memory: self.memory.charge(&self.owner, STREAM_SIZE),
         });
         if has_room {
@@ -428,7 +444,7 @@ impl InFlight {
                 Err(Error(Code::OutOfOrderSequenceNumber, _))
                     if !broker.restores(&self.log).is_empty() =>
                 {
-                    let cause = "the partition was restored without the producer's last batches";
+                    let cause = "the partition was restored or recovered without the producer's last batches";
                     return Err(Error::new(Code::UnknownProducerId, cause));
                 }
                 result => result?,
@@ -461,7 +477,11 @@ impl Submitted {
                 .with_topic_id(id);
             response.with_partition_responses(join_all(batches.into_iter().map(partition)).await)
         });
-        ProduceResponse::default().with_responses(join_all(topics).await)
+        let mut response = ProduceResponse::default().with_responses(join_all(topics).await);
+        if self.follows_leaders {
+            broker.name_leaders(&mut response).await;
+        }
+        response
     }
 }
 

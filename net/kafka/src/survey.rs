@@ -101,6 +101,54 @@ pub(crate) struct Survey {
     leases: Shared<Vec<LeaseInfo>>,
 }
 
+impl Survey {
+    /// Starts a survey, and does not wait for it.
+    pub(crate) fn refresh(&self) {
+        self.status.wanted.notify_one();
+        self.leases.wanted.notify_one();
+    }
+
+    pub(crate) fn has_run_since(&self, time: Instant) -> bool {
+        (self.status.latest.borrow().as_ref()).is_some_and(|it| it.started_at >= time)
+    }
+
+    /// A log's leader and term at the last survey, however old. If there was none, another survey starts.
+    pub(crate) fn leader(&self, log: &str) -> Option<(NodeId, u64)> {
+        let latest = self.status.latest.borrow();
+        let state = latest.as_ref().and_then(|it| it.value.logs.get(log));
+        let leader = state.and_then(|it| Some((it.leader?, it.term)));
+        if leader.is_none() {
+            self.refresh();
+        }
+        leader
+    }
+
+    pub(crate) fn has_listener(&self, node: NodeId) -> bool {
+        let latest = self.leases.latest.borrow();
+        (latest.as_ref()).is_some_and(|it| registered(&it.value).any(|it| it.0 == node))
+    }
+
+    /// The host and port of a node's listener at the last survey.
+    pub(crate) fn address(&self, node: NodeId) -> Option<(String, u16)> {
+        let latest = self.leases.latest.borrow();
+        split_address(
+            registered(&latest.as_ref()?.value)
+                .find(|it| it.0 == node)?
+                .1,
+        )
+    }
+
+    /// A log's term, from a survey that has started since this time if one ends soon enough.
+    pub(crate) async fn term_since(&self, log: &str, time: Instant) -> u64 {
+        let recent = self.status.recent().filter(|_| self.has_run_since(time));
+        let status = match recent {
+            Some(status) => status,
+            None => (self.status.get(STATUS_WAIT.saturating_sub(time.elapsed()))).await,
+        };
+        status.logs.get(log).map_or(0, |it| it.term)
+    }
+}
+
 /// The cluster at one moment.
 pub(crate) struct View {
     pub(crate) status: Rc<ClusterStatus>,
@@ -139,6 +187,18 @@ pub(crate) fn broker_id(node: NodeId) -> BrokerId {
 pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {
     let mut nodes = status.nodes.iter();
     nodes.any(|node| node.id == id && node.fault.is_none())
+}
+
+/// A replica that has not reported yet belongs to a new log, and counts as in sync.
+pub(crate) fn is_in_sync(status: &ClusterStatus, log: &Log, node: NodeId) -> bool {
+    let state = status.logs.get(&log.name);
+    let state = state.and_then(|it| it.replicas.get(&node));
+    is_up(status, node)
+        && log.voters.contains(&node)
+        && matches!(
+            state,
+            None | Some(ReplicaState::Leader | ReplicaState::Follower)
+        )
 }
 
 /// Whether the log has no leader, and too few usable voters to elect one.
@@ -198,7 +258,19 @@ impl Broker {
     pub(crate) async fn view(&self) -> View {
         let Survey { status, leases } = &self.survey;
         let (status, leases) = tokio::join!(status.get(STATUS_WAIT), leases.get(LEASES_WAIT));
-        let brokers = registered(&leases)
+        self.view_of(status, &leases)
+    }
+
+    /// A view that may be [`AGE_MAX`] old.
+    pub(crate) async fn recent_view(&self) -> View {
+        match (self.survey.status.recent(), self.survey.leases.recent()) {
+            (Some(status), Some(leases)) => self.view_of(status, &leases),
+            _ => self.view().await,
+        }
+    }
+
+    fn view_of(&self, status: Rc<ClusterStatus>, leases: &[LeaseInfo]) -> View {
+        let brokers = registered(leases)
             .filter(|(node, _)| is_up(&status, *node))
             .chain([(self.node, &*self.settings.advertised)])
             .filter_map(|(node, address)| Some((node, split_address(address)?)))

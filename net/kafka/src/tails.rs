@@ -4,14 +4,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_net::client::{Client, Page};
+use ringwood_net::client::{Client, FetchError, Page, ReadRequest};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::partition::Partition;
+use crate::Counters;
+use crate::follower::Follower;
+use crate::partition::{Partition, request};
 
 /// What a poll reads. A consumer reads any more itself.
 const POLL_SIZE: usize = 64 << 10;
@@ -21,7 +25,13 @@ const POLL_WAIT: Duration = Duration::from_secs(1);
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
 
 /// A log, and how it is read.
-pub(crate) type Source = (GroupId, Isolation);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Source {
+    pub(crate) log: GroupId,
+    pub(crate) isolation: Isolation,
+    /// From this node's replica instead of the leader's.
+    pub(crate) is_local: bool,
+}
 
 /// What a response reports about a partition.
 #[derive(Clone, Copy)]
@@ -52,6 +62,7 @@ impl Offsets {
 #[derive(Clone)]
 pub(crate) struct Tails {
     client: Client,
+    pub(crate) follower: Follower,
     by_log: Rc<RefCell<BTreeMap<Source, Tail>>>,
 }
 
@@ -65,10 +76,25 @@ struct Tail {
 }
 
 impl Tails {
-    pub(crate) fn new(client: &Client) -> Self {
+    pub(crate) fn new(client: &Client, counters: &Arc<Counters>) -> Self {
         Self {
             client: client.clone(),
+            follower: Follower::new(client, counters),
             by_log: Rc::default(),
+        }
+    }
+
+    /// Starts a read at once.
+    pub(crate) fn read(
+        &self,
+        log: &str,
+        source: Source,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
+        let partition = Partition::new(&self.client, log, source.log);
+        match source.is_local {
+            true => Either::Left(self.follower.read(partition, request)),
+            false => Either::Right(partition.read(request)),
         }
     }
 
@@ -83,7 +109,7 @@ impl Tails {
     /// Starts a poll at the end of these offsets, unless the log has one.
     pub(crate) fn follow(&self, log: &str, source: Source, offsets: Offsets) {
         self.by_log.borrow_mut().entry(source).or_insert_with(|| {
-            let from = offsets.readable_end(source.1);
+            let from = offsets.readable_end(source.isolation);
             tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from));
             Tail {
                 offsets,
@@ -115,9 +141,15 @@ impl Tails {
 
     /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
     async fn poll(self, log: String, source: Source, mut from: u64) {
-        let (partition, isolation) = (Partition::new(&self.client, &log, source.0), source.1);
+        let (partition, isolation) = (
+            Partition::new(&self.client, &log, source.log),
+            source.isolation,
+        );
         loop {
-            let read = partition.poll(from, POLL_SIZE, isolation, POLL_WAIT).await;
+            let mut request = request(from, POLL_SIZE, isolation);
+            request.wait = POLL_WAIT;
+            let read = self.read(&log, source, request);
+            let read = async { partition.complete(read.await?).await }.await;
             let read = read.ok().filter(|_| partition.is_current());
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");

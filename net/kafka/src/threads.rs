@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringwood_net::client::ClientBuilder;
+use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
@@ -32,13 +33,14 @@ pub(crate) struct Threads {
 
 impl Threads {
     pub(crate) fn start(
-        count: usize,
+        node: &Node,
         socket: TcpListener,
         common: Common,
         client: &ClientBuilder,
     ) -> io::Result<Self> {
-        let (queues, inboxes): (Vec<_>, Vec<_>) =
-            (0..count).map(|_| mpsc::unbounded_channel()).unzip();
+        let (queues, inboxes): (Vec<_>, Vec<_>) = (0..node.shard_count())
+            .map(|_| mpsc::unbounded_channel())
+            .unzip();
         let (common, mut socket) = (Arc::new(common), Some(socket));
         let mut threads = Self {
             stop: watch::Sender::new(()),
@@ -50,6 +52,7 @@ impl Threads {
                 client: client.clone(),
                 queues: queues.clone(),
                 inbox,
+                leadership: node.watch_leadership(),
                 stopped: threads.stop.subscribe(),
             };
             let (socket, (report, started)) = (socket.take(), std::sync::mpsc::channel());
@@ -82,6 +85,7 @@ struct Thread {
     /// Those of all threads, in order.
     queues: Vec<mpsc::UnboundedSender<Job>>,
     inbox: mpsc::UnboundedReceiver<Job>,
+    leadership: LeadershipWatch,
     stopped: watch::Receiver<()>,
 }
 
@@ -124,6 +128,7 @@ impl Thread {
             _ = self.stopped.changed() => {}
             () = run_jobs(&broker, self.inbox, PENDING_COUNT_MAX / self.queues.len()) => {}
             () = broker.run_surveys() => {}
+            () = broker.watch_leaders(self.leadership) => {}
             Some(()) = lead => {}
         }
         let _ = timeout(STOP_TIMEOUT, client.close()).await;

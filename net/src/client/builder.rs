@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringwood_core::client::{ADDRESS_COUNT_MAX, Client as Core, Config, Identity};
-use ringwood_core::id::{Epoch, ProducerId};
+use ringwood_core::id::{Epoch, NodeId, ProducerId};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::calls::Calls;
@@ -33,6 +33,7 @@ pub struct ClientBuilder {
     reaches_catalog: bool,
     uses_leases: bool,
     spins: bool,
+    preferred: Option<NodeId>,
     tls: Option<Tls>,
 }
 
@@ -49,6 +50,7 @@ impl Default for ClientBuilder {
             reaches_catalog: false,
             uses_leases: false,
             spins: true,
+            preferred: None,
             tls: None,
         }
     }
@@ -144,6 +146,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Sends the reads that any replica may serve to this node.
+    #[doc(hidden)]
+    pub fn prefer_node(mut self, node: NodeId) -> Self {
+        self.preferred = Some(node);
+        self
+    }
+
     /// Makes the catalog log available under its reserved name.
     pub(crate) fn with_catalog(mut self) -> Self {
         self.reaches_catalog = true;
@@ -200,6 +209,9 @@ impl ClientBuilder {
         });
         if let Some(name) = self.cluster {
             core.require_cluster(name);
+        }
+        if let Some(node) = self.preferred {
+            core.prefer_node(node);
         }
         if self.uses_leases {
             core.use_lease_reads();

@@ -78,6 +78,7 @@ pub(crate) struct Setup {
 pub(crate) struct Shared {
     /// The latest topology that the shards were given.
     pub(crate) published: watch::Sender<Arc<Topology>>,
+    pub(crate) racks: watch::Sender<BTreeMap<NodeId, String>>,
     pub(crate) leaderships: Leaderships,
     /// See [`BACKUP_LEASE`].
     is_cleaning_paused: AtomicBool,
@@ -150,6 +151,7 @@ impl ControlThread {
         let (stop, stopped) = oneshot::channel();
         let shared = Arc::new(Shared {
             published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
+            racks: watch::Sender::new(catalog.racks()),
             leaderships: Leaderships::default(),
             is_cleaning_paused: AtomicBool::new(false),
             exclusion: OnceLock::new(),

@@ -34,6 +34,7 @@ impl Control {
             let catalog = self.catalog().clone();
             // Shards take the grants together with the topology.
             self.setup.security.set_policy(Arc::clone(catalog.policy()));
+            self.shared.racks.send_replace(catalog.racks());
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
             let is_first = !self.published().logs.contains_key(&CATALOG);
             let store = move |dir: &Path, shards: &Shards| {

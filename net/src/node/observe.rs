@@ -1,5 +1,6 @@
 //! What a node reports for metrics and the console. Nothing is collected until it is requested.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -80,6 +81,13 @@ impl Node {
     #[must_use]
     pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
         self.control.shared.published.subscribe()
+    }
+
+    /// The racks of the nodes that have one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watch_racks(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
+        self.control.shared.racks.subscribe()
     }
 }
 

@@ -83,8 +83,7 @@ pub(super) fn start_failure(error: std::io::Error) -> Failure {
 
 impl Bound {
     pub(super) fn start(self, node: &Node, kafka: Option<&Listener>) -> Result<Server, Failure> {
-        let fetched = kafka.map(Listener::fetched_bytes);
-        web::node::start(self.socket, node, fetched, self.hosts, self.audience)
-            .map_err(start_failure)
+        let kafka = kafka.map(Listener::counters);
+        web::node::start(self.socket, node, kafka, self.hosts, self.audience).map_err(start_failure)
     }
 }

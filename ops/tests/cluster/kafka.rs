@@ -8,6 +8,7 @@ mod fetch;
 mod groups;
 mod isolation;
 mod large;
+mod leaders;
 mod memory;
 mod oracle;
 mod produce;

@@ -169,6 +169,16 @@ def kafka_python():
     tool.close()
 
 
+def assigned():
+    """Prints the records of t from offset 11 on, from the rack n3 and without a group."""
+    settings = {"client.rack": "n3", "enable.auto.commit": False, "reconnect.backoff.max.ms": 200, "log_level": 0}
+    reader = consumer("unused", **settings)
+    reader.assign([TopicPartition("t", 0, 11)])
+    while it := reader.poll(TIMEOUT):
+        if not it.error():
+            print(it.offset(), it.value().decode(), flush=True)
+
+
 def faults():
     """Writes COUNT records to six partitions, a fifth of them after each line on stdin."""
     count, seen, errors, done = int(sys.argv[3]), [set(), set()], [], threading.Event()

@@ -98,6 +98,23 @@ fn an_any_replica_fetch_uses_a_connected_node() {
 }
 
 #[test]
+fn any_replica_fetches_go_to_the_preferred_node_unless_it_has_lost_the_blocks() {
+    let mut harness = Harness::new(config(TIMEOUT, 1));
+    harness.client.prefer_node(NodeId(2));
+    harness.accept();
+    harness.fetch(ms(0), ReadMode::AnyReplica);
+    harness.take_fetch();
+    let (preferred, _) = harness.accept();
+    for outcome in [FetchOutcome::Ok, FetchOutcome::Ok, FetchOutcome::Damaged] {
+        harness.fetch(ms(0), ReadMode::AnyReplica);
+        let (to, fetch) = harness.take_fetch();
+        assert_eq!(to, preferred);
+        harness.reply(to, &fetch_reply(fetch.request, outcome, 2, 0));
+    }
+    assert_ne!(harness.take_fetch().0, preferred);
+}
+
+#[test]
 fn a_timeout_names_its_cause() {
     let mut harness = Harness::new(config(TIMEOUT, 1));
     harness.fetch(ms(0), ReadMode::Committed);

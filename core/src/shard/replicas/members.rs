@@ -96,7 +96,17 @@ impl Replicas<'_> {
                 Err(ChangeRefusal::Unchanged) => {
                     group.on_settled(epoch);
                     let BlockId { index, term } = group.raft().configuration_block();
-                    self.emit(slot, RaftEvent::Settled(Settled { epoch, index, term }));
+                    // If the block has left the tail, 0 makes consumers read too much, not too little.
+                    let is_wanted = group.log().is_forced && self.cx.topology.has_leader_epochs();
+                    let block = group.tail().base_at(index).filter(|_| is_wanted);
+                    let offset = block.map_or(0, |it| it.next_offset.0);
+                    let settled = Settled {
+                        epoch,
+                        index,
+                        term,
+                        offset,
+                    };
+                    self.emit(slot, RaftEvent::Settled(settled));
                 }
                 // The next turn tries again.
                 Err(_) => {}

@@ -151,6 +151,7 @@ fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage()
 fn a_forced_replica_continues_alone_from_its_first_gap() {
     for end in [5, 3] {
         let mut cluster = Cluster::new(4);
+        cluster.publish(|topology| topology.level = Level::LATEST);
         let group = cluster.create(&[0, 1, 2]);
         cluster.fill(group, 0..5);
         cluster.run(50);
@@ -166,6 +167,7 @@ fn a_forced_replica_continues_alone_from_its_first_gap() {
         cluster.settle();
         cluster.send_fetch(0, group, 0, 0);
         assert_eq!(cluster.fetch_reply().0.end_offset, end);
+        assert_eq!(cluster.topology.logs[&group].settled.offset, end);
         cluster.restart(0);
         cluster.fill(group, end..30);
         cluster.retarget(group, &[0, 3]);

@@ -12,8 +12,13 @@ use super::slices::Slices;
 /// From this version on, lengths are varints and structures end with tagged fields.
 const FLEXIBLE: i16 = 12;
 const DIVERGING_EPOCH_TAG: u8 = 0;
+const CURRENT_LEADER_TAG: u8 = 1;
+const NODE_ENDPOINTS_TAG: u8 = 0;
+/// The first version with that tag.
+const ENDPOINTS: i16 = 16;
 
-/// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging epoch.
+/// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging
+/// epoch, the current leader and the endpoints.
 pub(crate) fn encode(
     header: &Header,
     response: &FetchResponse,
@@ -44,7 +49,18 @@ pub(crate) fn encode(
         }
         put_no_tags(&mut out.copied, version);
     }
-    put_no_tags(&mut out.copied, version);
+    if version >= ENDPOINTS && !response.node_endpoints.is_empty() {
+        let mut list = Vec::new();
+        put_length(&mut list, version, response.node_endpoints.len());
+        for endpoint in &response.node_endpoints {
+            endpoint.encode(&mut list, version).ok()?;
+        }
+        out.copied.extend([1, NODE_ENDPOINTS_TAG]);
+        put_varint(&mut out.copied, list.len());
+        out.copied.extend(list);
+    } else {
+        put_no_tags(&mut out.copied, version);
+    }
     let size = i32::try_from(out.len() - size_of::<i32>()).ok()?;
     (&mut out.copied[..]).put_i32(size);
     out.copied.shrink_to_fit();
@@ -75,14 +91,26 @@ fn put_partition(
     }
     put_length(fields, version, records.len());
     out.append(records);
-    let (fields, diverging) = (&mut out.copied, &it.diverging_epoch);
-    if version < FLEXIBLE || *diverging == <_>::default() {
-        put_no_tags(fields, version);
-        return Some(());
+    if version >= FLEXIBLE {
+        let (count_at, fields) = (out.copied.len(), &mut out.copied);
+        fields.push(0);
+        fields[count_at] = put_tag(fields, version, DIVERGING_EPOCH_TAG, &it.diverging_epoch)?
+            + put_tag(fields, version, CURRENT_LEADER_TAG, &it.current_leader)?;
     }
-    let size = diverging.compute_size(version).ok()?;
-    fields.extend([1, DIVERGING_EPOCH_TAG, size as u8]);
-    diverging.encode(fields, version).ok()
+    Some(())
+}
+
+/// Leaves out a field that has its default value. Returns how many it has added.
+fn put_tag<T>(out: &mut Vec<u8>, version: i16, tag: u8, value: &T) -> Option<u8>
+where
+    T: Encodable + Default + PartialEq,
+{
+    if *value == T::default() {
+        return Some(0);
+    }
+    out.push(tag);
+    put_varint(out, value.compute_size(version).ok()?);
+    value.encode(out, version).ok().map(|()| 1)
 }
 
 /// The length of an array or of bytes.
@@ -90,7 +118,10 @@ fn put_length(out: &mut Vec<u8>, version: i16, length: usize) {
     if version < FLEXIBLE {
         return out.put_u32(length as u32);
     }
-    let mut rest = length + 1;
+    put_varint(out, length + 1);
+}
+
+fn put_varint(out: &mut Vec<u8>, mut rest: usize) {
     while rest >= 0x80 {
         out.push(rest as u8 | 0x80);
         rest >>= 7;
@@ -108,7 +139,9 @@ fn put_no_tags(out: &mut Vec<u8>, version: i16) {
 mod tests {
     use bytes::Bytes;
     use kafka_protocol::messages::ApiKey;
-    use kafka_protocol::messages::fetch_response::{AbortedTransaction, FetchableTopicResponse};
+    use kafka_protocol::messages::fetch_response::{
+        AbortedTransaction, FetchableTopicResponse, NodeEndpoint,
+    };
 
     use super::*;
     use crate::wire::{request, text};
@@ -154,10 +187,17 @@ mod tests {
                     if random.bool() {
                         it.diverging_epoch.epoch = random.i32(..);
                     }
+                    if random.bool() && version >= FLEXIBLE {
+                        it.current_leader.leader_epoch = random.i32(..);
+                    }
                     topic.partitions.push(it);
                     all.push(records);
                 }
                 response.responses.push(topic);
+            }
+            if version >= ENDPOINTS {
+                let endpoint = NodeEndpoint::default().with_host(text(&"h".repeat(70)));
+                response.node_endpoints = vec![endpoint; random.usize(..3)];
             }
             let header = Header {
                 key: ApiKey::Fetch,

@@ -74,6 +74,14 @@ pub(crate) enum TopicRef {
 }
 
 impl TopicRef {
+    /// An id takes precedence, as in Kafka.
+    pub(crate) fn new(name: String, id: Uuid) -> Self {
+        match id.is_nil() {
+            true => Self::Name(name),
+            false => Self::Id(id),
+        }
+    }
+
     /// The two fields of a response, of which each version has one.
     pub(crate) fn fields(&self) -> (&str, Uuid) {
         match self {
@@ -95,6 +103,8 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<String>,
     pub(crate) acks: i16,
     pub(crate) allows_zstd: bool,
+    /// The reply can name another leader.
+    pub(crate) follows_leaders: bool,
     pub(crate) topics: ByPartition<Bytes, TopicRef>,
 }
 
@@ -182,6 +192,10 @@ pub(crate) struct Fetch {
     /// It names only what has changed in a fetch session.
     pub(crate) is_incremental: bool,
     pub(crate) reads_zstd: bool,
+    /// The reply can name another leader.
+    pub(crate) follows_leaders: bool,
+    /// Empty if the consumer has none.
+    pub(crate) rack: String,
     pub(crate) topics: ByPartition<Position, TopicRef>,
 }
 
@@ -277,6 +291,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
                 transactional_id,
                 acks,
                 allows_zstd: r.version >= 7,
+                follows_leaders: r.version >= 10 && acks != 0,
                 topics,
             })
         }
@@ -338,7 +353,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
             Query::DeleteTopics(r.array(|r| r.string().map(TopicRef::Name))?)
         }
         ApiKey::DeleteTopics => {
-            Query::DeleteTopics(r.structs(|r| Some(id_or_name(r.string()?, r.uuid()?)))?)
+            Query::DeleteTopics(r.structs(|r| Some(TopicRef::new(r.string()?, r.uuid()?)))?)
         }
         ApiKey::DescribeConfigs => Query::DescribeConfigs {
             resources: resources(r, |r| r.array(Reader::string))?,
@@ -381,7 +396,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
 fn metadata(r: &mut Reader) -> Option<Metadata> {
     let topics = r.nullable_structs(|r| {
         let id = r.since(10, Reader::uuid)?;
-        Some(id_or_name(r.string()?, id))
+        Some(TopicRef::new(r.string()?, id))
     })?;
     Some(Metadata {
         topics: topics.filter(|topics| r.version > 0 || !topics.is_empty()),
@@ -406,6 +421,8 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
             size_max: size(r)?,
         })
     };
+    let topics = by_topic(r, |r| topic(r, 13), position)?;
+    let _forgotten = r.since(7, |r| r.structs(|r| topic(r, 13).and(r.array(Reader::i32))))?;
     Some(Fetch {
         wait,
         size_min,
@@ -414,16 +431,10 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
         // Epoch 0 opens a session and -1 closes one, whatever its id.
         is_incremental: !matches!(epoch, -1 | 0),
         reads_zstd: r.version >= 10,
-        topics: by_topic(r, |r| topic(r, 13), position)?,
+        follows_leaders: r.version >= 16,
+        rack: r.since(11, Reader::string)?,
+        topics,
     })
-}
-
-/// An id takes precedence, as in Kafka.
-fn id_or_name(name: String, id: Uuid) -> TopicRef {
-    match id.is_nil() {
-        true => TopicRef::Name(name),
-        false => TopicRef::Id(id),
-    }
 }
 
 fn topic(r: &mut Reader, id_since: i16) -> Option<TopicRef> {

@@ -79,7 +79,8 @@ impl Client {
     }
 
     /// The same, but it reads no fragments of the main log.
-    pub(super) fn read_incomplete(
+    #[doc(hidden)]
+    pub fn read_incomplete(
         &self,
         log: &str,
         id: GroupId,

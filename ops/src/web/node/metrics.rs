@@ -19,7 +19,7 @@ use ringwood_core::gossip::State;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
 use ringwood_core::topology::CATALOG;
-use ringwood_kafka::FetchedBytes;
+use ringwood_kafka::Counters;
 use ringwood_net::node::observe::NodeObservation;
 
 use super::consumers::Lags;
@@ -41,7 +41,7 @@ pub(super) struct Scrape {
     pub(super) started_at: SystemTime,
     pub(super) node: NodeObservation,
     pub(super) consumers: Option<Lags>,
-    pub(super) fetched: Option<Arc<FetchedBytes>>,
+    pub(super) kafka: Option<Arc<Counters>>,
     pub(super) certificates: Option<Expiries>,
 }
 
@@ -236,14 +236,24 @@ impl Scrape {
     }
 
     fn kafka(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let Some(fetched) = &self.fetched else {
+        let Some(kafka) = &self.kafka else {
             return Ok(());
         };
         out.counters("kafka_fetched_bytes", "Records in Fetch responses, by whether the listener copied them.", "path", [
-            ("copied", fetched.copied.load(Ordering::Relaxed)),
-            ("shared", fetched.shared.load(Ordering::Relaxed)),
+            ("copied", kafka.copied.load(Ordering::Relaxed)),
+            ("shared", kafka.shared.load(Ordering::Relaxed)),
         ])?;
-        out.counter("kafka_offsets_topic_bytes", "Records of __consumer_offsets in Fetch responses.", fetched.viewed.load(Ordering::Relaxed))
+        out.counter("kafka_offsets_topic_bytes", "Records of __consumer_offsets in Fetch responses.", kafka.viewed.load(Ordering::Relaxed))?;
+        let bytes = kafka.follower_bytes.load(Ordering::Relaxed);
+        out.counter("kafka_follower_read_bytes", "What the listener has read from this node's followers, for consumers in its rack.", bytes)?;
+        out.counters("kafka_redirects", "Partitions for which a client was sent to another broker.", "to", [
+            ("leader", kafka.leader_hints.load(Ordering::Relaxed)),
+            ("rack", kafka.rack_hints.load(Ordering::Relaxed)),
+        ])?;
+        let count = kafka.stalled_offsets.load(Ordering::Relaxed);
+        out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
+        let count = kafka.rewinds.load(Ordering::Relaxed);
+        out.counter("kafka_rewinds", "Times that a consumer was told where a restore or recovery has cut a partition.", count)
     }
 
     fn consumers(&self, out: &mut Writer<'_>) -> fmt::Result {
@@ -334,7 +344,7 @@ mod tests {
                 gossip: Default::default(),
                 disk: Some((1, 2)),
             },
-            fetched: Some(Arc::default()),
+            kafka: Some(Arc::default()),
             consumers: Some((0..5_000).rev().map(|it| (format!("g{it}"), it)).collect()),
         };
         scrape.node.shards[3].state.log_sizes = Vec::from_iter((1..=10_000).map(|id| LogSize {

@@ -35,7 +35,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
-use ringwood_kafka::{ConsumerGroup, FetchedBytes};
+use ringwood_kafka::{ConsumerGroup, Counters};
 use ringwood_net::Node;
 use ringwood_net::client::lease::LeaseInfo;
 use ringwood_net::client::{Client, ClientBuilder};
@@ -64,7 +64,7 @@ struct Context {
     security: Security,
     started_at: SystemTime,
     /// `None` without a Kafka listener.
-    fetched: Option<Arc<FetchedBytes>>,
+    kafka: Option<Arc<Counters>>,
     /// `None` once the node has stopped.
     observation: Cached<Option<NodeObservation>>,
     lags: Remote<consumers::Lags>,
@@ -81,7 +81,7 @@ struct Context {
 pub(crate) fn start(
     socket: TcpListener,
     node: &Node,
-    fetched: Option<Arc<FetchedBytes>>,
+    kafka: Option<Arc<Counters>>,
     mut hosts: Vec<String>,
     audience: Audience,
 ) -> io::Result<Server> {
@@ -98,7 +98,7 @@ pub(crate) fn start(
         client: node.client_builder(),
         security: node.security(),
         started_at: SystemTime::now(),
-        fetched,
+        kafka,
         observation: Cached::default(),
         lags: Remote::default(),
         cluster: Remote::default(),
@@ -222,7 +222,7 @@ async fn metrics(
         started_at: context.started_at,
         node: context.observation().await?,
         consumers,
-        fetched: context.fetched.clone(),
+        kafka: context.kafka.clone(),
         certificates: context.security.expiries(),
     };
     Ok((

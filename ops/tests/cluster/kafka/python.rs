@@ -29,7 +29,7 @@ pub(super) fn kcat(brokers: &str, args: &str, stdin: &str) -> String {
 }
 
 impl Brokers {
-    fn python(&self, scenario: &str) -> Command {
+    pub(super) fn python(&self, scenario: &str) -> Command {
         let mut python = Command::new("python3");
         python.args([
             concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka/clients.py"),

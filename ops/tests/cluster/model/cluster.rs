@@ -72,7 +72,7 @@ impl Cluster {
     pub(super) fn serve(&mut self, name: &str) {
         let broker = self.broker(name);
         let mut args = format!(
-            "serve {name} --spin never --cpus none --kafka {broker} --kafka-initial-rebalance-delay 0s"
+            "serve {name} --spin never --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
         // One node has the smallest read cache, so that it evicts. Releases lack the flag.

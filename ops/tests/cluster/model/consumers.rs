@@ -24,28 +24,44 @@ use crate::kafka::raw::{commits, fetch, text};
 const GROUP: &str = "group";
 
 /// Fetches once, and checks the result. Returns the offsets that need no further reading. After
-/// `OFFSET_OUT_OF_RANGE`, they end at the log's start.
+/// `OFFSET_OUT_OF_RANGE`, they end at the log's start, and after a restore where that has cut the log.
+///
+/// With the `epoch` of its last batch, the consumer also reads in the broker's rack.
 fn advance(
     world: &World,
     broker: &mut Connection<'_>,
     log: &str,
     from: u64,
     size: i32,
+    epoch: Option<&mut i32>,
 ) -> Result<std::ops::Range<u64>, String> {
     let ((topic, partition), began) = (partition_of(log), Instant::now());
     let mut request = fetch(topic, &[from as i64], size).with_isolation_level(1);
     request.topics[0].partitions[0].partition = partition;
+    if let Some(epoch) = &epoch {
+        request.topics[0].partitions[0].last_fetched_epoch = **epoch;
+        request.rack_id = text(&broker.rack());
+    }
     match broker.call(12, &request.with_max_wait_ms(100), |it| {
         it.responses[0].partitions[0].error_code
     })? {
         Ok(it) => {
-            return Ok(from..check_fetched(
-                world,
-                log,
-                from,
-                &it.responses[0].partitions[0],
-                began,
-            ));
+            let data = &it.responses[0].partitions[0];
+            if let Ok(end) = u64::try_from(data.diverging_epoch.end_offset) {
+                let is_cut = end == 0 || end == world.reference().log(log).restored_end;
+                assert!(is_cut, "{log}: the consumer is sent from {from} to {end}");
+                return Ok(0..end);
+            }
+            assert!(
+                data.high_watermark >= from as i64,
+                "{log}: the end is below {from}"
+            );
+            if let Some((epoch, bytes)) =
+                epoch.zip(data.records.as_ref().and_then(|it| it.get(12..16)))
+            {
+                *epoch = i32::from_be_bytes(bytes.try_into().unwrap());
+            }
+            return Ok(from..check_fetched(world, log, from, data, began));
         }
         Err(code) => assert_eq!(code, Code::OffsetOutOfRange, "a fetch of {log}"),
     }
@@ -64,17 +80,30 @@ fn advance(
     Ok(0..start)
 }
 
-/// Reads each log in turn, and now and then again from its start.
+/// Reads each log in turn, and now and then again from its start. Only epochs tell it of a restore.
 pub(super) fn consume(world: &World, mut rng: Rng) {
     let mut broker = Connection::new(world, rng.usize(..3));
     let (mut positions, mut known_era) = ([0; LOGS.len()], Era::default());
+    let mut epochs = [-1; LOGS.len()];
     let mut step = |at: usize, size, rewinds: bool| {
         world.persist("a fetch", |era| {
-            if std::mem::replace(&mut known_era, era) != era {
+            if std::mem::replace(&mut known_era, era).recreations != era.recreations {
                 positions.fill(0);
             }
-            let from = if rewinds { 0 } else { positions[at] };
-            positions[at] = advance(world, &mut broker, LOGS[at], from, size)?.end;
+            let (log, from) = (LOGS[at], if rewinds { 0 } else { positions[at] });
+            if from == 0 {
+                epochs[at] = -1;
+            }
+            let epoch = epochs[at];
+            let read = advance(world, &mut broker, log, from, size, Some(&mut epochs[at]))?;
+            assert!(
+                epoch < 0 || epoch == epochs[at] || from <= world.reference().log(log).restored_end,
+                "{log}: the consumer has passed the restore, and continues at {from}"
+            );
+            if read.start < from {
+                epochs[at] = -1;
+            }
+            positions[at] = read.end;
             Ok(positions[at])
         })
     };
@@ -227,7 +256,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                     stored
                 }
             };
-            let read = advance(world, &mut broker, log, from, 1 << 20)?;
+            let read = advance(world, &mut broker, log, from, 1 << 20, None)?;
             let mut end = lock(&world.group_end);
             if read.start <= *end {
                 *end = read.end.max(*end);

@@ -33,6 +33,11 @@ impl<'a> Connection<'a> {
         Self { world, raw, broker }
     }
 
+    /// Each node is in the rack of its name.
+    pub(super) fn rack(&self) -> String {
+        format!("n{}", self.broker % self.world.brokers.len() + 1)
+    }
+
     /// Sends a request once. The outer error is one that clients retry.
     pub(super) fn call<R: Request>(
         &mut self,

@@ -1,5 +1,7 @@
 //! Consumers that outlive a restore.
 
+use std::time::{Duration, SystemTime};
+
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -11,7 +13,7 @@ use super::client::{Member, result};
 use crate::fleet::Fleet;
 use crate::kafka::Brokers;
 use crate::kafka::raw::{Raw, fetch, record, records, text};
-use crate::nodes::unused_address;
+use crate::nodes::{eventually, unused_address};
 
 /// The epochs of the first two records in `t`, for a consumer that knows this one.
 fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
@@ -21,6 +23,17 @@ fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
     result(partition.error_code)?;
     let epochs = records(partition).into_iter();
     Ok(epochs.map(|it| it.partition_leader_epoch).take(2).collect())
+}
+
+fn leader_epoch(brokers: &Brokers) -> i32 {
+    let (mut raw, mut epoch) = (brokers.connect("n1"), -1);
+    eventually("the partition has a leader", || {
+        let metadata = raw.call(9, &MetadataRequest::default().with_topics(None));
+        let topic = metadata.topics.iter().find(|it| it.name == Some(text("t")));
+        epoch = topic.unwrap().partitions[0].leader_epoch;
+        epoch >= 0
+    });
+    epoch
 }
 
 fn end_of(raw: &mut Raw, version: i16, epoch: i32) -> (i32, i64) {
@@ -50,9 +63,10 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let location = crate::tempdir();
     let location = location.path().to_str().unwrap();
     brokers.fleet.run(&format!("backup create {location}"));
-    let old_epochs = read(&mut raw, 0);
+    let old_epochs = read(&mut raw, leader_epoch(&brokers));
 
-    brokers.fleet = Fleet::restore(location, &[unused_address()], "--shards 1");
+    let address = unused_address();
+    brokers.fleet = Fleet::restore(location, std::slice::from_ref(&address), "--shards 1");
     brokers.serve("n1");
     brokers.fleet.feed("topic produce t", "new\n");
     member.raw = Member::new(brokers.connect("n1"), "g", None).raw;
@@ -60,16 +74,17 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     assert_eq!(member.offsets(), ["t=1"]);
 
     let mut raw = brokers.connect("n1");
-    let metadata = raw.call(9, &MetadataRequest::default().with_topics(None));
-    let epoch = metadata.topics[0].partitions[0].leader_epoch;
+    let current = leader_epoch(&brokers);
+    let epoch = read(&mut raw, -1).unwrap()[0];
     assert_eq!(old_epochs, Ok(vec![0; 2]));
     assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));
-    assert_eq!(read(&mut raw, epoch), Ok(vec![epoch; 2]));
+    assert_eq!(read(&mut raw, current), Ok(vec![epoch; 2]));
+    assert_eq!(read(&mut raw, current + 1), Err(Code::UnknownLeaderEpoch));
     for version in 2..=4 {
         let ends = [-1, 0, epoch].map(|it| end_of(&mut raw, version, it));
         assert_eq!(ends, [(-1, -1), (0, 2), (epoch, 3)]);
     }
-    // A consumer from the restore of an earlier backup cannot be placed, so it reads everything again.
+    // A consumer from another restore cannot be placed, so it reads everything again.
     assert_eq!(end_of(&mut raw, 4, epoch - 1), (0, 0));
 
     // A consumer may fetch before it asks. The lost cluster may also have had a topic that is new here.
@@ -92,4 +107,17 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     brokers.restart_all();
     member.raw = Member::new(brokers.connect("n1"), "g", None).raw;
     assert_eq!(member.heartbeat(), Ok(()));
+
+    // Another restore of the same backup has other records again. Epochs count seconds.
+    let old_epoch = leader_epoch(&brokers);
+    brokers.fleet.running.clear();
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let ahead = (old_epoch as u64 + 1_577_836_801).saturating_sub(now);
+    std::thread::sleep(Duration::from_secs(ahead));
+    brokers.fleet = Fleet::restore(location, &[address], "--shards 1");
+    brokers.serve("n1");
+    assert!(leader_epoch(&brokers) > old_epoch);
+    let mut raw = brokers.connect("n1");
+    assert_eq!(read(&mut raw, old_epoch), Err(Code::FencedLeaderEpoch));
+    assert_eq!(end_of(&mut raw, 4, epoch), (0, 0));
 }

@@ -1,5 +1,6 @@
 import java.util.*;
 import org.apache.kafka.clients.admin.*;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.message.*;
@@ -19,6 +20,7 @@ final class Fetch extends Suite {
         create(full.topic(), 2, "retention.ms=-1");
         fill(full, 1000, 3000, 2000, 5000, 5000, 4000);
         fetches();
+        epochs();
         largeRecord();
         offsets();
         deletions();
@@ -46,6 +48,36 @@ final class Fetch extends Suite {
                 }
             });
         }
+    }
+
+    private void epochs() {
+        check("leader epoch of a new topic", () -> {
+            var topic = new MetadataRequestData.MetadataRequestTopic().setName(full.topic());
+            var response = wire.send(new MetadataRequestData().setTopics(List.of(topic)), 12, MetadataResponseData.class);
+            return response.topics().iterator().next().partitions().get(0).leaderEpoch();
+        });
+        for (int epoch : new int[] {-1, 0}) {
+            check("end of leader epoch " + epoch, () -> {
+                var partition = new OffsetForLeaderEpochRequestData.OffsetForLeaderPartition().setLeaderEpoch(epoch);
+                var request = new OffsetForLeaderEpochRequestData().setReplicaId(-1);
+                request.topics().add(new OffsetForLeaderEpochRequestData.OffsetForLeaderTopic()
+                        .setTopic(full.topic()).setPartitions(List.of(partition.setCurrentLeaderEpoch(0))));
+                var response = wire.send(request, 4, OffsetForLeaderEpochResponseData.class);
+                var found = response.topics().iterator().next().partitions().get(0);
+                return Wire.error(found.errorCode()) + ", epoch " + found.leaderEpoch() + " to " + found.endOffset();
+            });
+        }
+        check("position beyond the end of its epoch", () -> {
+            try (var consumer = consumer("auto.offset.reset=none")) {
+                consumer.assign(List.of(full));
+                // Only a consumer that knows the leader validates its position.
+                consumer.seek(full, 0);
+                poll(consumer, 6);
+                consumer.seek(full, new OffsetAndMetadata(100, Optional.of(0), ""));
+                return poll(consumer, 1).size();
+            }
+        });
+        check("from a rack without a replica", () -> read(full, 6, "client.rack=elsewhere").size());
     }
 
     private void largeRecord() throws Exception {

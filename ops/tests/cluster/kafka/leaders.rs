@@ -1,0 +1,247 @@
+//! Clients that follow leaders, read in their rack, and outlive a recovery.
+
+use std::io::{BufReader, ErrorKind};
+use std::process::Stdio;
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, BrokerId, FetchRequest, MetadataRequest, MetadataResponse,
+    TxnOffsetCommitRequest,
+};
+use kafka_protocol::records::Record;
+use rustix::process::Signal;
+
+use super::Brokers;
+use super::python::has_clients;
+use super::raw::{Raw, fetch, produce, record, records, text};
+use crate::fleet::Fleet;
+use crate::nodes::{eventually, unused_address};
+use crate::web::scrape;
+use crate::{Served, next_line};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// Each node is in the rack of its name. `n1` leads the topic `t`.
+struct Racks {
+    brokers: Brokers,
+    /// The address of the metrics of `n3`.
+    http: String,
+}
+
+impl Racks {
+    fn start() -> Self {
+        let mut brokers = Brokers {
+            fleet: Fleet::init(3, "--logs t-0 --shards 1"),
+            addresses: <_>::default(),
+            serve_args: String::new(),
+        };
+        let http = unused_address();
+        for name in NODES {
+            brokers.serve_args = format!("--rack {name} --no-balance");
+            if name == "n3" {
+                brokers.serve_args += &format!(" --http {http}");
+            }
+            brokers.serve(name);
+        }
+        brokers.fleet.await_health();
+        let it = Self { brokers, http };
+        for name in NODES {
+            eventually("all brokers have a rack", || {
+                let brokers = it.metadata(name).brokers;
+                brokers.iter().filter(|it| it.rack.is_some()).count() == 3
+            });
+        }
+        it.transfer("n1");
+        it
+    }
+
+    fn metadata(&self, name: &str) -> MetadataResponse {
+        let request = MetadataRequest::default().with_topics(None);
+        self.brokers.connect(name).call(12, &request)
+    }
+
+    fn id(&self, name: &str) -> BrokerId {
+        let mut brokers = self.metadata("n1").brokers.into_iter();
+        (brokers.find(|it| it.rack == Some(text(name))).unwrap()).node_id
+    }
+
+    fn epoch(&self, asked: &str) -> i32 {
+        self.metadata(asked).topics[0].partitions[0].leader_epoch
+    }
+
+    fn transfer(&self, to: &str) {
+        (self.brokers.fleet).change(&format!("leader transfer t-0 {to}"));
+    }
+
+    fn fetch(&self, offset: i64, rack: &str) -> FetchRequest {
+        let mut request = fetch("t", &[offset], 1 << 20).with_rack_id(text(rack));
+        request.topics[0].topic_id = self.metadata("n1").topics[0].topic_id;
+        request
+    }
+
+    fn follower_bytes(&self) -> f64 {
+        scrape(&self.http)["kafka_follower_read_bytes_total"]
+    }
+}
+
+fn read(raw: &mut Raw, request: &FetchRequest) -> PartitionData {
+    raw.call(16, request).responses[0].partitions.remove(0)
+}
+
+/// Leaves `n1` as the leader.
+fn replies_name_the_new_leader(racks: &Racks) {
+    let (mut producer, mut consumer) = (racks.brokers.connect("n1"), racks.brokers.connect("n1"));
+    let mut send = |version, sequence| {
+        let record = Record {
+            producer_id: 7,
+            producer_epoch: 0,
+            sequence,
+            ..record("a")
+        };
+        producer.call(version, &produce("t", 0, record))
+    };
+    let mut request = racks.fetch(0, "");
+    let old_epoch = racks.epoch("n1");
+    request.topics[0].partitions[0].current_leader_epoch = old_epoch;
+    assert_eq!(
+        send(10, 0).responses[0].partition_responses[0].error_code,
+        0
+    );
+    assert_eq!(read(&mut consumer, &request).error_code, 0);
+
+    racks.transfer("n2");
+    let epoch = racks.epoch("n2");
+    assert!(epoch > old_epoch);
+    eventually("the consumer is refused", || {
+        read(&mut consumer, &request).error_code == Code::FencedLeaderEpoch.code()
+    });
+    let (response, leader) = (consumer.call(16, &request), racks.id("n2"));
+    let (hint, endpoint) = (
+        &response.responses[0].partitions[0].current_leader,
+        &response.node_endpoints[0],
+    );
+    assert_eq!((hint.leader_id, hint.leader_epoch), (leader, epoch));
+    assert_eq!(
+        (
+            endpoint.node_id,
+            format!("{}:{}", endpoint.host, endpoint.port)
+        ),
+        (leader, racks.brokers.addresses["n2"].clone())
+    );
+    // An older client could not follow the hint.
+    assert_eq!(
+        consumer.call(15, &request).responses[0].partitions[0].error_code,
+        0
+    );
+
+    let mut response = send(10, 0);
+    eventually("the producer is refused", || {
+        assert_eq!(send(9, 0).responses[0].partition_responses[0].error_code, 0);
+        response = send(10, 0);
+        response.responses[0].partition_responses[0].error_code == Code::NotLeaderOrFollower.code()
+    });
+    let hint = &response.responses[0].partition_responses[0].current_leader;
+    assert_eq!((hint.leader_id, hint.leader_epoch), (leader, epoch));
+    assert_eq!(response.node_endpoints[0].port, endpoint.port);
+    // One that stays is served.
+    assert_eq!(
+        send(10, 1).responses[0].partition_responses[0].base_offset,
+        1
+    );
+    racks.transfer("n1");
+}
+
+/// Expects two records, and leaves 12.
+fn a_consumer_reads_in_its_rack(racks: &Racks) {
+    let (mut leader, mut follower) = (racks.brokers.connect("n1"), racks.brokers.connect("n3"));
+    for rack in ["n1", "elsewhere"] {
+        let found = read(&mut leader, &racks.fetch(0, rack));
+        assert_eq!(
+            (found.preferred_read_replica.0, records(&found).len()),
+            (-1, 2)
+        );
+    }
+    let mut request = racks.fetch(0, "n3");
+    eventually("the consumer is sent to its rack", || {
+        let found = read(&mut leader, &request);
+        (
+            found.preferred_read_replica,
+            records(&found).len(),
+            found.high_watermark,
+        ) == (racks.id("n3"), 0, 2)
+    });
+    assert_eq!(records(&read(&mut follower, &request)).len(), 2);
+    let bytes = racks.follower_bytes();
+    assert!(bytes > 0.0);
+
+    // The consumer has read from the leader what the follower lacks yet.
+    request.max_wait_ms = 0;
+    for end in 3..13 {
+        racks.brokers.fleet.signal("n3", Signal::STOP);
+        assert_eq!(leader.produce("t", 0, record("b")).base_offset, end - 1);
+        request.topics[0].partitions[0].fetch_offset = end;
+        follower.send(16, &request);
+        racks.brokers.fleet.signal("n3", Signal::CONT);
+        let found = &follower.receive::<FetchRequest>(16).unwrap().responses[0].partitions[0];
+        assert_eq!((found.error_code, found.high_watermark), (0, end));
+    }
+    request.topics[0].partitions[0].fetch_offset = 13;
+    assert_eq!(
+        read(&mut follower, &request).error_code,
+        Code::OffsetOutOfRange.code()
+    );
+}
+
+/// librdkafka looks for a new group coordinator only when a connection closes.
+fn a_producer_whose_offsets_do_not_arrive_is_disconnected(brokers: &Brokers) {
+    let [mut prompt, mut stalled] = [1, 2].map(|id| {
+        let mut raw = brokers.connect("n1");
+        raw.call(
+            3,
+            &AddOffsetsToTxnRequest::default().with_producer_id(id.into()),
+        );
+        if id == 1 {
+            let offsets = TxnOffsetCommitRequest::default().with_producer_id(id.into());
+            brokers.connect("n1").call(3, &offsets);
+        }
+        raw
+    });
+    let closed = stalled.receive::<MetadataRequest>(9).unwrap_err();
+    assert_eq!(closed.kind(), ErrorKind::UnexpectedEof);
+    prompt.call(9, &MetadataRequest::default());
+}
+
+/// librdkafka, without a group. The records that replace the lost ones reach beyond its position.
+fn a_consumer_goes_back_after_a_recovery(mut racks: Racks) {
+    let bytes = racks.follower_bytes();
+    let mut python = racks.brokers.python("assigned");
+    let mut python = Served(python.stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(python.0.stdout.take().unwrap());
+    assert_eq!(next_line(&mut lines), "11 b");
+    assert!(racks.follower_bytes() > bytes);
+
+    racks.brokers.fleet.kill("n2");
+    racks.brokers.fleet.feed("append t-0", "lost\n");
+    assert_eq!(next_line(&mut lines), "12 lost");
+    racks.brokers.fleet.running.clear();
+    racks.brokers.fleet.run("recover n2 --confirm c");
+    racks.brokers.fleet.serve("n2", "");
+    racks.brokers.fleet.feed("append t-0", "c\nd\n");
+    racks.brokers.fleet.await_health();
+    racks.brokers.fleet.kill("n2");
+    racks.brokers.serve_args.clear();
+    racks.brokers.serve("n2");
+    assert_eq!([(); 2].map(|()| next_line(&mut lines)), ["12 c", "13 d"]);
+}
+
+#[test]
+fn clients_follow_leaders_read_in_their_rack_and_notice_a_recovery() {
+    let racks = Racks::start();
+    replies_name_the_new_leader(&racks);
+    a_consumer_reads_in_its_rack(&racks);
+    a_producer_whose_offsets_do_not_arrive_is_disconnected(&racks.brokers);
+    if has_clients() {
+        a_consumer_goes_back_after_a_recovery(racks);
+    }
+}
